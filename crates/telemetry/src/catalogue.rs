@@ -40,132 +40,142 @@ const fn histogram(name: &'static str, help: &'static str, labels: &'static [&'s
 /// Rows that wait.
 pub const OUTBOX_PENDING: Metric = gauge(
     "brew_outbox_pending_rows",
-    "Rows that wait to be published; more than 10,000 are reckoned from their ids.",
+    "Rows waiting to be published. Counts above 10,000 are estimated from row ids.",
     &["source"],
 );
 /// How long the oldest has waited.
 pub const OUTBOX_OLDEST: Metric = gauge(
     "brew_outbox_oldest_pending_age_seconds",
-    "Age of the oldest row that waits to be published; 0 when none does.",
+    "Age of the oldest row waiting to be published, or 0 if there is none.",
     &["source"],
 );
 /// Rows for a person.
 pub const OUTBOX_PARKED: Metric =
-    gauge("brew_outbox_parked_rows", "Rows that cannot be sent and wait for a person.", &["source"]);
+    gauge("brew_outbox_parked_rows", "Rows that cannot be sent until an operator intervenes.", &["source"]);
 /// Log that is kept.
 pub const OUTBOX_SLOT: Metric = gauge(
     "brew_outbox_slot_lag_bytes",
-    "Log that the furthest replication slot of the outbox's database keeps on the disk; 0 without a slot.",
+    "Most WAL retained by any replication slot of the outbox database, or 0 without a slot.",
     &["source"],
 );
 /// Whether this replica reads the log.
 pub const RELAY_STREAM: Metric = gauge(
     "brew_relay_stream_active",
-    "1 on the replica that publishes from the database's log, 0 on those that stand by; in CDC mode only.",
+    "In CDC mode, 1 on the replica that reads the WAL and 0 on standby replicas.",
     &["source"],
 );
 /// The stream's lag in bytes.
 pub const RELAY_STREAM_BYTES: Metric = gauge(
     "brew_relay_stream_lag_bytes",
-    "Log between its end and what is published and marked; on the replica that reads it.",
+    "WAL written since the last position that was published and marked. Reported by the active CDC replica.",
     &["source"],
 );
 /// The stream's lag in seconds.
 pub const RELAY_STREAM_SECONDS: Metric = gauge(
     "brew_relay_stream_lag_seconds",
-    "Age of the newest transaction that is published while newer log waits, else 0; on the replica that reads it.",
+    "Age of the last published transaction, or 0 if no newer WAL is waiting. Reported by the active CDC replica.",
     &["source"],
 );
 /// Published.
 pub const RELAY_PUBLISHED: Metric =
     counter("brew_relay_published_total", "Rows that Kafka has acknowledged.", &["source"]);
 /// Turns.
-pub const RELAY_TURNS: Metric =
-    counter("brew_relay_turns_total", "Turns of the relay that claimed shards.", &["source", "outcome"]);
-/// Failed sends.
-pub const RELAY_FAILURES: Metric = counter(
-    "brew_relay_failures_total",
-    "Turns of the relay that failed, by what failed.",
-    &["source", "reason"],
+pub const RELAY_TURNS: Metric = counter(
+    "brew_relay_turns_total",
+    "Relay iterations that locked shards, by outcome.",
+    &["source", "outcome"],
 );
+/// Failed sends.
+pub const RELAY_FAILURES: Metric =
+    counter("brew_relay_failures_total", "Failed relay iterations, by reason.", &["source", "reason"]);
 /// Parked.
-pub const RELAY_PARKED: Metric =
-    counter("brew_relay_parked_total", "Rows that the relay has parked.", &["source"]);
+pub const RELAY_PARKED: Metric = counter(
+    "brew_relay_parked_total",
+    "Rows that the relay parked because they could not be sent.",
+    &["source"],
+);
 /// Rows a batch.
-pub const RELAY_BATCH: Metric = histogram("brew_relay_batch_rows", "Rows a claim.", &["source"]);
+pub const RELAY_BATCH: Metric = histogram("brew_relay_batch_rows", "Rows per relay batch.", &["source"]);
 /// From the row's transaction to the ack.
 pub const RELAY_WAIT: Metric = histogram(
     "brew_relay_commit_to_ack_seconds",
-    "From the begin of a row's transaction to Kafka's acknowledgement; of at most 100 rows a batch.",
+    "Time from the start of a row's transaction to Kafka's acknowledgement. Samples up to 100 rows per batch.",
     &["source"],
 );
 /// How long shards were locked.
-pub const RELAY_CLAIM: Metric = histogram(
-    "brew_relay_claim_seconds",
-    "How long a claim held its shards, from the lock to the commit of the marks.",
-    &["source"],
-);
+pub const RELAY_CLAIM: Metric =
+    histogram("brew_relay_claim_seconds", "Time for which a batch held its shard locks.", &["source"]);
 /// Events by what became of them.
 pub const CONSUMER_EVENTS: Metric = counter(
     "brew_consumer_events_total",
-    "Events by what became of them: inserted, skipped (known before), held (behind a dead letter).",
+    "Consumed events by outcome: inserted (applied), skipped (duplicate) or held (behind a dead letter).",
     &["group", "outcome"],
 );
 /// Behind.
 pub const CONSUMER_LAG: Metric = gauge(
     "brew_consumer_lag_records",
-    "Records that the members in this process have not settled, of their own partitions.",
+    "Records not yet processed in the partitions assigned to this process.",
     &["group", "topic"],
 );
 /// Dead letters.
 pub const CONSUMER_DEAD: Metric =
-    counter("brew_consumer_dead_letters_total", "Records that became dead letters.", &["group"]);
+    counter("brew_consumer_dead_letters_total", "Records sent to a dead-letter topic.", &["group"]);
 /// Repeats.
 pub const CONSUMER_RETRIES: Metric = counter(
     "brew_consumer_retries_total",
-    "Batches that were not applied and tried again, by reason.",
+    "Retries of failed consumer batches, by reason.",
     &["group", "reason"],
 );
 /// Seconds a batch.
-pub const CONSUMER_BATCH: Metric =
-    histogram("brew_consumer_batch_seconds", "One try to apply a batch, in one transaction.", &["group"]);
+pub const CONSUMER_BATCH: Metric = histogram(
+    "brew_consumer_batch_seconds",
+    "Duration of one attempt to apply a batch in a database transaction.",
+    &["group"],
+);
 /// Moves of orders.
 pub const ORDER_MOVES: Metric =
-    counter("brew_order_moves_total", "Orders by the status they came to.", &["status"]);
+    counter("brew_order_moves_total", "Order status changes, by new status.", &["status"]);
 /// How long an order took.
-pub const ORDER_FINAL: Metric =
-    histogram("brew_order_final_seconds", "From an order's acceptance to its final status.", &["status"]);
+pub const ORDER_FINAL: Metric = histogram(
+    "brew_order_final_seconds",
+    "Time from accepting an order to completing or cancelling it.",
+    &["status"],
+);
 /// How old the oldest is that goes on.
 pub const ORDER_OPEN: Metric = gauge(
     "brew_order_oldest_open_age_seconds",
-    "Age of the oldest order that is neither completed nor cancelled; 0 when there is none.",
+    "Age of the oldest order that is neither completed nor cancelled, or 0 if there is none.",
     &[],
 );
 /// Calls of the payment provider.
 pub const GATEWAY_CALLS: Metric = histogram(
     "brew_gateway_call_seconds",
-    "Calls of the payment provider: settled, unclear (made again) or senseless (for a person).",
+    "Duration of payment provider calls by outcome: settled, unclear (retried) or senseless (needs an operator).",
     &["operation", "outcome"],
 );
 /// The one that waits the longest.
 pub const GATEWAY_OLDEST: Metric = gauge(
     "brew_gateway_oldest_call_age_seconds",
-    "Since the first try of the call that the payment provider has not answered for the longest; 0 when there is none.",
+    "Time since the first attempt of the oldest unanswered payment provider call, or 0 if there is none.",
     &[],
 );
 /// gRPC.
 pub const RPC_SERVER: Metric = histogram(
     "rpc_server_call_duration_seconds",
-    "gRPC calls until the answer begins.",
+    "Time from receiving a gRPC call to the start of its response.",
     &["rpc_method", "rpc_response_status_code"],
 );
 /// Connections.
 pub const DB_CONNECTIONS: Metric =
-    gauge("brew_db_connections", "Connections of the pool: idle or used.", &["state"]);
+    gauge("brew_db_connections", "Connections in the database pool by state: idle or used.", &["state"]);
 /// Readiness.
-pub const READY: Metric = gauge("brew_ready", "1 while this process is ready (`/readyz`), else 0.", &[]);
+pub const READY: Metric = gauge("brew_ready", "1 if this process is ready (`/readyz`), otherwise 0.", &[]);
 /// Build.
-pub const BUILD_INFO: Metric = gauge("brew_build_info", "1, with the version.", &["service", "version"]);
+pub const BUILD_INFO: Metric = gauge(
+    "brew_build_info",
+    "Always 1. The labels give the service and its version.",
+    &["service", "version"],
+);
 
 /// All of them. Beside these there are `process_*`, of the Prometheus client, and `target_info`.
 pub const ALL: [Metric; 28] = [
