@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The stack in Docker, as a person starts it and then mistreats it: `make stack-test`. Ends with nothing left.
+# Starts the Compose stack, kills its containers under load, verifies the result and removes the stack: `make stack-test`.
 #
-# STACK_BUILD=no: the images brew/*:dev are there already. STACK_OUTAGE_S: how long Kafka is away, 60 s unless set.
+# STACK_BUILD=no uses the existing brew/*:dev images. STACK_OUTAGE_S is the Kafka outage in seconds (default 60).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -46,32 +46,32 @@ END
 build=(--build)
 [ "${STACK_BUILD:-yes}" != no ] || build=(--no-build)
 dc --file docker-compose.yml --file "$WORK/slow.yaml" up "${build[@]}" --wait ||
-    die "it does not come up with a slow Kafka"
-say "up, with a Kafka that began 45 s late"
+    die "the stack failed to start with Kafka delayed"
+say "the stack started with Kafka delayed by 45 s"
 dc --profile '*' down --volumes --timeout 20
-dc up --no-build --wait || die "it does not come up"
-say "up from nothing"
+dc up --no-build --wait || die "the stack failed to start"
+say "the stack started with empty volumes"
 before=$(ids)
-dc up --no-build --wait || die "a second \`up --wait\` fails"
-[ "$before" = "$(ids)" ] || die "a second \`up\` makes something anew"
-say "a second \`up --wait\` changes nothing"
+dc up --no-build --wait || die "a second \`up --wait\` failed"
+[ "$before" = "$(ids)" ] || die "a second \`up\` recreated a container"
+say "a second \`up --wait\` changed nothing"
 dc up --no-build --wait --scale outbox-publisher=3
-[ "$(dc ps --quiet outbox-publisher | wc -l)" = 3 ] || die "there are not three publishers"
-say "three publishers"
-brew demo >"$WORK/demo" || { cat "$WORK/demo"; die "the demo"; }
+[ "$(dc ps --quiet outbox-publisher | wc -l)" = 3 ] || die "expected three running publishers"
+say "scaled to three publishers"
+brew demo >"$WORK/demo" || { cat "$WORK/demo"; die "brew demo failed"; }
 tail -n 1 "$WORK/demo"
 
-say "$RATE orders a second from now on"
+say "placing $RATE orders per second"
 brew load --rate "$RATE" --duration "${LOAD_S}s" --no-verify --json >"$WORK/load" 2>"$WORK/errors" &
 LOADING=$!
 # The demo has placed six.
 until brew order get order-20 >/dev/null 2>&1; do
-    kill -0 "$LOADING" 2>/dev/null || { cat "$WORK/errors"; die "no load"; }
+    kill -0 "$LOADING" 2>/dev/null || { cat "$WORK/errors"; die "brew load exited early"; }
 done
 for service in "${SERVICES[@]}" jaeger postgres; do
     dc kill --signal SIGKILL "$service"
-    dc up --no-build --no-recreate --wait --scale outbox-publisher=3 || die "$service does not come back"
-    say "$service was killed and is back"
+    dc up --no-build --no-recreate --wait --scale outbox-publisher=3 || die "$service did not recover after SIGKILL"
+    say "$service recovered after SIGKILL"
 done
 dc stop kafka
 sleep "$OUTAGE_S"
@@ -79,16 +79,16 @@ dc start kafka
 # `up --wait` would give up on those that say, rightly, that they are not ready.
 deadline=$((SECONDS + 120))
 while dc ps --format '{{.Name}} {{.Health}}' | grep --quiet --invert-match ' healthy$'; do
-    [ $SECONDS -lt $deadline ] || { dc ps; die "not all come back after an outage of Kafka"; }
+    [ $SECONDS -lt $deadline ] || { dc ps; die "some services are still unhealthy after the Kafka outage"; }
     sleep 1
 done
-say "Kafka was away for $OUTAGE_S s"
-wait "$LOADING" || say "some calls failed while order-service was away"
+say "the stack recovered from a Kafka outage of $OUTAGE_S s"
+wait "$LOADING" || say "some calls failed while order-service was down"
 cat "$WORK/load"
 grep --quiet '"accepted": [1-9]' "$WORK/load" || { cat "$WORK/errors"; die "no order was accepted"; }
 deadline=$((SECONDS + 180))
 until brew verify >"$WORK/verify" 2>&1; do
-    [ $SECONDS -lt $deadline ] || { cat "$WORK/verify"; die "not all adds up"; }
+    [ $SECONDS -lt $deadline ] || { cat "$WORK/verify"; die "brew verify failed"; }
     sleep 3
 done
 tail -n 1 "$WORK/verify"
@@ -97,5 +97,5 @@ dc ps --quiet | xargs docker stats --no-stream --format '{{.Name}} {{.MemUsage}}
 dc --profile '*' down --volumes --timeout 20
 left=$(docker ps --all --quiet --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME"
     docker volume ls --quiet --filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")
-[ -z "$left" ] || die "left over: $left"
-say "PASS: nothing lost, nothing twice, nothing left over"
+[ -z "$left" ] || die "containers or volumes were not removed: $left"
+say "PASS: no event was lost or applied twice, and the stack was removed"

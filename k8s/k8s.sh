@@ -19,40 +19,43 @@ SERVICES=(order-service inventory-service payment-service payment-gateway outbox
 
 usage() {
     cat <<'END'
-Brew on the cluster that kubectl points to, in the namespace `brew`.
+Run Brew in the namespace `brew` of the current kubectl context.
 
-  k8s/k8s.sh up                build the images, load them into the cluster, apply k8s/overlays/local, wait until all is ready
-  k8s/k8s.sh demo              orders that end in every way, one of them as a waterfall of its trace, and the check of everything
-  k8s/k8s.sh scale [REPLICAS]  under load: publishers from 1 to REPLICAS (4), every service restarted as for a new version, pods
-                               killed by force, publishers back to 1; then `brew verify`. Exit code 0: nothing lost, nothing twice
-  k8s/k8s.sh down              delete the namespace, with its data
+  k8s/k8s.sh up                Build and load the images, apply k8s/overlays/local, and wait until Brew is ready.
+  k8s/k8s.sh demo              Place orders with different outcomes, verify the result, and print an order's trace.
+  k8s/k8s.sh scale [REPLICAS]  Under load, scale the publishers from 1 to REPLICAS (default 4), restart every service,
+                               force-delete pods, and scale back to 1. Then run `brew verify`.
+                               Exit code 0 means that no event was lost or applied twice.
+  k8s/k8s.sh down              Delete the namespace and all its data.
 
-A cluster to try it on: `kind create cluster`; `kind delete cluster` ends it. It pulls Postgres, Kafka and Jaeger, unless Docker
-has them here. Brew's own images are in no registry, so they are loaded into the nodes. How depends on the cluster:
+Create a test cluster with `kind create cluster`, and remove it with `kind delete cluster`. The cluster pulls the
+Postgres, Kafka and Jaeger images unless Docker has them locally. Brew's images are not in a registry, so `up` loads
+them into the nodes. Choose the load command for your cluster:
 
-  kind         K8S_LOAD_IMAGE='kind load docker-image'   (the default; add --name CLUSTER for one that is not called kind)
-  minikube     K8S_LOAD_IMAGE='minikube image load'
-  k3d          K8S_LOAD_IMAGE='k3d image import'
-  others       a script of yours that takes an image's name: docker save NAME | ctr --namespace k8s.io images import -
-  none needed  K8S_LOAD_IMAGE=true                       (Docker Desktop: the cluster has Docker's own images)
+  kind            K8S_LOAD_IMAGE='kind load docker-image'   (add --name CLUSTER if the cluster is not named kind)
+  minikube        K8S_LOAD_IMAGE='minikube image load'
+  k3d             K8S_LOAD_IMAGE='k3d image import'
+  Docker Desktop  K8S_LOAD_IMAGE=true                       (loads nothing, because the cluster uses Docker's images)
+  others          Your own script, which receives the image name. For example, it could run:
+                  docker save NAME | ctr --namespace k8s.io images import -
 
-Settings, as environment variables:
+Environment variables:
 
-  KUBECTL         how kubectl is called, in one word or several            kubectl
-  K8S_LOAD_IMAGE  how an image gets into the cluster, see above            kind load docker-image
-  K8S_BUILD       no: the images brew/*:dev are there already              yes
-  K8S_TIMEOUT     seconds until something counts as stuck                  600
-  K8S_RATE        orders a second                                          50
-  K8S_DURATION    for how many seconds, and longer if the kills take longer  120
-  K8S_KILLS       pods of each service to kill                             20
+  KUBECTL         The kubectl command, which may include arguments [default: kubectl]
+  K8S_LOAD_IMAGE  The command that loads an image into the cluster [default: kind load docker-image]
+  K8S_BUILD       Set to `no` to use the existing brew/*:dev images [default: yes]
+  K8S_TIMEOUT     Timeout of each wait, in seconds [default: 600]
+  K8S_RATE        Orders per second during `scale` [default: 50]
+  K8S_DURATION    Minimum duration of the load during `scale`, in seconds [default: 120]
+  K8S_KILLS       Pods to kill per service during `scale` [default: 20]
 
-The same by hand, once the images are in the cluster:
+To deploy and scale manually, once the images are in the cluster:
 
   kubectl apply --kustomize k8s/overlays/local
   kubectl --namespace brew wait --for=condition=complete --timeout=10m job --all
   kubectl --namespace brew rollout status deployment/order-service
   kubectl --namespace brew exec deployment/brew-tools -- brew demo
-  kubectl --namespace brew port-forward service/jaeger 16686      then http://127.0.0.1:16686
+  kubectl --namespace brew port-forward service/jaeger 16686      # then open http://127.0.0.1:16686
   kubectl --namespace brew scale deployment/outbox-publisher --replicas=4
   kubectl --namespace brew get pods --watch
 END
@@ -70,11 +73,11 @@ run() {
 }
 
 there() {
-    "${KUBECTL[@]}" version >/dev/null 2>&1 || die "no cluster answers to: ${KUBECTL[*]} version"
+    "${KUBECTL[@]}" version >/dev/null 2>&1 || die "cannot reach the cluster: '${KUBECTL[*]} version' failed"
 }
 is_up() {
     there
-    [ -n "$(k get deployment brew-tools --ignore-not-found --output name)" ] || die "Brew is not in this cluster; make k8s-up"
+    [ -n "$(k get deployment brew-tools --ignore-not-found --output name)" ] || die "Brew is not deployed in this cluster; run make k8s-up"
 }
 
 up() {
@@ -91,7 +94,7 @@ up() {
     await_all
     k get pods
     echo
-    say "up; next: make k8s-demo, then make k8s-scale"
+    say "Brew is ready; next, run make k8s-demo, then make k8s-scale"
 }
 
 # Ours, and those of the others that Docker has here; the cluster pulls the rest.
@@ -99,11 +102,11 @@ load_images() {
     local image
     for image in $("${KUBECTL[@]}" kustomize "$OVERLAY" | sed -n 's/^ *\(- \)\{0,1\}image: *//p' | sort --unique); do
         if [[ $image == brew/* ]]; then
-            docker image inspect "$image" >/dev/null 2>&1 || die "image $image is not there; without K8S_BUILD=no it is built"
+            docker image inspect "$image" >/dev/null 2>&1 || die "image $image was not found; unset K8S_BUILD to build it"
             run "${LOAD_IMAGE[@]}" "$image"
         elif docker image inspect "$image" >/dev/null 2>&1; then
             # An image for several platforms cannot be loaded from some of Docker's stores (kind's issue 3795).
-            run "${LOAD_IMAGE[@]}" "$image" || say "not loaded; the cluster pulls it"
+            run "${LOAD_IMAGE[@]}" "$image" || say "failed to load $image; the cluster will pull it"
         fi
     done
 }
@@ -130,7 +133,7 @@ stuck() {
         printf '\nnodes\n'
         "${KUBECTL[@]}" describe nodes | sed -n '/^Conditions:/,/^Addresses:/p; /^Events:/,$p'
     } >&2 || true
-    die "$1 after $TIMEOUT s; above is what the cluster says"
+    die "$1 after $TIMEOUT s; see the pods, warnings and node conditions above"
 }
 
 # `kubectl wait` would not see that a Job has failed.
@@ -151,7 +154,7 @@ await_jobs() {
             fi
         done < <(k get jobs --ignore-not-found --no-headers --output custom-columns="$columns")
         [ "$open" -gt 0 ] || return 0
-        [ $SECONDS -lt $deadline ] || stuck "not all Jobs are done"
+        [ $SECONDS -lt $deadline ] || stuck "some Jobs are incomplete"
         sleep 1
     done
 }
@@ -169,24 +172,24 @@ demo() {
     brew trace "$order" --check
     cat <<END
 
-To look at it in a browser:
+To view the trace in a browser, run:
 
   ${KUBECTL[*]} --namespace $NAMESPACE port-forward service/jaeger 16686
 
-and $JAEGER, or the link above.
+Then open $JAEGER or the link above.
 END
 }
 
 scale() {
     local replicas=${1:-4}
     BEGAN=$SECONDS
-    [[ $replicas =~ ^[1-9][0-9]*$ ]] || die "how many publishers? make k8s-scale REPLICAS=4"
+    [[ $replicas =~ ^[1-9][0-9]*$ ]] || die "REPLICAS must be a positive integer, for example: make k8s-scale REPLICAS=4"
     is_up
     WORK=$(mktemp --directory)
     BEFORE=$(k get deployment outbox-publisher --output 'jsonpath={.spec.replicas}')
     trap clean_up EXIT
 
-    say "one publisher, and $RATE orders a second from now on"
+    say "starting with one publisher and $RATE orders per second"
     publishers 1
     # With its children in a process group of its own, so that they can be ended together.
     set -m
@@ -274,7 +277,7 @@ kill_one() {
 # Orders come to their ends and publishers to theirs; then all must hold. Exit codes as `brew verify`.
 verify() {
     local deadline=$((SECONDS + TIMEOUT)) code
-    say "waiting for the orders' ends; then brew verify"
+    say "waiting for the orders to finish and for brew verify to pass"
     while :; do
         code=0
         brew verify >"$WORK/verify" 2>&1 || code=$?
@@ -299,7 +302,7 @@ table() {
     [ "$verdict" = 0 ] || good=no
     cat <<END
 
-orders               $(sum accepted) accepted, $(sum turned_away) turned away and taken later, $(sum failed) failed
+orders               $(sum accepted) accepted, $(sum turned_away) retries, $(sum failed) failed
 first failure        $(sed -n 's/^ *"first_failure": "\(.*\)",*$/\1/p' "$WORK"/load.* | head -n 1)
 publishers           1 -> $replicas -> 1
 verify               exit code $verdict

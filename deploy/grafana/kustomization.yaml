@@ -6,7 +6,7 @@ configMapGenerator:
     files:
       - brew.json
     options:
-      # Nothing mounts it by name, so an old one must not stay beside it.
+      # A fixed name makes an update replace the ConfigMap. Otherwise the sidecar would load both versions.
       disableNameSuffixHash: true
       labels:
         grafana_dashboard: "1"

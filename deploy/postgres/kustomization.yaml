@@ -1,4 +1,4 @@
-# The same file for Kubernetes, to mount at /docker-entrypoint-initdb.d.
+# Packages roles.sql as a ConfigMap, to be mounted at /docker-entrypoint-initdb.d.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 configMapGenerator:

@@ -1,25 +1,26 @@
-# What is worth to wake somebody, or to be looked at in the morning. Each alert has an entry in docs/runbook.md, and a
-# test in alerts_test.yml (`make alerts`).
+# Severity `page` needs an immediate response. Severity `ticket` can wait for working hours.
+# Each alert has an entry in docs/runbook.md and a test in alerts_test.yml (`make alerts`).
+# After a change, regenerate prometheus-rule.yaml with the command at the top of that file.
 groups:
   - name: outbox
     rules:
       - alert: OutboxDoesNotFlow
-        # Every replica tells the same of an outbox: the largest is the latest.
+        # Every replica reports the same outbox, so take the maximum.
         expr: max by (source) (brew_outbox_oldest_pending_age_seconds) > 60
         for: 2m
         labels:
           severity: page
         annotations:
-          summary: 'Events of {{ $labels.source }} have waited for {{ $value | humanizeDuration }}'
+          summary: 'The oldest event in the {{ $labels.source }} outbox has been pending for {{ $value | humanizeDuration }}'
           runbook: docs/runbook.md#outboxdoesnotflow
       - alert: NobodyPublishes
-        # Publishers tell of the outboxes: without any, no other alert here fires.
+        # Publishers export the outbox metrics. Without a publisher, no other alert in this group can fire.
         expr: absent(brew_outbox_oldest_pending_age_seconds)
         for: 5m
         labels:
           severity: page
         annotations:
-          summary: 'No publisher has told of an outbox for five minutes'
+          summary: 'No publisher has reported outbox metrics for five minutes'
           runbook: docs/runbook.md#nobodypublishes
       - alert: PublishingFails
         expr: sum by (source, reason) (rate(brew_relay_failures_total[5m])) > 0
@@ -27,7 +28,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: 'Publishers of {{ $labels.source }} have failed for ten minutes: {{ $labels.reason }}'
+          summary: 'Publishing from the {{ $labels.source }} outbox has been failing for ten minutes: {{ $labels.reason }}'
           runbook: docs/runbook.md#publishingfails
       - alert: RowsAreParked
         expr: max by (source) (brew_outbox_parked_rows) > 0
@@ -35,7 +36,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: '{{ $value }} rows of {{ $labels.source }} cannot be sent, and their aggregates wait'
+          summary: 'The {{ $labels.source }} outbox has {{ $value }} parked row(s) that cannot be published'
           runbook: docs/runbook.md#rowsareparked
       - alert: SlotKeepsLog
         expr: max by (source) (brew_outbox_slot_lag_bytes) > 1e9
@@ -43,7 +44,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: 'A replication slot in the database of {{ $labels.source }} keeps {{ $value | humanize1024 }}B of log'
+          summary: 'A replication slot in the {{ $labels.source }} database retains {{ $value | humanize1024 }}B of WAL'
           runbook: docs/runbook.md#slotkeepslog
   - name: consumers
     rules:
@@ -61,14 +62,14 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: '{{ $labels.group }} has not got on for ten minutes: {{ $labels.reason }}'
+          summary: '{{ $labels.group }} has been retrying failed batches for ten minutes: {{ $labels.reason }}'
           runbook: docs/runbook.md#consumertriesagain
       - alert: DeadLetters
         expr: sum by (group) (increase(brew_consumer_dead_letters_total[15m])) > 0
         labels:
           severity: ticket
         annotations:
-          summary: '{{ $labels.group }} has given up records'
+          summary: '{{ $labels.group }} has dead-lettered records in the last 15 minutes'
           runbook: docs/runbook.md#deadletters
   - name: shop
     rules:
@@ -88,17 +89,17 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: '{{ $value | humanizePercentage }} of the orders end cancelled'
+          summary: '{{ $value | humanizePercentage }} of recently finished orders were cancelled'
           runbook: docs/runbook.md#ordersarecancelled
       - alert: CallsAreSetAside
-        # The series begins with the first.
+        # The series does not exist before the first such call, so increase() would miss that call.
         expr: |
           sum(brew_gateway_call_seconds_count{outcome="senseless"})
             - (sum(brew_gateway_call_seconds_count{outcome="senseless"} offset 15m) or vector(0)) > 0
         labels:
           severity: ticket
         annotations:
-          summary: '{{ $value }} calls of the payment provider wait for a person'
+          summary: '{{ $value }} payment provider call(s) got an unexpected response and need an operator'
           runbook: docs/runbook.md#callsaresetaside
       - alert: CallsAreNotAnswered
         expr: max(brew_gateway_oldest_call_age_seconds) > 3600
@@ -116,10 +117,10 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: '{{ $value | humanizePercentage }} of the calls of {{ $labels.rpc_method }} fail'
+          summary: '{{ $value | humanizePercentage }} of gRPC calls to {{ $labels.rpc_method }} are failing'
           runbook: docs/runbook.md#callsfail
       - alert: ServiceIsNotReady
-        # When the database is away, calls and gauges stand still, and nothing else fires for long.
+        # During a database outage the other metrics stop changing, so the other alerts fire late.
         expr: brew_ready == 0
         for: 2m
         labels:
@@ -133,5 +134,5 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: '{{ $labels.instance }} does not answer'
+          summary: '{{ $labels.instance }} is down or cannot be scraped'
           runbook: docs/runbook.md#serviceisaway

@@ -1,10 +1,10 @@
 # promtool test rules deploy/prometheus/alerts_test.yml
-# Each alert is silent while all is well, and fires when it should.
+# Each alert has one case in which it fires and one in which it does not.
 rule_files:
   - alerts.yml
 evaluation_interval: 1m
 tests:
-  - name: all is well
+  - name: a healthy system fires no alerts
     interval: 1m
     input_series:
       - series: 'brew_outbox_oldest_pending_age_seconds{source="orders"}'
@@ -51,7 +51,7 @@ tests:
       - {eval_time: 30m, alertname: OrdersAreCancelled, exp_alerts: []}
       - {eval_time: 2m, alertname: ServiceIsNotReady, exp_alerts: []}
       - {eval_time: 30m, alertname: ServiceIsAway, exp_alerts: []}
-  - name: the database is away, and so all are that need it
+  - name: a service is not ready during a database outage
     interval: 1m
     input_series:
       - series: 'brew_ready{instance="a"}'
@@ -64,7 +64,7 @@ tests:
             exp_annotations:
               summary: a is not ready
               runbook: docs/runbook.md#serviceisnotready
-  - name: nobody answers, and orders are cancelled one and all
+  - name: all orders are cancelled
     interval: 1m
     input_series:
       - series: 'brew_order_moves_total{status="completed"}'
@@ -77,9 +77,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: 100% of the orders end cancelled
+              summary: 100% of recently finished orders were cancelled
               runbook: docs/runbook.md#ordersarecancelled
-  - name: the last publisher is gone
+  - name: the last publisher stops
     interval: 1m
     input_series:
       - series: 'brew_outbox_oldest_pending_age_seconds{source="orders"}'
@@ -91,9 +91,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: No publisher has told of an outbox for five minutes
+              summary: No publisher has reported outbox metrics for five minutes
               runbook: docs/runbook.md#nobodypublishes
-  - name: an outbox does not flow, and two replicas tell of it
+  - name: two replicas report the same stalled outbox
     interval: 1m
     input_series:
       - series: 'brew_outbox_oldest_pending_age_seconds{source="orders",instance="a"}'
@@ -107,7 +107,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, source: orders}
             exp_annotations:
-              summary: Events of orders have waited for 5m 0s
+              summary: The oldest event in the orders outbox has been pending for 5m 0s
               runbook: docs/runbook.md#outboxdoesnotflow
   - name: publishing fails
     interval: 1m
@@ -121,7 +121,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, source: orders, reason: deadline}
             exp_annotations:
-              summary: 'Publishers of orders have failed for ten minutes: deadline'
+              summary: 'Publishing from the orders outbox has been failing for ten minutes: deadline'
               runbook: docs/runbook.md#publishingfails
   - name: rows are parked
     interval: 1m
@@ -135,9 +135,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, source: payments}
             exp_annotations:
-              summary: 3 rows of payments cannot be sent, and their aggregates wait
+              summary: The payments outbox has 3 parked row(s) that cannot be published
               runbook: docs/runbook.md#rowsareparked
-  - name: a slot keeps the log
+  - name: a replication slot retains WAL
     interval: 1m
     input_series:
       - series: 'brew_outbox_slot_lag_bytes{source="orders"}'
@@ -149,9 +149,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, source: orders}
             exp_annotations:
-              summary: A replication slot in the database of orders keeps 10GiB of log
+              summary: A replication slot in the orders database retains 10GiB of WAL
               runbook: docs/runbook.md#slotkeepslog
-  - name: a consumer is behind, in the sum of its members
+  - name: consumer lag is summed across replicas
     interval: 1m
     input_series:
       - series: 'brew_consumer_lag_records{group="inventory-service",topic="brew.orders.v1",instance="a"}'
@@ -167,7 +167,7 @@ tests:
             exp_annotations:
               summary: inventory-service is 11000 records behind in brew.orders.v1
               runbook: docs/runbook.md#consumerisbehind
-  - name: a consumer tries again and again
+  - name: a consumer keeps retrying
     interval: 1m
     input_series:
       - series: 'brew_consumer_retries_total{group="payment-service",reason="database"}'
@@ -179,7 +179,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, group: payment-service, reason: database}
             exp_annotations:
-              summary: 'payment-service has not got on for ten minutes: database'
+              summary: 'payment-service has been retrying failed batches for ten minutes: database'
               runbook: docs/runbook.md#consumertriesagain
   - name: the first dead letter of a process
     interval: 1m
@@ -193,7 +193,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, group: order-service}
             exp_annotations:
-              summary: order-service has given up records
+              summary: order-service has dead-lettered records in the last 15 minutes
               runbook: docs/runbook.md#deadletters
       - {eval_time: 25m, alertname: DeadLetters, exp_alerts: []}
   - name: an order is stuck
@@ -210,7 +210,7 @@ tests:
             exp_annotations:
               summary: An order has been open for 9m 0s
               runbook: docs/runbook.md#ordersarestuck
-  - name: a call of the provider makes no sense
+  - name: the payment provider returns an unexpected response
     interval: 1m
     input_series:
       - series: 'brew_gateway_call_seconds_count{operation="refund",outcome="senseless"}'
@@ -222,7 +222,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: 1 calls of the payment provider wait for a person
+              summary: 1 payment provider call(s) got an unexpected response and need an operator
               runbook: docs/runbook.md#callsaresetaside
       - {eval_time: 30m, alertname: CallsAreSetAside, exp_alerts: []}
   - name: a refund that the provider never answers
@@ -253,9 +253,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, rpc_method: Place}
             exp_annotations:
-              summary: 10% of the calls of Place fail
+              summary: 10% of gRPC calls to Place are failing
               runbook: docs/runbook.md#callsfail
-  - name: a service is away
+  - name: a service is down
     interval: 1m
     input_series:
       - series: 'up{job="brew",instance="order-service:9464"}'
@@ -267,5 +267,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: 'order-service:9464', job: brew}
             exp_annotations:
-              summary: order-service:9464 does not answer
+              summary: order-service:9464 is down or cannot be scraped
               runbook: docs/runbook.md#serviceisaway

@@ -1,4 +1,4 @@
-# What the profile `obs` of docker-compose.yml scrapes.
+# Prometheus configuration for the `obs` profile of docker-compose.yml.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s
@@ -7,16 +7,16 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # The alerts know the services by this name.
+  # The ServiceIsAway alert selects targets by this job name.
   - job_name: brew
-    # By name, so that one that is away is missed.
+    # These targets are static, so that a stopped service is reported as down.
     static_configs:
       - targets:
           - order-service:9100
           - inventory-service:9100
           - payment-service:9100
           - payment-gateway:9100
-    # Any number of replicas: the name has an address for each.
+    # DNS returns one address for each publisher replica.
     dns_sd_configs:
       - names: [outbox-publisher]
         type: A

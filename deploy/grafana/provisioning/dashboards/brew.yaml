@@ -2,7 +2,7 @@ apiVersion: 1
 providers:
   - name: brew
     type: file
-    # The file in the repository is the dashboard: what is changed on the page is not kept.
+    # Edit brew.json to change the dashboard. Changes made in Grafana are not saved.
     allowUiUpdates: false
     options:
       path: /etc/brew/grafana
