@@ -31,13 +31,13 @@ async fn every_metric_of_the_catalogue_is_scraped_under_its_name_with_its_kind_a
     let text = metrics::text().unwrap();
     for Metric { name, kind, help, labels } in &ALL {
         let kind = format!("{kind:?}").to_lowercase();
-        assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is no {kind} in\n{text}");
+        assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is not a {kind} in\n{text}");
         assert!(text.contains(&format!("# HELP {name} {help}\n")), "{name}");
         assert_eq!(kind == "counter", name.ends_with("_total"), "{name}");
         let sample = text.lines().find(|line| {
             line.starts_with(*name) && labels.iter().all(|label| line.contains(&format!("{label}=\"some\"")))
         });
-        assert!(sample.is_some(), "{name} has not its labels in\n{text}");
+        assert!(sample.is_some(), "{name} is missing labels in\n{text}");
     }
     assert!(text.contains("\nprocess_resident_memory_bytes "), "{text}");
     as_prometheus_reads_it(&text);

@@ -32,7 +32,7 @@ fn judge(expression: &str) {
         if OTHERS.contains(name) {
             continue;
         }
-        let metric = metric(name).unwrap_or_else(|| panic!("there is no metric {name}: {expression}"));
+        let metric = metric(name).unwrap_or_else(|| panic!("unknown metric {name}: {expression}"));
         known.extend(metric.labels);
     }
     let by = Regex::new(r"\bby \(([^)]*)\)|\{([^}]*)\}").unwrap();
@@ -61,11 +61,11 @@ fn every_metric_stands_in_the_docs_with_its_kind_and_labels() {
         let labels = labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
         let labels = if labels.is_empty() { "–" } else { &labels };
         let line = format!("| `{name}` | {} | {labels} | {help} |\n", format!("{kind:?}").to_lowercase());
-        assert!(docs.contains(&line), "docs/telemetry.md has not\n{line}");
+        assert!(docs.contains(&line), "docs/telemetry.md is missing this row:\n{line}");
     }
     let listed =
         docs.lines().filter(|line| line.starts_with("| `brew_") || line.starts_with("| `rpc_")).count();
-    assert_eq!(listed, ALL.len(), "docs/telemetry.md has a metric that there is not");
+    assert_eq!(listed, ALL.len(), "docs/telemetry.md lists an unknown metric");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn every_alert_asks_for_metrics_that_there_are_fires_in_a_test_and_is_in_the_run
 }
 
 #[test]
-#[should_panic(expected = "there is no metric brew_outbox_pendings")]
+#[should_panic(expected = "unknown metric brew_outbox_pendings")]
 fn a_metric_that_there_is_not_is_found() {
     judge("max by (source) (brew_outbox_pendings)");
 }
