@@ -205,9 +205,9 @@ def edges(objects, direction, peer_key):
 
 
 def in_the_docs():
-    """The rows `| a, b | c | 1, 2 |` under the heading in docs/deploy.md."""
-    text = (ROOT / "docs" / "deploy.md").read_text()
-    part = text.split("## Who talks to whom", 1)[1].split("\n## ", 1)[0]
+    """The rows `| a, b | c | 1, 2 |` under the heading in docs/kubernetes.md."""
+    text = (ROOT / "docs" / "kubernetes.md").read_text()
+    part = text.split("## Network policies", 1)[1].split("\n## ", 1)[0]
     rows = re.findall(r"^\| ([a-z, -]+) \| ([a-z-]+) \| ([0-9, ]+) \|$", part, re.MULTILINE)
     split = lambda cell: [word.strip() for word in cell.split(",")]
     return {(a, to, int(port)) for froms, to, ports in rows for a in split(froms) for port in split(ports)}
@@ -220,7 +220,7 @@ def network(objects):
         yield f"edge {edge}: {'no policy lets it in' if edge in out else 'no policy lets it out'}"
     docs = in_the_docs()
     for edge in sorted(out ^ docs):
-        yield f"edge {edge}: {'not in docs/deploy.md' if edge in out else 'in docs/deploy.md only'}"
+        yield f"edge {edge}: {'not in docs/kubernetes.md' if edge in out else 'in docs/kubernetes.md only'}"
 
 
 # What each rule must find: where in the object named, and what is put there (None: taken away).

@@ -9,7 +9,8 @@ spec:
     name: outbox-publisher
   # Two, so that one is there while the other is replaced.
   minReplicaCount: 2
-  # Each takes two or three connections for each outbox. They share one only with relay.max_shards below 64 (docs/deploy.md).
+  # Each takes two or three connections for each outbox. They share one only with relay.max_shards below 64
+  # (docs/configuration.md).
   maxReplicaCount: 6
   pollingInterval: 15
   # Prometheus is away: three are enough for most days.
