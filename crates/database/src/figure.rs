@@ -26,7 +26,7 @@ where
     loop {
         match crate::answered(ask(db.clone())).await {
             Ok(figure) => gauge.record(figure, &[]),
-            Err(error) => tracing::debug!(%error, metric = metric.name, "not asked for"),
+            Err(error) => tracing::debug!(%error, metric = metric.name, "failed to query the metric's value"),
         }
         tokio::select! {
             () = tokio::time::sleep(EVERY) => {}

@@ -25,17 +25,19 @@ pub use migrate::{Migration, await_schema, migrate, migrate_at, revert};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The database's or the driver's own word.
-    #[error("database")]
+    #[error("database error")]
     Database(#[from] DbErr),
     /// The URL is none. Said without it, since it may hold a password.
     #[error(
-        "the database's URL (`database.url`, `sources.<name>.url`) must be postgres://user:password@host:port/name, \
-         the password with %2F for `/`, %3F for `?`, %23 for `#` and %40 for `@`"
+        "the database URL (`database.url`, `sources.<name>.url`) must be \
+         postgres://user:password@host:port/name; in the password, write %2F for `/`, %3F for `?`, %23 for \
+         `#` and %40 for `@`"
     )]
     Url,
     /// [`await_schema`] has waited for long enough.
     #[error(
-        "after {waited_s} s the database has not this version's schema: {why}; does the job run that migrates it?"
+        "the database schema is still not up to date after {waited_s} s: {why}; check that the migration \
+         job runs"
     )]
     NoSchema {
         /// What was found last.
@@ -101,8 +103,8 @@ const CLOSING: Duration = Duration::from_secs(2);
 pub async fn close(db: DatabaseConnection) {
     match tokio::time::timeout(CLOSING, db.close()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "the pool was not closed"),
-        Err(_) => tracing::warn!("statements are left behind that the database has not answered"),
+        Ok(Err(error)) => tracing::debug!(%error, "failed to close the connection pool"),
+        Err(_) => tracing::warn!("timed out closing the connection pool; abandoning unfinished statements"),
     }
 }
 

@@ -50,7 +50,7 @@ pub async fn migrate(db: &DatabaseConnection, migrations: Vec<Migration>) -> Res
     loop {
         match migrate_once(db, migrations.clone()).await {
             Err(error) if failure(&error) == Failure::Conflict && Instant::now() + LOOK < deadline => {
-                tracing::info!(%error, "others use a table that is to be changed, trying again");
+                tracing::info!(%error, "the migration could not lock a table that is in use; retrying");
                 tokio::time::sleep(LOOK).await;
             }
             ended => return Ok(ended?),
@@ -91,7 +91,7 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
     loop {
         let why = match missing(&db, migrations).await {
             Ok(missing) if missing.is_empty() => return Ok(db.close().await?),
-            Ok(missing) => format!("it lacks {}", missing.join(", ")),
+            Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
             Err(error) => error.to_string(),
         };
         if Instant::now() + LOOK > deadline {

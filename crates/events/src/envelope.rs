@@ -25,7 +25,7 @@ pub enum DecodeError {
     #[error("unknown event type `{0}`")]
     UnknownEventType(String),
     /// The header says one type, the payload another.
-    #[error("header `event-type` says `{header}`, the payload `{payload}`")]
+    #[error("header `event-type` is `{header}`, but the payload's type is `{payload}`")]
     TypeMismatch {
         /// The header's.
         header: String,
@@ -33,7 +33,7 @@ pub enum DecodeError {
         payload: &'static str,
     },
     /// Key or `aggregate-id` and the payload speak of different aggregates.
-    #[error("the record's key and its payload speak of different aggregates")]
+    #[error("the record's key and its payload name different aggregates")]
     AggregateMismatch,
     /// Not the JSON that this event type has.
     #[error("payload cannot be read: {0}")]
@@ -113,7 +113,7 @@ fn text<'a>(found: &BTreeMap<&str, &'a [u8]>, name: &'static str) -> Result<&'a 
     match text {
         "" => Err(bad(name, "empty")),
         long if long.len() > 1024 => Err(bad(name, "longer than 1024 bytes")),
-        zero if zero.contains('\0') => Err(bad(name, "holding U+0000")),
+        zero if zero.contains('\0') => Err(bad(name, "invalid because it contains U+0000")),
         good => Ok(good),
     }
 }

@@ -15,7 +15,7 @@ pub struct Place {
 
 /// A text that is no place.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("`{0}` is not a place like `topic/0/42`")]
+#[error("`{0}` is not a record position like `topic/0/42`")]
 pub struct PlaceError(String);
 
 impl fmt::Display for Place {

@@ -21,21 +21,21 @@ pub use waits::{Head, note_dead_letter};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The insert failed; the caller's transaction is of no more use.
-    #[error("accept into the inbox")]
+    #[error("failed to insert into the inbox")]
     Accept(#[source] DbErr),
     /// What waits could not be noted or looked up.
-    #[error("note dead letters")]
+    #[error("failed to record dead letters in the inbox")]
     Waits(#[source] DbErr),
     /// Old ids could not be deleted.
-    #[error("prune the inbox")]
+    #[error("failed to prune the inbox")]
     Prune(#[source] DbErr),
     /// An operator's question or decision failed.
-    #[error("dead letters")]
+    #[error("dead-letter query failed")]
     Operate(#[from] tokio_postgres::Error),
     /// Ids would be forgotten while their events can still come again.
     #[error(
-        "`inbox.retention_ms` is {retention_ms}; it must be more than `retention.ms` and `segment.ms` of topic \
-         `{topic}`, which are {kept}, and `inbox.longest_replay_ms`, which is {longest_replay_ms}, together"
+        "`inbox.retention_ms` is {retention_ms}; it must exceed the sum of `retention.ms` and `segment.ms` \
+         of topic `{topic}` ({kept}) and `inbox.longest_replay_ms` ({longest_replay_ms})"
     )]
     Forgets {
         /// `inbox.retention_ms`.

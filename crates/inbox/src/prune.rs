@@ -42,7 +42,7 @@ impl Options {
             Some((topic, kept_ms)) => Err(Error::Forgets {
                 retention_ms: self.retention_ms,
                 topic: topic.clone(),
-                kept: kept_ms.map_or("-1 (for ever)".to_owned(), |ms| ms.to_string()),
+                kept: kept_ms.map_or("-1 (unlimited)".to_owned(), |ms| ms.to_string()),
                 longest_replay_ms: self.longest_replay_ms,
             }),
         }
@@ -61,7 +61,7 @@ where
     match ask().await {
         Ok(topics) => options.check(&topics).map(|()| true),
         Err(error) => {
-            tracing::warn!(%error, "what the topics keep is not known yet, and nothing is pruned until it is");
+            tracing::warn!(%error, "topic retention is not known yet; inbox pruning is postponed");
             Ok(false)
         }
     }
@@ -98,7 +98,7 @@ where
                     Ok(true)
                 }
                 Err(error) if checked => {
-                    tracing::error!(%error, "nothing is pruned");
+                    tracing::error!(%error, "retention check failed; skipping inbox pruning");
                     Ok(true)
                 }
                 other => other,
@@ -122,8 +122,8 @@ async fn turn(db: &DatabaseConnection, consumer: &str, options: &Options) {
     let older_than = Duration::from_millis(options.retention_ms);
     match prune(db, consumer, older_than, options.prune_chunk_rows).await {
         Ok(0) => {}
-        Ok(count) => tracing::info!(count, "old ids were pruned"),
-        Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "not pruned"),
+        Ok(count) => tracing::info!(count, "pruned old inbox rows"),
+        Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "failed to prune the inbox"),
     }
 }
 

@@ -131,13 +131,13 @@ async fn make(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -
     let results = admin
         .create_topics(&new, &AdminOptions::new().operation_timeout(Some(timeout)))
         .await
-        .map_err(Error::kafka("make topics"))?;
+        .map_err(Error::kafka("failed to create topics"))?;
     for result in results {
         match result {
             Ok(_) | Err((_, RDKafkaErrorCode::TopicAlreadyExists)) => {}
             Err((_, code)) => {
                 let source = rdkafka::error::KafkaError::AdminOp(code);
-                return Err(Error::Kafka { context: "make a topic", source });
+                return Err(Error::Kafka { context: "failed to create a topic", source });
             }
         }
     }
@@ -167,13 +167,13 @@ pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -
     let results = admin
         .delete_topics(names, &AdminOptions::new().operation_timeout(Some(timeout)))
         .await
-        .map_err(Error::kafka("delete topics"))?;
+        .map_err(Error::kafka("failed to delete topics"))?;
     for result in results {
         match result {
             Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => {}
             Err((_, code)) => {
                 let source = rdkafka::error::KafkaError::AdminOp(code);
-                return Err(Error::Kafka { context: "delete a topic", source });
+                return Err(Error::Kafka { context: "failed to delete a topic", source });
             }
         }
     }
@@ -260,7 +260,7 @@ fn watermarks(
         .map(|partition| {
             let (low, high) = consumer
                 .fetch_watermarks(topic, partition, timeout)
-                .map_err(Error::kafka("ask for offsets"))?;
+                .map_err(Error::kafka("failed to fetch offsets"))?;
             Ok(low..high)
         })
         .collect()
@@ -279,7 +279,10 @@ fn has_no_leader_yet(error: &KafkaError) -> bool {
 }
 
 pub(crate) fn admin_client(options: &KafkaOptions) -> Result<AdminClient<Plain>, Error> {
-    options.client("brew-admin").create_with_context(Plain).map_err(Error::kafka("make an admin client"))
+    options
+        .client("brew-admin")
+        .create_with_context(Plain)
+        .map_err(Error::kafka("failed to create an admin client"))
 }
 
 fn metadata_client(options: &KafkaOptions) -> Result<BaseConsumer<Plain>, Error> {
@@ -287,5 +290,5 @@ fn metadata_client(options: &KafkaOptions) -> Result<BaseConsumer<Plain>, Error>
     // An end is behind all that is written, also by transactions that are not decided; the client would say where the
     // first of those begins.
     config.set("isolation.level", "read_uncommitted");
-    config.create_with_context(Plain).map_err(Error::kafka("make a metadata client"))
+    config.create_with_context(Plain).map_err(Error::kafka("failed to create a metadata client"))
 }

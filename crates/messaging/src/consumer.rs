@@ -188,7 +188,7 @@ pub async fn wait_for_topics(
     shutdown: &CancellationToken,
 ) {
     while let Err(error) = admin::check(kafka, &options.topics, TOPICS_TIMEOUT).await {
-        tracing::warn!(error = telemetry::chain(&error), "not consuming yet");
+        tracing::warn!(error = telemetry::chain(&error), "topic check failed; not consuming yet");
         told(Some(&error));
         tokio::select! {
             () = tokio::time::sleep(TOPICS_AGAIN) => {}

@@ -51,7 +51,7 @@ impl DeadLetters {
         DEAD.add((all - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
         let Some((record, reason)) = letters.first() else { return Ok(()) };
         let (place, failure) = (record.place().to_string(), failure.unwrap_or_default());
-        tracing::error!(place, reason, failure, left = letters.len(), "dead letter not written");
+        tracing::error!(place, reason, failure, left = letters.len(), "failed to write a dead letter");
         tried_again(&self.consumer, "dead_letter");
         Err(Error::DeadLetter(place))
     }
@@ -81,7 +81,7 @@ impl DeadLetters {
         let mut acks = sent.acks.iter().zip(&topics);
         left.retain(|(record, reason)| {
             let Some((Some(ack), topic)) = acks.next() else { return true };
-            tracing::warn!(place = %record.place(), reason, "dead letter");
+            tracing::warn!(place = %record.place(), reason, "record sent to the dead-letter topic");
             tell(record, topic, *ack, &sender, began);
             false
         });

@@ -20,12 +20,12 @@ impl EmbeddedBroker {
     /// # Errors
     /// The client's.
     pub fn start(topics: &[(String, usize)]) -> Result<Self, Error> {
-        let cluster = MockCluster::new(1).map_err(Error::kafka("start the embedded broker"))?;
+        let cluster = MockCluster::new(1).map_err(Error::kafka("failed to start the embedded broker"))?;
         for (topic, partitions) in topics {
             let partitions = i32::try_from(*partitions).unwrap_or(i32::MAX);
             cluster
                 .create_topic(topic, partitions, 1)
-                .map_err(Error::kafka("make a topic on the embedded broker"))?;
+                .map_err(Error::kafka("failed to create a topic on the embedded broker"))?;
         }
         Ok(Self(cluster))
     }
@@ -50,7 +50,7 @@ impl EmbeddedBroker {
         let partition = i32::try_from(partition).unwrap_or(i32::MAX);
         self.0
             .partition_leader(topic, partition, there.then_some(1))
-            .map_err(Error::kafka("change a leader of the embedded broker"))
+            .map_err(Error::kafka("failed to change a partition leader on the embedded broker"))
     }
 
     /// From now on each answer takes `latency`; for tests.
@@ -58,6 +58,8 @@ impl EmbeddedBroker {
     /// # Errors
     /// The client's.
     pub fn delay(&self, latency: Duration) -> Result<(), Error> {
-        self.0.broker_round_trip_time(1, latency).map_err(Error::kafka("slow the embedded broker down"))
+        self.0
+            .broker_round_trip_time(1, latency)
+            .map_err(Error::kafka("failed to set the embedded broker's latency"))
     }
 }

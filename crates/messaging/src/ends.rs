@@ -29,7 +29,7 @@ impl Ends {
         let consumer = options
             .client("brew-ends")
             .create_with_context(Plain)
-            .map_err(Error::kafka("make a metadata client"))?;
+            .map_err(Error::kafka("failed to create a metadata client"))?;
         Ok(Self {
             consumer: Arc::new(consumer),
             topic: topic.to_owned(),
@@ -60,12 +60,12 @@ impl Ends {
             // To the client an offset for a time, of which this one stands for the end.
             asked
                 .add_partition_offset(&self.topic, partition, Offset::End)
-                .map_err(Error::kafka("name a partition"))?;
+                .map_err(Error::kafka("failed to add a partition to the offset request"))?;
         }
         let answer = tokio::task::spawn_blocking(move || consumer.offsets_for_times(asked, timeout)).await?;
         let mut sum = 0;
-        for partition in answer.map_err(Error::kafka("ask for ends"))?.elements() {
-            partition.error().map_err(Error::kafka("ask for an end"))?;
+        for partition in answer.map_err(Error::kafka("failed to fetch end offsets"))?.elements() {
+            partition.error().map_err(Error::kafka("failed to fetch a partition's end offset"))?;
             sum += match partition.offset() {
                 Offset::Offset(end) => end,
                 // No record yet.

@@ -48,10 +48,13 @@ pub enum Error {
         source: KafkaError,
     },
     /// The broker did not answer a metadata request in time.
-    #[error("no broker answers at {0}, or at the addresses that it advertises")]
+    #[error("no broker is reachable at {0} or at its advertised addresses")]
     BrokerAway(String),
     /// A topic was not read to its end in time.
-    #[error("topic `{topic}`: not read to the end in time in {partitions:?}; a transaction may be undecided")]
+    #[error(
+        "topic `{topic}`: timed out reading partitions {partitions:?} to the end; a transaction may still \
+         be open"
+    )]
     EndNotReached {
         /// Which topic.
         topic: String,
@@ -59,7 +62,7 @@ pub enum Error {
         partitions: Vec<i32>,
     },
     /// A topic is not as declared.
-    #[error("topic `{topic}` has {found} partition(s), declared are {declared}")]
+    #[error("topic `{topic}` has {found} partition(s), expected {declared}")]
     PartitionCount {
         /// Which topic.
         topic: String,
@@ -77,7 +80,7 @@ pub enum Error {
         problem: String,
     },
     /// A topic that should be there is not.
-    #[error("topic `{0}` is not there")]
+    #[error("topic `{0}` does not exist")]
     NoTopic(String),
     /// A dead letter could not be written, and the record it is about must not be lost.
     #[error("dead letter for {0} could not be written")]

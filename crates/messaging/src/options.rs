@@ -32,7 +32,7 @@ fn is_login(name: &str) -> bool {
 fn logins<'de, D: Deserializer<'de>>(settings: D) -> Result<BTreeMap<String, SecretString>, D::Error> {
     let settings = BTreeMap::<String, SecretString>::deserialize(settings)?;
     match settings.keys().find(|name| !is_login(name)) {
-        Some(name) => Err(D::Error::custom(format!("`{name}` begins with none of {}", LOGIN.join(", ")))),
+        Some(name) => Err(D::Error::custom(format!("`{name}` must start with one of {}", LOGIN.join(", ")))),
         None => Ok(settings),
     }
 }

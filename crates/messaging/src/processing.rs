@@ -53,7 +53,7 @@ impl Processing {
         let first = self.spans.first().cloned().unwrap_or_else(Span::none);
         let applied = match tokio::time::timeout(LONGEST, apply.instrument(first)).await {
             Ok(ended) => ended.map_err(Into::into),
-            Err(_) => Err(ApplyError::Unavailable(format!("no answer in {} s", LONGEST.as_secs()))),
+            Err(_) => Err(ApplyError::Unavailable(format!("timed out after {} s", LONGEST.as_secs()))),
         };
         match &applied {
             Ok(applied) => self.applied(applied.iter().map(is_new)),

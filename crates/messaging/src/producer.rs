@@ -122,7 +122,7 @@ impl Producer {
     fn made(options: &KafkaOptions, config: &ClientConfig) -> Result<Self, Error> {
         let acks = Acks::default();
         let client = BaseProducer::from_config_and_context(config, acks.clone());
-        let client = Arc::new(client.map_err(Error::kafka("make a producer"))?);
+        let client = Arc::new(client.map_err(Error::kafka("failed to create a producer"))?);
         let (alive, gone) = oneshot::channel();
         Ok(Self {
             ended: tokio::spawn(reaped(client.clone(), gone)),

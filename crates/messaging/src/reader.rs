@@ -19,7 +19,7 @@ use crate::{Error, KafkaOptions, Received, admin, client_log::Plain};
 /// Longest that one look for the next record takes.
 const POLL: Duration = Duration::from_millis(20);
 
-const READ: &str = "read a partition";
+const READ: &str = "failed to read a partition";
 
 /// Reads every record that `topic` has now, partition by partition in offset order. What was written in a transaction
 /// comes when it is committed, and is waited for as long as that is not decided.
@@ -152,14 +152,14 @@ fn assigned(
     config.set("group.id", "brew-reader").set("enable.auto.commit", "false");
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
     let consumer: BaseConsumer<Plain> =
-        config.create_with_context(Plain).map_err(Error::kafka("make a reader"))?;
+        config.create_with_context(Plain).map_err(Error::kafka("failed to create a topic reader"))?;
     let mut list = TopicPartitionList::new();
     for (partition, begin) in (0_i32..).zip(begins) {
         let Some(begin) = begin else { continue };
         list.add_partition_offset(topic, partition, Offset::Offset(begin))
-            .map_err(Error::kafka("assign a partition"))?;
+            .map_err(Error::kafka("failed to assign a partition"))?;
     }
-    consumer.assign(&list).map_err(Error::kafka("assign partitions"))?;
+    consumer.assign(&list).map_err(Error::kafka("failed to assign partitions"))?;
     Ok(consumer)
 }
 
@@ -198,7 +198,8 @@ fn read_to(
             }
             // Transaction markers fill offsets that no record has, so the position decides and not the last record.
             None => {
-                let positions = consumer.position().map_err(Error::kafka("ask for positions"))?;
+                let positions =
+                    consumer.position().map_err(Error::kafka("failed to get consumer positions"))?;
                 left.retain(|partition| {
                     let at = positions.find_partition(topic, *partition).map(|element| element.offset());
                     !matches!(at, Some(Offset::Offset(at)) if at >= end(*partition))

@@ -87,7 +87,7 @@ pub async fn dead_letters(
         let place = received.place();
         match Letter::read(received) {
             Some(letter) => drop(last.insert(letter.first_place.clone(), letter)),
-            None => tracing::warn!(%place, "no dead letter of ours"),
+            None => tracing::warn!(%place, "skipping a record that is not a Brew dead letter"),
         }
     }
     let open = |letter: &Letter| !settled.contains(&(letter.received.place(), letter.origin.clone()));

@@ -25,13 +25,13 @@ pub async fn retentions(
     let found = admin.describe_configs(&asked, &how).await;
     // Ending a client blocks for a while.
     tokio::task::spawn_blocking(move || drop(admin)).await?;
-    let found = found.map_err(Error::kafka("ask for topic configurations"))?;
+    let found = found.map_err(Error::kafka("failed to fetch topic configurations"))?;
     let mut kept = BTreeMap::new();
     for (topic, resource) in topics.iter().zip(found) {
         let problem = |problem: String| Error::Configuration { topic: topic.clone(), problem };
         let resource = resource.map_err(|code| problem(code.to_string()))?;
         if !matches!(&resource.specifier, OwnedResourceSpecifier::Topic(name) if name == topic) {
-            return Err(problem("the broker answered about something else".to_owned()));
+            return Err(problem("the broker returned the configuration of a different resource".to_owned()));
         }
         kept.insert(topic.clone(), kept_ms(&resource).map_err(problem)?);
     }
@@ -41,7 +41,7 @@ pub async fn retentions(
 fn kept_ms(topic: &ConfigResource) -> Result<Option<u64>, String> {
     let value = |name: &str| {
         let entry = topic.get(name).and_then(|entry| entry.value.as_deref());
-        entry.ok_or_else(|| format!("the broker does not tell its `{name}`"))
+        entry.ok_or_else(|| format!("the broker did not return `{name}`"))
     };
     // Without it records are only ever replaced by later ones of their key.
     if !value("cleanup.policy")?.split(',').any(|policy| policy.trim() == "delete") {
@@ -49,7 +49,7 @@ fn kept_ms(topic: &ConfigResource) -> Result<Option<u64>, String> {
     }
     let ms = |name: &str| {
         let told = value(name)?;
-        told.parse::<i64>().map_err(|_| format!("`{name}` is `{told}`"))
+        told.parse::<i64>().map_err(|_| format!("`{name}` is `{told}`, which is not an integer"))
     };
     let (retention, segment) = (ms("retention.ms")?, ms("segment.ms")?);
     Ok(u64::try_from(retention).ok().map(|kept| kept.saturating_add(segment.unsigned_abs())))

@@ -126,7 +126,7 @@ fn check(event: &NewEvent) -> Result<(), Error> {
         ((1..=255).contains(&event.aggregate_id.chars().count()), "aggregate_id", "have 1 to 255 characters"),
         (topic::is_name(&event.topic), "topic", "be 1 to 249 of a-z, A-Z, 0-9, dot, underscore and hyphen"),
         ((1..=1024).contains(&event.event_type.len()), "event_type", "have 1 to 1024 bytes"),
-        (headers <= MAX_HEADERS_BYTES, "headers", "have at most 16384 bytes together"),
+        (headers <= MAX_HEADERS_BYTES, "headers", "have at most 16384 bytes in total"),
     ];
     let broken = rules.into_iter().find(|(holds, ..)| !holds);
     broken.map_or(Ok(()), |(_, field, rule)| Err(Error::Invalid { field, rule }))

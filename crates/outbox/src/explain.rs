@@ -54,7 +54,7 @@ select o.aggregate_id, o.topic, o.shard, o.published_at is not null, o.parked_at
 const HOLDERS: &str = "
     select coalesce(string_agg(distinct format('process %s, from %s', l.pid, coalesce(
                                    host(a.client_addr),
-                                   case a.client_port when -1 then 'here' else 'somewhere' end)), '; '),
+                                   case a.client_port when -1 then 'a Unix socket' else 'an unknown host' end)), '; '),
                     'a process that has just ended')
       from pg_locks l
       left join pg_stat_activity a on a.pid = l.pid
@@ -110,24 +110,26 @@ impl Explanation {
         let id = self.outbox_id;
         let which = if which.is_empty() { String::new() } else { format!(" {which}") };
         match (self.state, self.waits_for, &self.paused) {
-            ("published", _, _) => "nothing: the broker has it".to_owned(),
+            ("published", _, _) => "nothing: the row is published".to_owned(),
             ("discarded", _, _) => {
-                "nothing: somebody gave it up; outbox_decisions says who and why".to_owned()
+                "nothing: the row was discarded; the outbox_decisions table shows by whom and why".to_owned()
             }
             ("parked", _, _) => {
                 format!(
-                    "mend what ails it, then `brew outbox redrive{which} {id}`; or give it up: `brew outbox \
-                     discard{which} {id} --why ...`"
+                    "fix the cause, then run `brew outbox redrive{which} {id}`; or discard the row with \
+                     `brew outbox discard{which} {id} --why ...`"
                 )
             }
             (_, _, Some(_)) => format!("`brew outbox resume{which}`"),
-            (_, Some(head), _) => format!("see `brew outbox explain{which} {head}`, which it waits for"),
-            ("retrying", _, _) if self.next_try_in_ms.is_some() => {
-                let why = self.last_error.as_deref().unwrap_or("what ails it");
-                format!("wait for the next try, or mend: {why}")
+            (_, Some(head), _) => {
+                format!("an earlier row blocks this one; run `brew outbox explain{which} {head}`")
             }
-            _ if self.held_by.is_some() => "wait: a publisher is at its shard".to_owned(),
-            _ => "see whether a publisher runs and is ready (/readyz)".to_owned(),
+            ("retrying", _, _) if self.next_try_in_ms.is_some() => {
+                let why = self.last_error.as_deref().unwrap_or("no error was recorded");
+                format!("wait for the next retry, or fix the cause: {why}")
+            }
+            _ if self.held_by.is_some() => "wait: a publisher has locked the row's shard".to_owned(),
+            _ => "check that a publisher is running and ready (/readyz)".to_owned(),
         }
     }
 }

@@ -54,22 +54,24 @@ pub const MAX_PAYLOAD_BYTES: usize = 950_000;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The insert failed; the caller's transaction is of no more use.
-    #[error("append to the outbox")]
+    #[error("failed to append to the outbox")]
     Append(#[from] sea_orm::DbErr),
     /// The relay's session, or a statement in it. The claim is lost and the session is of no more use.
-    #[error("outbox session")]
+    #[error("outbox database error")]
     Session(#[from] tokio_postgres::Error),
     /// The database, or a pooler before it, takes what it is asked and does not answer. What it was asked may be done.
     #[error("the outbox's database did not answer within {0:?}")]
     Silent(std::time::Duration),
     /// TLS cannot be set up.
-    #[error("outbox session: TLS")]
+    #[error("failed to set up TLS for the outbox database")]
     Tls(#[from] native_tls::Error),
     /// The URL wants TLS in a way that there is not.
-    #[error("sslmode `{0}` in the URL is none of disable, allow, prefer, require, verify-ca, verify-full")]
+    #[error(
+        "sslmode `{0}` in the URL must be one of disable, allow, prefer, require, verify-ca, verify-full"
+    )]
     SslMode(String),
     /// A file that the URL names for TLS cannot be read.
-    #[error("{}, which the URL names for TLS", path.display())]
+    #[error("failed to load the TLS file {} named in the URL", path.display())]
     TlsFile {
         /// The file.
         path: std::path::PathBuf,
@@ -77,16 +79,16 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The URL names one of the two only.
-    #[error("sslcert and sslkey in the URL go together")]
+    #[error("sslcert and sslkey in the URL must be set together")]
     ClientCertificate,
     /// Setting up TLS was cut short, as by the end of the runtime.
-    #[error("outbox session: TLS")]
+    #[error("failed to set up TLS for the outbox database")]
     TlsTask(#[from] tokio::task::JoinError),
     /// A file of authorities has none.
     #[error("no certificate in {}, the sslrootcert of the URL", .0.display())]
     NoCertificate(std::path::PathBuf),
     /// Nothing is to be decided about this row: it can be sent, is sent, or is not there.
-    #[error("row {0} is not parked and does not wait (`brew outbox parked` lists those that do)")]
+    #[error("row {0} is not parked or waiting for a retry (`brew outbox parked` lists the rows that are)")]
     NotParked(i64),
     /// The event is too large for the outbox.
     #[error("payload of {bytes} bytes is over the limit of {limit}")]
@@ -113,16 +115,16 @@ pub enum Error {
         fix: String,
     },
     /// The replication stream has failed; another begins where this one was confirmed.
-    #[error("replication stream")]
+    #[error("the replication stream failed")]
     Stream(#[from] pgwire_replication::PgWireError),
     /// The replication stream has ended.
     #[error("the replication stream was ended by the server")]
     StreamEnded,
     /// The replication stream says something that is not understood.
-    #[error("replication stream: cannot read {0}")]
+    #[error("failed to decode the replication stream: {0}")]
     Decode(&'static str),
     /// The event cannot be written as JSON.
-    #[error("event as JSON")]
+    #[error("failed to serialize the event as JSON")]
     Json(#[from] serde_json::Error),
 }
 

@@ -69,7 +69,7 @@ pub async fn notify(
             () = shutdown.cancelled() => return Ok(()),
         }
         if let Err(error) = database::answered(db.execute_unprepared(&notify)).await {
-            tracing::debug!(%error, "wake-up not passed on");
+            tracing::debug!(%error, "failed to send the wake-up NOTIFY");
         }
         tokio::time::sleep(COALESCE).await;
     }

@@ -129,7 +129,15 @@ fn tell(source: &str, rows: &[PendingRow<'_>], aside: &Aside, aggregate_waits: b
         && let Some(PendingRow { id, aggregate_id, .. }) = rows.get(*position)
     {
         let others = aside.waiting.len() - 1;
-        tracing::warn!(source, outbox_id = id, aggregate_id, reason, ?pause, others, "row waits");
+        tracing::warn!(
+            source,
+            outbox_id = id,
+            aggregate_id,
+            reason,
+            ?pause,
+            others,
+            "row cannot be sent yet; it will be retried"
+        );
     }
     for (position, reason) in &aside.parked {
         let Some(row) = rows.get(*position) else { continue };

@@ -230,11 +230,11 @@ impl Stream<'_> {
             flow.swept = keeper.swept(Some(at), flow.epochs).await?;
             tracing::info!(
                 source = self.setup.source.name,
-                "the table is published, the log is read from here on"
+                "published the table's backlog; now streaming from the WAL"
             );
         } else {
             flow.left = keeper.blocked().await?;
-            tracing::info!(source = self.setup.source.name, "the log is read on");
+            tracing::info!(source = self.setup.source.name, "resumed streaming from the WAL");
         }
         if self.setup.mode == Mode::UntilDrained {
             return Ok(End::Drained);

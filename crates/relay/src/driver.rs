@@ -143,7 +143,11 @@ async fn wanted(setup: &Setup, told: &mut bool) -> Result<Option<Way>, outbox::E
         (false, Mode::Forever) => return Err(why),
     }
     let (source, error) = (&setup.source.name, telemetry::chain(&why));
-    tracing::error!(source, error, "the outbox's mode is cdc, and its log cannot be read: polled");
+    tracing::error!(
+        source,
+        error,
+        "the publish mode is cdc, but the WAL cannot be streamed; falling back to polling"
+    );
     Ok(Some(Way::Polling))
 }
 
@@ -179,8 +183,8 @@ async fn drive(
             (Way::Polling, _) => polling::work(setup, &stop).await,
             (Way::Cdc, Delivery::AtLeastOnce) => Ok(cdc::work(setup, &stop).await),
             (Way::Cdc, Delivery::ExactlyOnce) => {
-                let why =
-                    "exactly-once delivery polls, and the outbox is in CDC mode: `brew outbox mode polling`";
+                let why = "exactly-once delivery requires polling, but the outbox is in CDC mode: run `brew \
+                     outbox mode polling`";
                 tracing::error!(source = setup.source.name, "{why}");
                 setup.health.not_ready(part(&setup.source.name), why);
                 stop.cancelled().await;
@@ -193,7 +197,7 @@ async fn drive(
         report = &mut work => return Ok((report?, !stop.is_cancelled() || shutdown.is_cancelled())),
         () = &mut changed => stop.cancel(),
     }
-    tracing::info!(source = setup.source.name, from = way.as_str(), "another mode is wanted");
+    tracing::info!(source = setup.source.name, from = way.as_str(), "switching publish mode");
     Ok((work.await?, false))
 }
 
@@ -209,11 +213,7 @@ async fn other_than(setup: &Setup, way: Way, told: &mut bool) {
             tell::failed(&setup.source.name, &error);
             let now = telemetry::chain(&error);
             if now != said {
-                tracing::error!(
-                    source = setup.source.name,
-                    error = now,
-                    "the mode is not as the settings want it"
-                );
+                tracing::error!(source = setup.source.name, error = now, "failed to set publish mode");
                 said = now;
             }
         }
@@ -234,7 +234,7 @@ async fn other_than(setup: &Setup, way: Way, told: &mut bool) {
                 tracing::debug!(
                     source = setup.source.name,
                     error = telemetry::chain(&error),
-                    "mode not asked"
+                    "failed to query publish mode"
                 );
             }
         }
@@ -275,5 +275,5 @@ pub(crate) fn failed(
 }
 
 fn say(source: &str, error: &TurnError, wait: Duration) {
-    tracing::warn!(source, error = telemetry::chain(error), ?wait, "turn failed, trying again");
+    tracing::warn!(source, error = telemetry::chain(error), ?wait, "relay iteration failed; retrying");
 }

@@ -18,7 +18,7 @@ pub(crate) async fn listen(source: String, options: SessionOptions, wake: Wake, 
             tracing::warn!(
                 source,
                 error = telemetry::chain(&error),
-                "not listening for wake-ups, trying again"
+                "failed to listen for wake-up notifications; retrying"
             );
         }
         tokio::select! {

@@ -43,7 +43,7 @@ async fn look(source: &str, session: &SessionOptions) {
                 slot.record(found.slot_lag_bytes, &label);
             }
             Err(error) => {
-                tracing::debug!(source, error = telemetry::chain(&error), "outbox not looked at");
+                tracing::debug!(source, error = telemetry::chain(&error), "failed to query outbox status");
             }
         }
         tokio::time::sleep(EVERY.max(began.elapsed() * SHARE)).await;
@@ -56,10 +56,18 @@ async fn search(source: &str, session: &SessionOptions) {
         match found.await {
             Ok(0) => {}
             Ok(late) => {
-                tracing::warn!(source, late, "rows found that came behind the others: see docs/writers.md");
+                tracing::warn!(
+                    source,
+                    late,
+                    "requeued pending rows found below the watermark: see docs/writers.md"
+                );
             }
             Err(error) => {
-                tracing::warn!(source, error = telemetry::chain(&error), "outbox not searched");
+                tracing::warn!(
+                    source,
+                    error = telemetry::chain(&error),
+                    "failed to search for pending rows below the watermark"
+                );
             }
         }
         tokio::time::sleep(SEARCH_EVERY / 4).await;

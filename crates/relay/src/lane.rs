@@ -79,7 +79,12 @@ impl Lane {
         match self.catch_up(session, (&producer, target), (offset, timeout)).await {
             Ok(0) => Ok(producer),
             Ok(rows) => {
-                tracing::info!(source, lane = self.number, rows, "rows that were sent before are marked");
+                tracing::info!(
+                    source,
+                    lane = self.number,
+                    rows,
+                    "marked rows that an earlier Kafka transaction had published"
+                );
                 Ok(producer)
             }
             Err(error) => {
@@ -196,7 +201,7 @@ fn left(deadline: Instant) -> Duration {
 /// Why the progress was not taken. Never the fault of the batch's rows, unless they are so many that their ids are too
 /// large a record: then fewer are tried.
 fn untold(sent: &Sent, told: &SendOutcome) -> ProducerFailure {
-    let why = format!("the progress was not taken: {}", told.why().unwrap_or_default());
+    let why = format!("failed to write the progress record: {}", told.why().unwrap_or_default());
     let too_large = matches!(told.failure, Some(ProducerFailure::BadRecord(_)))
         || told.refused.iter().any(|(_, reason)| matches!(reason, RefusedReason::TooLarge { .. }));
     if too_large && sent.ids.len() > 1 {

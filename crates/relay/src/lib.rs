@@ -32,7 +32,7 @@ pub use worker::Worker;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Settings that do not fit together.
-    #[error("relay settings do not fit together: {}", .0.join("; "))]
+    #[error("invalid relay settings: {}", .0.join("; "))]
     Options(Vec<String>),
     /// A worker panicked: a fault of the program.
     #[error("a relay worker panicked")]

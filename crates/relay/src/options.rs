@@ -178,7 +178,7 @@ impl Options {
     pub fn validate_drain(&self, drain_grace_ms: u64) -> Result<(), Error> {
         all_hold(&[(
             self.send_deadline_ms < drain_grace_ms,
-            "drain_grace_ms must exceed relay's send_deadline_ms",
+            "drain_grace_ms must exceed relay.send_deadline_ms",
         )])
     }
 

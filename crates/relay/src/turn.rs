@@ -44,13 +44,13 @@ pub enum Turn {
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
     /// The database is away, or has ended the session: the claim is lost, and nothing was marked.
-    #[error("claim lost")]
+    #[error("outbox operation failed")]
     Outbox(#[from] outbox::Error),
     /// The broker is away; no claim was made.
-    #[error("no producer")]
+    #[error("the Kafka producer is unavailable")]
     Kafka(#[from] messaging::Error),
     /// A progress record that this version cannot read. Nothing is sent in its lane, or it might be sent twice.
-    #[error("progress at {topic}[{partition}]@{offset} cannot be read")]
+    #[error("the progress record at {topic}[{partition}]@{offset} cannot be read")]
     Progress {
         /// Where it is.
         topic: String,
@@ -60,7 +60,7 @@ pub enum TurnError {
         offset: i64,
     },
     /// A batch was not acknowledged whole; so many rows were.
-    #[error("batch not acknowledged whole, {acknowledged} row(s) are: {failure}")]
+    #[error("only {acknowledged} row(s) of the batch were acknowledged: {failure}")]
     Send {
         /// Acknowledged and marked.
         acknowledged: usize,

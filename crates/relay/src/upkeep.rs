@@ -79,7 +79,7 @@ pub async fn upkeep(
             }
             Err(error) => {
                 let error = telemetry::chain(&error);
-                tracing::warn!(source = source.name, error, "the outbox's partitions were not kept");
+                tracing::warn!(source = source.name, error, "outbox partition maintenance failed");
                 options.every_ms
             }
         };
@@ -97,12 +97,17 @@ async fn run(session: &SessionOptions, upkeep: Upkeep) -> Result<Kept, outbox::E
 fn tell(source: &str, kept: &Kept) {
     let Kept { made, moved, pruned, left } = kept;
     if !made.is_empty() || *moved > 0 {
-        tracing::info!(source, ?made, moved, "partitions made");
+        tracing::info!(source, ?made, moved, "created outbox partitions");
     }
     for (partition, rows) in pruned {
-        tracing::info!(source, partition, rows, "partition dropped, all its rows are settled and old");
+        tracing::info!(
+            source,
+            partition,
+            rows,
+            "dropped an outbox partition whose rows were all past retention"
+        );
     }
     for (what, why) in left {
-        tracing::warn!(source, what, why, "left for the next run");
+        tracing::warn!(source, what, why, "partition maintenance step postponed to the next run");
     }
 }

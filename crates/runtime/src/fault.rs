@@ -37,11 +37,11 @@ impl CrashPoint {
 pub enum Error {
     /// [`VARIABLE`] names no crash point.
     #[error(
-        "{VARIABLE}={0} is no crash point; there are `after-ack-before-mark` and `after-commit-before-offset`"
+        "{VARIABLE}={0} is not a crash point; use `after-ack-before-mark` or `after-commit-before-offset`"
     )]
     UnknownPoint(String),
     /// Fail points are asked for that this build does not have.
-    #[error("FAILPOINTS is set, but this build has no fail points; only tests' builds have (`make test`)")]
+    #[error("FAILPOINTS is set, but this build has no fail points; only test builds have them (`make test`)")]
     NoFailPoints,
     /// A bug is asked for that this build does not have.
     #[error(transparent)]
@@ -60,7 +60,7 @@ pub fn arm_from_env() -> Result<(), Error> {
         if !fail::has_failpoints() {
             return Err(Error::NoFailPoints);
         }
-        tracing::warn!(points, "FAULT INJECTION: this process goes wrong on purpose");
+        tracing::warn!(points, "FAULT INJECTION: this process will fail on purpose");
         // Dropped, it would take the points back.
         std::mem::forget(fail::FailScenario::setup());
     }

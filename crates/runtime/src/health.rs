@@ -40,7 +40,7 @@ impl Health {
         let parts = self.parts();
         if parts.is_empty() {
             // The admin port may answer before anything was looked at.
-            return vec!["start: nothing looked at yet".to_owned()];
+            return vec!["start: no readiness check has run yet".to_owned()];
         }
         parts.iter().filter_map(|(part, why)| why.as_ref().map(|why| format!("{part}: {why}"))).collect()
     }
@@ -74,12 +74,12 @@ pub async fn watch<F, E>(
 where
     F: Future<Output = Result<(), E>>,
 {
-    health.not_ready(part, "not asked yet");
+    health.not_ready(part, "not checked yet");
     loop {
         match ask().await {
             Ok(()) => health.ready(part),
             // Not the error's text: it may name hosts and users, and the port is open to whoever can reach it.
-            Err(_) => health.not_ready(part, "away"),
+            Err(_) => health.not_ready(part, "unavailable"),
         }
         tokio::select! {
             () = tokio::time::sleep(ASK_EVERY) => {}
@@ -106,7 +106,7 @@ pub(crate) async fn serve_admin_on(
     health: Health,
     shutdown: CancellationToken,
 ) -> std::io::Result<()> {
-    tracing::info!(address = %listener.local_addr()?, "admin port");
+    tracing::info!(address = %listener.local_addr()?, "listening on the admin port");
     let routes = Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))

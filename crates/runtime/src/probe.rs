@@ -50,7 +50,7 @@ mod tests {
         let (health, shutdown) = (Health::default(), CancellationToken::new());
         let serving = tokio::spawn(serve_admin_on(listener, health.clone(), shutdown.clone()));
         let early = healthcheck(admin).await.unwrap_err().to_string();
-        assert_eq!(early, "not ready: start: nothing looked at yet");
+        assert_eq!(early, "not ready: start: no readiness check has run yet");
         health.not_ready("database", "away");
         assert_eq!(healthcheck(admin).await.unwrap_err().to_string(), "not ready: database: away");
         health.ready("database");
@@ -58,6 +58,6 @@ mod tests {
         shutdown.cancel();
         serving.await.unwrap().unwrap();
         let error = healthcheck(admin).await.unwrap_err().to_string();
-        assert_eq!(error, format!("no answer at 127.0.0.1:{}", admin.port()));
+        assert_eq!(error, format!("no response from 127.0.0.1:{}", admin.port()));
     }
 }

@@ -72,10 +72,10 @@ impl Bug {
 #[derive(Debug, thiserror::Error)]
 pub enum NoSuchBug {
     /// Not in this build.
-    #[error("{VARIABLE} is set, but this build has no seeded bugs; only tests' builds have (`make test`)")]
+    #[error("{VARIABLE} is set, but this build has no seeded bugs; only test builds have them (`make test`)")]
     NotBuilt,
     /// Nowhere.
-    #[error("{VARIABLE}={0} is no seeded bug")]
+    #[error("{VARIABLE}={0} is not a known seeded bug")]
     Unknown(String),
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn arm_from_env() -> Result<(), NoSuchBug> {
         return Err(NoSuchBug::NotBuilt);
     }
     let bug = Bug::ALL.into_iter().find(|bug| bug.name() == name).ok_or(NoSuchBug::Unknown(name))?;
-    tracing::warn!(bug = bug.name(), "SEEDED BUG: this process does wrong on purpose");
+    tracing::warn!(bug = bug.name(), "SEEDED BUG: this process misbehaves on purpose");
     SEEDED.get_or_init(|| Some(bug));
     Ok(())
 }

@@ -26,7 +26,7 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
         tracing::info!("{signal}: draining");
         cancel.cancel();
         interrupt.recv().await;
-        tracing::warn!("interrupted again: ending without a drain");
+        tracing::warn!("interrupted again: exiting without draining");
         std::process::abort();
     });
     Ok(token)

@@ -28,7 +28,7 @@ pub enum Error {
         grace_ms: u128,
     },
     /// Nobody answers at the admin port.
-    #[error("no answer at {place}")]
+    #[error("no response from {place}")]
     NoAnswer {
         /// Where it was asked.
         place: SocketAddr,

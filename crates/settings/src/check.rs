@@ -93,6 +93,6 @@ fn kind(pattern: &Value) -> &'static str {
         Value::Bool(_) => "true or false",
         Value::Array(_) => "a list",
         Value::Object(_) => "a table of keys",
-        Value::String(_) | Value::Null => "a text",
+        Value::String(_) | Value::Null => "a string",
     }
 }

@@ -22,7 +22,7 @@ pub enum Error {
     #[error("built-in default settings cannot be read: {0}")]
     Defaults(#[from] toml::de::Error),
     /// The file named on the command line is not there.
-    #[error("settings file {} is not there", .0.display())]
+    #[error("settings file {} does not exist", .0.display())]
     NoFile(PathBuf),
     /// That file is no TOML. Said without the line itself, which may hold a password.
     #[error("settings file {}, line {line}: {why}", .file.display())]

@@ -37,7 +37,7 @@ pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<Spa
     match span.set_parent(context) {
         Ok(()) => Some(parent),
         Err(error) => {
-            tracing::warn!(%error, "span keeps its own parent");
+            tracing::warn!(%error, "failed to set the span's parent");
             None
         }
     }

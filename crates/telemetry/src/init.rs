@@ -27,7 +27,7 @@ const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// `OTEL_*` variables that make no exporter.
-    #[error("the OTLP exporter cannot be made")]
+    #[error("failed to create the OTLP exporter")]
     Exporter(#[from] opentelemetry_otlp::ExporterBuildError),
     /// A protocol that there is not.
     #[error("OTEL_EXPORTER_OTLP_PROTOCOL={0} is neither `grpc` nor `http/protobuf`")]
@@ -36,10 +36,10 @@ pub enum Error {
     #[error("metrics cannot be set up")]
     Metrics(#[from] opentelemetry_sdk::error::OTelSdkError),
     /// `RUST_LOG` cannot be read.
-    #[error("RUST_LOG is no log filter")]
+    #[error("RUST_LOG is not a valid log filter")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
     /// A second start in one process.
-    #[error("logging was started before")]
+    #[error("logging is already initialized")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
 }
 

@@ -111,7 +111,7 @@ pub async fn ready_while_the_database_is_there(
     let unhealthy = healthy().await;
     assert!(!unhealthy.status.success());
     let said = String::from_utf8_lossy(&unhealthy.stderr).into_owned();
-    assert!(said.contains("not ready: database: away"), "{said}");
+    assert!(said.contains("not ready: database: unavailable"), "{said}");
     assert!(is(&asked(&admin, "/livez").await.unwrap(), "200"), "alive all the same");
     other.batch_execute(&format!("alter database {name} allow_connections true")).await.unwrap();
     ready("200").await;

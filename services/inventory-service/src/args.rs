@@ -4,20 +4,20 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-/// Sets stock aside for orders, exactly once each in effect, however often an order's event is delivered.
+/// Reserves stock for orders. Each order event takes effect once, even if it is delivered several times.
 ///
-/// Settings: built-in defaults, then --config, then environment variables like BREW__DATABASE__URL and
-/// BREW__KAFKA__BROKERS.
+/// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
+/// built-in defaults.
 #[derive(Parser)]
 #[command(version)]
 pub(crate) struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]
     pub(crate) config: Option<PathBuf>,
-    /// Stop when the topics are read to their end.
+    /// Exit after reading the topics to the end.
     #[arg(long)]
     pub(crate) exit_when_idle: bool,
-    /// Print one INSERT or DUP line for each event, and the sums at the end.
+    /// Print one INSERT or DUP line for each event, and the totals on exit.
     #[arg(long)]
     pub(crate) print_records: bool,
     #[command(subcommand)]
@@ -26,12 +26,12 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Consume until SIGTERM (the default).
+    /// Consume order events and serve gRPC until SIGTERM (the default).
     Serve,
-    /// Bring the database to this version's schema, then end.
+    /// Apply the database migrations, then exit.
     Migrate,
-    /// Wait until the database has this version's schema, then end.
+    /// Wait until the database migrations have been applied, then exit.
     AwaitSchema,
-    /// Ask this service's own admin port whether it is ready, then end: for containers.
+    /// Check the running service's readiness on its admin port (for container health checks).
     Healthcheck,
 }

@@ -11,34 +11,34 @@ use crate::domain::NotReserved;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The database.
-    #[error("database")]
+    #[error("database error")]
     Database(#[from] DbErr),
     /// The inbox.
-    #[error("inbox")]
+    #[error("inbox error")]
     Inbox(#[from] inbox::Error),
     /// The outbox.
-    #[error("outbox")]
+    #[error("outbox error")]
     Outbox(#[from] outbox::Error),
     /// An event that cannot be.
     #[error(transparent)]
     NotReserved(#[from] NotReserved),
     /// Another batch has begun with one of the same orders meanwhile; to be done again.
-    #[error("another batch has begun with the same order")]
+    #[error("a concurrent batch is processing the same order")]
     Overtaken,
     /// There is no such thing on the shelf.
     #[error("sku: `{0}` is not stocked")]
     NoSku(Sku),
     /// The idempotency key belongs to something else; nothing was changed.
-    #[error("idempotency_key: was used for something else")]
+    #[error("idempotency_key: was already used for a different request")]
     KeyReused,
     /// The gRPC server.
-    #[error("gRPC server")]
+    #[error("the gRPC server failed")]
     Server(#[from] tonic::transport::Error),
     /// Reflection cannot read the service's own description.
-    #[error("gRPC reflection")]
+    #[error("failed to set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
     /// A listener that cannot be bound.
-    #[error("listen")]
+    #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
     /// The database's settings make no pool.
     #[error(transparent)]
@@ -90,8 +90,8 @@ impl From<Error> for Status {
         }
         match &error {
             Error::Database(source) => match database::failure(source) {
-                database::Failure::Conflict => Self::aborted("lost against another call; try again"),
-                database::Failure::Unavailable => Self::unavailable("the database is away; try again"),
+                database::Failure::Conflict => Self::aborted("conflict with a concurrent request; try again"),
+                database::Failure::Unavailable => Self::unavailable("the database is unavailable; try again"),
                 database::Failure::Data => Self::internal("internal error"),
             },
             _ => Self::internal("internal error"),

@@ -43,7 +43,7 @@ pub async fn serve(
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
     let health = Health::default();
-    health.not_ready("topics", "not looked at yet");
+    health.not_ready("topics", "not checked yet");
     let grace = Duration::from_millis(settings.drain_grace_ms);
     // Ends the servers also when the consumer has ended by itself.
     let servers = shutdown.child_token();
@@ -100,7 +100,7 @@ async fn serve_grpc(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let listener = TcpListener::bind(settings.grpc.address).await?;
-    tracing::info!(address = %listener.local_addr()?, "gRPC port");
+    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let (reporter, health_service) = tonic_health::server::health_reporter();
     reporter.set_serving::<InventoryServiceServer<Inventory>>().await;
     let reflection = tonic_reflection::server::Builder::configure()

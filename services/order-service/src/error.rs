@@ -13,7 +13,7 @@ pub enum Error {
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// The idempotency key belongs to an order with another body; nothing was changed.
-    #[error("idempotency_key: was used for another order; take a new key for a new order")]
+    #[error("idempotency_key: was used for another order; use a new key for a new order")]
     KeyReused,
     /// The order cannot go that way; nothing was changed.
     #[error(transparent)]
@@ -22,16 +22,16 @@ pub enum Error {
     #[error("order_id: there is no order `{0}`")]
     NoOrder(String),
     /// The database.
-    #[error("database")]
+    #[error("database error")]
     Database(#[from] DbErr),
     /// The inbox.
-    #[error("inbox")]
+    #[error("inbox error")]
     Inbox(#[from] inbox::Error),
     /// Kafka.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
     /// The outbox.
-    #[error("outbox")]
+    #[error("outbox error")]
     Outbox(#[from] outbox::Error),
     /// The settings of the relay in this process do not fit together.
     #[error(transparent)]
@@ -43,13 +43,13 @@ pub enum Error {
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
     /// A listener that cannot be bound.
-    #[error("listen")]
+    #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
     /// The gRPC server.
-    #[error("gRPC server")]
+    #[error("the gRPC server failed")]
     Server(#[from] tonic::transport::Error),
     /// Reflection cannot read the service's own description.
-    #[error("gRPC reflection")]
+    #[error("failed to set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
@@ -110,15 +110,16 @@ impl From<Error> for ApplyError {
 /// The caller learns whether to try again, and nothing about the database.
 fn of_database(error: &DbErr) -> Status {
     match database::failure(error) {
-        database::Failure::Conflict => Status::aborted("lost against another call; try again"),
+        database::Failure::Conflict => Status::aborted("conflict with a concurrent request; try again"),
         database::Failure::Unavailable => {
             tracing::warn!(%error, "database unavailable");
             Status::unavailable(
-                "the database is away or busy; nothing is known to be stored, try again with the same key",
+                "the database is unavailable or busy, and the outcome is unknown; try again with the same \
+                 idempotency key",
             )
         }
         database::Failure::Data => {
-            tracing::error!(%error, "the database refused what the service took for valid");
+            tracing::error!(%error, "the database rejected data that passed the service's validation");
             Status::internal("internal error")
         }
     }

@@ -47,7 +47,8 @@ impl Orders {
     async fn enter(&self) -> Result<(SemaphorePermit<'_>, Place), Status> {
         let room = self.room.try_acquire().map_err(|_| {
             Status::resource_exhausted(
-                "too many calls are under way; nothing is stored, wait a little and try again with the same key",
+                "too many requests in progress; nothing was stored, try again later with the same \
+                 idempotency key",
             )
         })?;
         Ok((room, self.gate.enter().await.map_err(Error::from)?))
@@ -98,7 +99,7 @@ impl OrderService for Orders {
             size => return Err(invalid("page_size", format!("must be 0 to {MAX_PAGE}, not {size}"))),
         };
         if body.customer.contains('\0') {
-            return Err(invalid("customer", "must not hold U+0000".to_owned()));
+            return Err(invalid("customer", "must not contain U+0000".to_owned()));
         }
         let customer = Some(body.customer.as_str()).filter(|customer| !customer.is_empty());
         let before = match body.page_token.as_str() {
@@ -134,7 +135,7 @@ impl OrderService for Orders {
         request: Request<WatchOrderRequest>,
     ) -> Result<Response<Self::WatchOrderStream>, Status> {
         let watching = Arc::clone(&self.watches).try_acquire_owned().map_err(|_| {
-            Status::resource_exhausted("too many orders are watched; ask with GetOrder now and then instead")
+            Status::resource_exhausted("too many WatchOrder streams are open; poll with GetOrder instead")
         })?;
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
@@ -176,7 +177,7 @@ async fn watch(
             () = changes.closed() => return,
             () = shutdown.cancelled() => {
                 // The caller is told to come back, rather than left to guess.
-                let _gone = changes.send(Err(Status::unavailable("the service is ending"))).await;
+                let _gone = changes.send(Err(Status::unavailable("the service is shutting down"))).await;
                 return;
             }
         }

@@ -53,7 +53,7 @@ pub async fn serve(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
         .build_v1()?;
-    tracing::info!(address = %listener.local_addr()?, "gRPC port");
+    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let server = grpc::server(Duration::from_millis(settings.grpc.timeout_ms))
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
@@ -61,7 +61,7 @@ pub async fn serve(
         .add_service(orders);
 
     if settings.orders.background {
-        health.not_ready("topics", "not looked at yet");
+        health.not_ready("topics", "not checked yet");
     }
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));

@@ -28,12 +28,12 @@ pub(crate) async fn sweep(
             Ok(0) => {}
             Ok(count) => {
                 wake.wake();
-                tracing::info!(count, "orders without an answer were cancelled");
+                tracing::info!(count, "cancelled orders that timed out waiting for stock or payment");
                 // There may be more than one turn takes.
                 wait = Duration::ZERO;
             }
             Err(error) => {
-                tracing::warn!(error = telemetry::chain(&error), "overdue orders not looked at");
+                tracing::warn!(error = telemetry::chain(&error), "failed to cancel overdue orders");
             }
         }
     }

@@ -4,19 +4,20 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-/// Moves outbox rows to Kafka: produce first, mark last, in order per aggregate. Run any number of replicas.
+/// Publishes outbox rows to Kafka, at least once and in order per aggregate. Any number of replicas can run.
 ///
-/// Settings: built-in defaults, then --config, then environment variables like BREW__SOURCES__ORDERS__URL.
+/// Environment variables such as BREW__SOURCES__ORDERS__URL override the --config file, which overrides the
+/// built-in defaults.
 #[derive(Parser)]
 #[command(version)]
 pub(crate) struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]
     pub(crate) config: Option<PathBuf>,
-    /// Stop when nothing is pending.
+    /// Exit when no rows are pending.
     #[arg(long)]
     pub(crate) exit_when_drained: bool,
-    /// Rows a claim; overrides relay.batch_size.
+    /// Maximum rows per batch. Overrides relay.batch_size.
     #[arg(long)]
     pub(crate) batch_size: Option<usize>,
     /// Print one PUB line for each record that the broker has acknowledged.
@@ -28,28 +29,32 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Make the outbox's tables in every source, for services that do not do so, then end.
+    /// Create or upgrade the outbox tables in every source database, for writers that do not migrate them.
     Migrate {
-        /// Names the outbox, in the `outbox-source` header of its records.
+        /// The name of a new outbox. Its records carry it in the `outbox-source` header.
         #[arg(long)]
         name: String,
     },
-    /// Wait until every source has this version's schema, then end.
+    /// Wait until the outbox migrations have been applied in every source database, then exit.
     AwaitSchema,
-    /// Make, or check, what the CDC mode needs in every source's database, then end: a publication, and the right to
-    /// make a replication slot, which a publisher does when it begins to read the log (`brew outbox mode cdc`).
+    /// Prepare every source database for CDC mode, then exit.
     ///
-    /// Run it as the publisher: its session acts as the owner of the outbox's tables, and who logs in has the
-    /// REPLICATION attribute. Set max_slot_wal_keep_size in the server, so that a slot cannot fill its disk while no
-    /// publisher runs: one that is lost is made anew, and nothing is lost with it.
+    /// Creates the publication, and checks wal_level and the REPLICATION attribute. A publisher creates the
+    /// replication slot later, when it starts streaming the WAL (`brew outbox mode cdc`).
+    ///
+    /// Run this command with the publisher's database URL. The session's role must own the outbox tables, and the
+    /// login role must have the REPLICATION attribute.
+    ///
+    /// Set max_slot_wal_keep_size in Postgres, so that the slot cannot fill the disk while no publisher runs. The
+    /// publisher recreates an invalidated slot without losing events.
     SetupCdc {
-        /// Make nothing; fail if something is missing.
+        /// Only check the setup, and fail if something is missing.
         #[arg(long, conflicts_with = "remove")]
         check: bool,
-        /// Drop the publication, and the slot if there is one. Not while the mode is cdc.
+        /// Drop the publication and the replication slot, if any. Switch to polling mode first.
         #[arg(long)]
         remove: bool,
     },
-    /// Ask this publisher's own admin port whether it is ready, then end: for containers.
+    /// Check the running publisher's readiness on its admin port (for container health checks).
     Healthcheck,
 }

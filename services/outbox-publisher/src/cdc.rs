@@ -47,17 +47,19 @@ async fn one(name: &str, options: &SessionOptions, check: bool, remove: bool) ->
 
 fn described(found: &Found) -> String {
     let publication = match found.publication_lacks {
-        None => "is as it must be".to_owned(),
+        None => "is configured correctly".to_owned(),
         Some(lacks) => lacks.to_owned(),
     };
     let slot = match &found.slot {
-        SlotState::Making { pid } => format!("being made by process {pid} of the server"),
-        SlotState::Missing => "missing (a publisher makes it when it begins)".to_owned(),
+        SlotState::Making { pid } => format!("being created by Postgres process {pid}"),
+        SlotState::Missing => "missing (a publisher creates it when it starts streaming)".to_owned(),
         SlotState::Usable { active_pid: Some(pid), .. } => {
-            format!("usable, read by process {pid} of the server")
+            format!("usable, in use by Postgres process {pid}")
         }
-        SlotState::Usable { active_pid: None, .. } => "usable, read by nobody".to_owned(),
-        SlotState::Lost(why) => format!("lost, {why} (a publisher makes it anew when it begins)"),
+        SlotState::Usable { active_pid: None, .. } => "usable, not in use".to_owned(),
+        SlotState::Lost(why) => {
+            format!("lost because {why} (a publisher recreates it when it starts streaming)")
+        }
         SlotState::Foreign(whose) => whose.clone(),
     };
     format!(

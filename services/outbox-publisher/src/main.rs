@@ -15,7 +15,8 @@ async fn main() -> anyhow::Result<()> {
     settings.relay.batch_size = args.batch_size.unwrap_or(settings.relay.batch_size);
     let telemetry = telemetry::init("outbox-publisher")?;
     runtime::fault::arm_from_env()?;
-    let shutdown = runtime::shutdown_token(args.command.is_none()).context("signal handlers")?;
+    let shutdown =
+        runtime::shutdown_token(args.command.is_none()).context("failed to install signal handlers")?;
 
     let options = Options { exit_when_drained: args.exit_when_drained, print_records: args.print_records };
     let end = match args.command {

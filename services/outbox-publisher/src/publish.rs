@@ -35,7 +35,7 @@ pub enum Error {
     #[error(transparent)]
     Relay(#[from] relay::Error),
     /// A source cannot be both.
-    #[error("sources.{0}: delivery = \"exactly-once\" polls, so mode cannot be \"cdc\"")]
+    #[error("sources.{0}: delivery = \"exactly-once\" requires polling, so mode cannot be \"cdc\"")]
     ExactlyOnceCdc(String),
     /// The outbox's tables cannot be made.
     #[error(transparent)]
@@ -84,7 +84,7 @@ pub async fn publish(settings: Settings, options: Options, shutdown: Cancellatio
         running.push(relay::run(setup, relays.clone()));
     }
     if mode == Mode::Forever {
-        health.not_ready(BROKER, "not asked yet");
+        health.not_ready(BROKER, "not checked yet");
         let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
         tasks.spawn("broker", until_reached(target, timeout, health.clone(), relays.clone()));
     }
@@ -93,7 +93,7 @@ pub async fn publish(settings: Settings, options: Options, shutdown: Cancellatio
     tasks.spawn("relays", async move {
         let reports = futures::future::try_join_all(running).await?;
         let published: usize = reports.iter().map(|report| report.published).sum();
-        tracing::info!(published, "relays ended");
+        tracing::info!(published, "relays stopped");
         // Drained: nothing is left for the admin port to tell.
         admin.cancel();
         Ok::<(), relay::Error>(())

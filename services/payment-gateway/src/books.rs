@@ -102,7 +102,7 @@ async fn act(tx: &DatabaseTransaction, operation: &str, key: &str, ask: &Ask) ->
     let known_currency =
         ask.currency.len() == 3 && ask.currency.bytes().all(|byte| byte.is_ascii_uppercase());
     if ask.amount_minor <= 0 || !known_currency || ask.reference.is_empty() {
-        return Ok((400, json!({"error": "amount_minor, currency or reference makes no sense"})));
+        return Ok((400, json!({"error": "amount_minor, currency or reference is invalid"})));
     }
     if operation == "authorize" {
         if let Some(reason) = mischief::declined(operation, &ask.token, ask.amount_minor) {
@@ -151,7 +151,7 @@ async fn move_on(
     let (status, token): (String, String) = (row.try_get_by_index(0)?, row.try_get_by_index(3)?);
     let (amount, currency): (i64, String) = (row.try_get_by_index(1)?, row.try_get_by_index(2)?);
     if (amount, &currency) != (ask.amount_minor, &ask.currency) {
-        return Ok((400, json!({"error": "another amount than was authorized"})));
+        return Ok((400, json!({"error": "the amount differs from the authorized amount"})));
     }
     let (from, to) = edge(operation);
     if status != from {

@@ -64,7 +64,7 @@ async fn perform(
         Err(Refusal::OtherBody) => reply((422, json!({"error": "the key was used with another body"}))),
         Err(Refusal::InFlight) => reply((409, json!({"error": "in_flight"}))),
         Err(Refusal::Database(error)) => {
-            tracing::warn!(%error, "books");
+            tracing::warn!(%error, "database query failed");
             reply((503, json!({"error": "unavailable"})))
         }
     }
@@ -106,7 +106,7 @@ async fn look_up(State(gateway): State<Arc<Gateway>>, Path(reference): Path<Stri
     match books::look_up(&gateway.db, &reference).await {
         Ok(found) => reply((200, json!({"authorizations": found}))),
         Err(error) => {
-            tracing::warn!(%error, "books");
+            tracing::warn!(%error, "database query failed");
             reply((503, json!({"error": "unavailable"})))
         }
     }

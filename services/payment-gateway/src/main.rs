@@ -7,9 +7,10 @@ use clap::{Parser, Subcommand};
 use payment_gateway::{migrations, serve, settings};
 use tokio::net::TcpListener;
 
-/// A sandbox of an outside payment provider, with books of its own and misbehaviour on command, by token or setting.
+/// Simulates an external payment provider with its own ledger. Payment tokens and settings can inject failures.
 ///
-/// Settings: built-in defaults, then --config, then environment variables like BREW__DATABASE__URL.
+/// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
+/// built-in defaults.
 #[derive(Parser)]
 #[command(version)]
 struct Args {
@@ -24,11 +25,11 @@ struct Args {
 enum Command {
     /// Serve HTTP until SIGTERM (the default).
     Serve,
-    /// Bring the database to this version's schema, then end.
+    /// Apply the database migrations, then exit.
     Migrate,
-    /// Wait until the database has this version's schema, then end.
+    /// Wait until the database migrations have been applied, then exit.
     AwaitSchema,
-    /// Ask this service's own admin port whether it is ready, then end: for containers.
+    /// Check the running service's readiness on its admin port (for container health checks).
     Healthcheck,
 }
 
@@ -39,7 +40,8 @@ async fn main() -> anyhow::Result<()> {
     let telemetry = telemetry::init("payment-gateway")?;
     runtime::fault::arm_from_env()?;
     let command = args.command.unwrap_or(Command::Serve);
-    let shutdown = runtime::shutdown_token(matches!(command, Command::Serve)).context("signal handlers")?;
+    let shutdown = runtime::shutdown_token(matches!(command, Command::Serve))
+        .context("failed to install signal handlers")?;
 
     let end = match command {
         Command::Migrate => database::migrate_at(&settings.database, migrations()).await.context("migrate"),
@@ -49,7 +51,8 @@ async fn main() -> anyhow::Result<()> {
         Command::Healthcheck => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
         Command::Serve => {
             let address = settings.http.address;
-            let listener = TcpListener::bind(address).await.with_context(|| format!("bind {address}"))?;
+            let listener =
+                TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))?;
             serve(settings, listener, shutdown).await.map_err(Into::into)
         }
     };

@@ -19,7 +19,7 @@ pub enum Error {
     #[error(transparent)]
     Database(#[from] database::Error),
     /// A listener that cannot be bound.
-    #[error("listen")]
+    #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
     /// A task failed.
     #[error(transparent)]
@@ -46,7 +46,7 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let db = database::connect(&settings.database).await?;
-    tracing::info!(address = %listener.local_addr()?, "HTTP port");
+    tracing::info!(address = %listener.local_addr()?, "listening on the HTTP port");
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));

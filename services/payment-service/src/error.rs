@@ -11,25 +11,25 @@ use crate::domain::Impossible;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The database.
-    #[error("database")]
+    #[error("database error")]
     Database(#[from] DbErr),
     /// The inbox.
-    #[error("inbox")]
+    #[error("inbox error")]
     Inbox(#[from] inbox::Error),
     /// The outbox.
-    #[error("outbox")]
+    #[error("outbox error")]
     Outbox(#[from] outbox::Error),
     /// An event or an answer that cannot be.
     #[error(transparent)]
     Impossible(#[from] Impossible),
     /// There is no such payment.
-    #[error("order_id: there is no payment of `{0}`")]
+    #[error("order_id: there is no payment for `{0}`")]
     NoPayment(OrderId),
     /// The database's settings make no pool.
     #[error(transparent)]
     Connect(#[from] database::Error),
     /// The provider's settings make no client.
-    #[error("gateway client")]
+    #[error("failed to create the payment gateway client")]
     Gateway(#[from] reqwest::Error),
     /// Kafka.
     #[error(transparent)]
@@ -38,13 +38,13 @@ pub enum Error {
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
     /// The gRPC server.
-    #[error("gRPC server")]
+    #[error("the gRPC server failed")]
     Server(#[from] tonic::transport::Error),
     /// Reflection cannot read the service's own description.
-    #[error("gRPC reflection")]
+    #[error("failed to set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
     /// A listener that cannot be bound.
-    #[error("listen")]
+    #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
 }
 
@@ -83,7 +83,7 @@ impl From<Error> for Status {
         }
         tracing::warn!(error = telemetry::chain(&error), "call failed");
         match error {
-            Error::Database(_) => Self::unavailable("the database is away; try again"),
+            Error::Database(_) => Self::unavailable("the database is unavailable; try again"),
             _ => Self::internal("internal error"),
         }
     }

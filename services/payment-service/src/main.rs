@@ -6,11 +6,11 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use payment_service::{migrations, serve, settings};
 
-/// Holds, takes and gives back the money of orders, through a provider: the intent is stored before the call,
-/// and a call without an answer is made again with the same key and bytes.
+/// Takes payments for orders. Each call to the payment provider is stored before it is sent. A call that gets no
+/// response is retried with the same idempotency key and body.
 ///
-/// Settings: built-in defaults, then --config, then environment variables like BREW__DATABASE__URL and
-/// BREW__GATEWAY__URL.
+/// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
+/// built-in defaults.
 #[derive(Parser)]
 #[command(version)]
 struct Args {
@@ -23,13 +23,13 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Consume, call and serve until SIGTERM (the default).
+    /// Consume order events, call the payment provider and serve gRPC until SIGTERM (the default).
     Serve,
-    /// Bring the database to this version's schema, then end.
+    /// Apply the database migrations, then exit.
     Migrate,
-    /// Wait until the database has this version's schema, then end.
+    /// Wait until the database migrations have been applied, then exit.
     AwaitSchema,
-    /// Ask this service's own admin port whether it is ready, then end: for containers.
+    /// Check the running service's readiness on its admin port (for container health checks).
     Healthcheck,
 }
 
@@ -40,7 +40,8 @@ async fn main() -> anyhow::Result<()> {
     let telemetry = telemetry::init("payment-service")?;
     runtime::fault::arm_from_env()?;
     let command = args.command.unwrap_or(Command::Serve);
-    let shutdown = runtime::shutdown_token(matches!(command, Command::Serve)).context("signal handlers")?;
+    let shutdown = runtime::shutdown_token(matches!(command, Command::Serve))
+        .context("failed to install signal handlers")?;
 
     let end = match command {
         Command::Migrate => database::migrate_at(&settings.database, migrations()).await.context("migrate"),

@@ -31,7 +31,7 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
     let health = Health::default();
-    health.not_ready("topics", "not looked at yet");
+    health.not_ready("topics", "not checked yet");
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
     let watch = runtime::watch(
@@ -92,7 +92,7 @@ async fn serve_grpc(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let listener = TcpListener::bind(settings.grpc.address).await?;
-    tracing::info!(address = %listener.local_addr()?, "gRPC port");
+    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let (reporter, health_service) = tonic_health::server::health_reporter();
     reporter.set_serving::<PaymentServiceServer<Payments>>().await;
     let reflection = tonic_reflection::server::Builder::configure()

@@ -57,7 +57,11 @@ impl Circuit {
         state.0 += 1;
         if state.0 >= limit {
             if state.1.is_none() {
-                tracing::warn!(failures = state.0, ?open, "the provider gives no answers: circuit open");
+                tracing::warn!(
+                    failures = state.0,
+                    ?open,
+                    "the payment provider is not responding; circuit breaker opened"
+                );
             }
             state.1 = Some(Instant::now() + open);
         }
@@ -85,7 +89,10 @@ impl Worker {
             let Some(call) = self.next(&shutdown).await else { continue };
             if let Err(error) = self.make(&call).await {
                 let error = telemetry::chain(&error);
-                tracing::warn!(error, order = %call.order_id, "an answer is not stored; the same call again, later");
+                tracing::warn!(
+                    error, order = %call.order_id,
+                    "failed to store the provider's response; the call will be retried"
+                );
                 shutdown.run_until_cancelled(tokio::time::sleep(Duration::from_secs(1))).await;
             }
         }
@@ -110,7 +117,10 @@ impl Worker {
                 Ok(Some(call)) => return Some(call),
                 Ok(None) => Duration::from_millis(self.settings.poll_ms.get()),
                 Err(error) => {
-                    tracing::warn!(error = telemetry::chain(&error), "no call made, trying again");
+                    tracing::warn!(
+                        error = telemetry::chain(&error),
+                        "failed to claim a provider call; retrying"
+                    );
                     Duration::from_secs(1)
                 }
             },
@@ -142,7 +152,7 @@ impl Worker {
                 self.circuit.answered();
                 match settle_call(&self.db, &self.topic, call, &outcome).await {
                     Err(Error::Impossible(why)) => {
-                        tracing::error!(%order, operation, %why, "call set aside for a person");
+                        tracing::error!(%order, operation, %why, "the provider call is stuck and needs an operator");
                         give_up_call(&self.db, call, &why.to_string()).await?;
                     }
                     settled => {
@@ -153,7 +163,7 @@ impl Worker {
             }
             Answer::Senseless(why) => {
                 self.circuit.answered();
-                tracing::error!(%order, operation, why, "call set aside for a person");
+                tracing::error!(%order, operation, why, "the provider call is stuck and needs an operator");
                 give_up_call(&self.db, call, &why).await?;
             }
             // Nothing about whether the provider is there: other calls may get through.
@@ -170,7 +180,10 @@ impl Worker {
     async fn postpone(&self, call: &Call, why: &str) -> Result<(), Error> {
         let (order, operation, attempt) = (call.order_id, call.operation.as_str(), call.attempts);
         let delay = self.delay(attempt);
-        tracing::warn!(%order, operation, attempt, why, ?delay, "no definite answer, same call again");
+        tracing::warn!(
+            %order, operation, attempt, why, ?delay,
+            "the outcome of the provider call is unknown; retrying with the same idempotency key"
+        );
         postpone_call(&self.db, call, delay, why).await
     }
 

@@ -109,7 +109,7 @@ async fn the_law_is_held_against_what_the_topics_keep() {
         let said = check(&options(), answer(kept_ms)).await.unwrap_err().to_string();
         assert!(said.contains("`inbox.retention_ms` is 259200000"), "{said}");
         assert!(said.contains("`retention.ms` and `segment.ms` of topic `orders`"), "{said}");
-        assert!(said.contains("`inbox.longest_replay_ms`, which is 86400000"), "{said}");
+        assert!(said.contains("`inbox.longest_replay_ms` (86400000)"), "{said}");
     }
     let for_ever = Options { retention_ms: 0, ..options() };
     assert!(check(&for_ever, answer(None)).await.unwrap());

@@ -79,7 +79,7 @@ where
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
                 parts.push(part);
                 let delay = delays.next().unwrap_or_default();
-                tracing::warn!(%error, records = part.len(), ?delay, "batch not applied, trying again");
+                tracing::warn!(%error, records = part.len(), ?delay, "failed to apply the batch; retrying");
                 if ends.source.wait(delay, ends.shutdown).await? {
                     return Ok(Applied::Stopped);
                 }
@@ -120,9 +120,9 @@ impl Ends<'_> {
         let Some(gave_up) = gave_up else { return Ok(false) };
         for delay in backoff() {
             let noted = tokio::time::timeout(LONGEST, gave_up(record.clone())).await;
-            let noted = noted.unwrap_or_else(|_| Err(ApplyError::Unavailable("no answer".to_owned())));
+            let noted = noted.unwrap_or_else(|_| Err(ApplyError::Unavailable("timed out".to_owned())));
             let Err(error) = noted else { return Ok(false) };
-            tracing::warn!(%error, place = %record.place(), ?delay, "dead letter not noted, trying again");
+            tracing::warn!(%error, place = %record.place(), ?delay, "failed to record the dead letter; retrying");
             if self.source.wait(delay, self.shutdown).await? {
                 break;
             }

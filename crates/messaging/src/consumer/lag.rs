@@ -107,7 +107,7 @@ impl ConsumerContext for Lag {
         if let Rebalance::Revoke(partitions) = rebalance
             && let Err(error) = consumer.resume(partitions)
         {
-            tracing::warn!(%error, "partitions that go were not resumed");
+            tracing::warn!(%error, "failed to resume revoked partitions");
         }
     }
 }

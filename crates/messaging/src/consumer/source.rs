@@ -61,9 +61,9 @@ impl Source {
             .set("fetch.wait.max.ms", "100")
             .set("statistics.interval.ms", "5000");
         let inner = config.create_with_context(Lag::new(name));
-        let inner: StreamConsumer<Lag> = inner.map_err(Error::kafka("make a consumer"))?;
+        let inner: StreamConsumer<Lag> = inner.map_err(Error::kafka("failed to create a consumer"))?;
         let topics: Vec<&str> = options.topics.iter().map(String::as_str).collect();
-        inner.subscribe(&topics).map_err(Error::kafka("subscribe"))?;
+        inner.subscribe(&topics).map_err(Error::kafka("failed to subscribe"))?;
         Ok(Self { inner: Arc::new(inner), options: options.clone(), ahead: VecDeque::new() })
     }
 
@@ -138,7 +138,10 @@ impl Source {
         for ((topic, partition), behind) in next {
             // The client takes the offset before the next one to be read.
             if let Err(error) = self.inner.store_offset(topic, partition, behind - 1) {
-                tracing::debug!(%error, topic, partition, "not committed: another member has the partition");
+                tracing::debug!(
+                    %error, topic, partition,
+                    "offset not committed: the partition is assigned to another group member"
+                );
             }
         }
     }
@@ -148,12 +151,12 @@ impl Source {
         let inner = self.inner;
         let ended = tokio::task::spawn_blocking(move || {
             if let Err(error) = inner.commit_consumer_state(CommitMode::Sync) {
-                tracing::debug!(%error, "last commit");
+                tracing::debug!(%error, "failed to commit offsets at shutdown");
             }
             drop(inner);
         });
         if ended.await.is_err() {
-            tracing::warn!("the consumer's end panicked");
+            tracing::warn!("the consumer panicked while closing");
         }
     }
 
@@ -162,10 +165,10 @@ impl Source {
             Ok(message) => Ok(Some(Received::from_message(&message))),
             Err(error) => {
                 if let Some((_, reason)) = self.inner.client().fatal_error() {
-                    tracing::error!(reason, "consumer");
-                    return Err(Error::Kafka { context: "consume", source: error });
+                    tracing::error!(reason, "fatal Kafka consumer error");
+                    return Err(Error::Kafka { context: "failed to consume", source: error });
                 }
-                tracing::warn!(%error, "consumer");
+                tracing::warn!(%error, "Kafka consumer error");
                 Ok(None)
             }
         }
@@ -178,7 +181,7 @@ impl Source {
         if unread.is_empty() {
             return;
         }
-        tracing::warn!(partitions = ?unread, "partitions of this member are not read, taking them anew");
+        tracing::warn!(partitions = ?unread, "assigned partitions are not being fetched; reassigning them");
         let taken = self.inner.assignment().and_then(|own| {
             let mut list = TopicPartitionList::new();
             for one in own.elements() {
@@ -189,7 +192,7 @@ impl Source {
             self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
         });
         if let Err(error) = taken {
-            tracing::warn!(%error, "not taken");
+            tracing::warn!(%error, "failed to reassign partitions");
         }
     }
 
@@ -199,7 +202,7 @@ impl Source {
             .assignment()
             .and_then(|list| if paused { self.inner.pause(&list) } else { self.inner.resume(&list) });
         if let Err(error) = result {
-            tracing::warn!(%error, paused, "partitions not paused or resumed");
+            tracing::warn!(%error, paused, "failed to pause or resume partitions");
         }
     }
 
@@ -208,7 +211,7 @@ impl Source {
         let inner = Arc::clone(&self.inner);
         let checked = tokio::task::spawn_blocking(move || at_end(&inner)).await?;
         Ok(checked.unwrap_or_else(|error| {
-            tracing::debug!(%error, "cannot tell whether the topic is read to its end");
+            tracing::debug!(%error, "failed to check whether the consumer has reached the end of the topic");
             false
         }))
     }

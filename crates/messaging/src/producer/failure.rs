@@ -17,13 +17,13 @@ pub enum RefusedReason {
     #[error("unknown topic")]
     UnknownTopic,
     /// Nor ever will.
-    #[error("no topic can have this name")]
+    #[error("invalid topic name")]
     TopicName,
     /// The broker will not have it.
     #[error("refused by the broker: {0}")]
     Rejected(String),
     /// Its partition takes no writes now, and why; nothing is wrong with the record.
-    #[error("its partition takes no writes: {0}")]
+    #[error("the partition is not accepting writes: {0}")]
     PartitionAway(&'static str),
     /// The client's queue has no room; nothing is wrong with the record.
     #[error("the producer's queue is full")]
@@ -37,22 +37,22 @@ pub enum ProducerFailure {
     #[error("not all records were acknowledged in time")]
     Deadline,
     /// A partition gave no answer while others did. Its records are refused, the others were sent.
-    #[error("a partition gives no answer")]
+    #[error("a partition is not responding")]
     Silent,
     /// A passing fault, or one that nobody knows; never the records' fault.
-    #[error("transient: {0}")]
+    #[error("transient error: {0}")]
     Transient(String),
     /// The broker refused a request for a record in it that is too large or invalid.
     #[error("a record was refused: {0}")]
     BadRecord(String),
     /// A topic or partition went away while records were under way.
-    #[error("topic: {0}")]
+    #[error("topic or partition unavailable: {0}")]
     Topic(String),
     /// This client may not write there: somebody must grant it.
     #[error("not authorized: {0}")]
     Unauthorized(String),
     /// Fatal to this producer, not to its records.
-    #[error("fatal to the producer: {0}")]
+    #[error("fatal producer error: {0}")]
     Fatal(String),
     /// A record landed in another partition than its key says: a topic's partition count has changed.
     #[error("a topic's partition count has changed")]

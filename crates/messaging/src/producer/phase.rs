@@ -75,7 +75,7 @@ impl Producer {
         for position in sent {
             match (places[*position], acks[*position]) {
                 (Some(place), None) if self.acks.give_up(*position) => {
-                    self.fell_silent(place, "no answer");
+                    self.fell_silent(place, "no response");
                     behind = Some(ProducerFailure::Silent);
                 }
                 (Some(place), Some(_)) => self.answered(place),

@@ -107,7 +107,12 @@ impl Producer {
         let patience = known.map_or(PATIENCE, |known| longer(self.silent[known].patience));
         let until = Instant::now() + patience * LEFT_ALONE;
         let Some(topic) = self.topics.name(place).map(str::to_owned) else { return };
-        tracing::warn!(topic, partition = place.partition, why, "a partition takes no writes, others go on");
+        tracing::warn!(
+            topic,
+            partition = place.partition,
+            why,
+            "a partition is not accepting writes; publishing to other partitions continues"
+        );
         let silence = Silence { topic, partition: place.partition, why, until, patience };
         match known {
             Some(known) => self.silent[known] = silence,

@@ -82,7 +82,10 @@ impl Together {
                 match Client::connect(&settings, &topic).await {
                     Ok(made) => drop(client.set(made)),
                     Err(error) => {
-                        tracing::info!(%error, "small batches take a request for each partition");
+                        tracing::info!(
+                            %error,
+                            "failed to connect the small-batch client; using one produce request per partition"
+                        );
                     }
                 }
             });

@@ -29,8 +29,10 @@ impl Producer {
             // The client wants no more than the above; the deadline of a batch is shorter.
             .set("message.timeout.ms", &longest_ms);
         let mut producer = Self::made(options, &config)?;
-        let begun =
-            producer.blocking("fence the producer before", move |client| client.init_transactions(timeout));
+        let begun = producer
+            .blocking("failed to initialize transactions and fence the previous producer", move |client| {
+                client.init_transactions(timeout)
+            });
         let ready = match begun.await {
             Ok(()) => producer.refresh_topics(timeout).await,
             Err(error) => Err(error),
@@ -43,7 +45,7 @@ impl Producer {
     /// # Errors
     /// This producer must be retired.
     pub async fn begin(&self) -> Result<(), Error> {
-        self.blocking("begin a transaction", |client| client.begin_transaction()).await
+        self.blocking("failed to begin a transaction", |client| client.begin_transaction()).await
     }
 
     /// Commits. After an error the batch is visible or will never be; the next producer of the id knows.
@@ -51,7 +53,8 @@ impl Producer {
     /// # Errors
     /// This producer must be retired.
     pub async fn commit(&self, timeout: Duration) -> Result<(), Error> {
-        self.blocking("commit a transaction", move |client| client.commit_transaction(timeout)).await
+        self.blocking("failed to commit a transaction", move |client| client.commit_transaction(timeout))
+            .await
     }
 
     /// Aborts: nothing of the transaction is ever visible.
@@ -59,7 +62,7 @@ impl Producer {
     /// # Errors
     /// This producer must be retired.
     pub async fn abort(&self, timeout: Duration) -> Result<(), Error> {
-        self.blocking("abort a transaction", move |client| client.abort_transaction(timeout)).await
+        self.blocking("failed to abort a transaction", move |client| client.abort_transaction(timeout)).await
     }
 
     /// These calls of the client block, some until all that it has to report is taken in.

@@ -65,7 +65,9 @@ impl Changes {
             };
             let silent = |_| Err(Error::Silent(options.connect_timeout));
             match tokio::time::timeout(options.connect_timeout, begin).await.unwrap_or_else(silent) {
-                Err(error) if more => tracing::debug!(%error, "the log is looked for at the next server"),
+                Err(error) if more => {
+                    tracing::debug!(%error, "failed to start replication; trying the next server")
+                }
                 begun => break begun?,
             }
             server += 1;
@@ -199,7 +201,7 @@ impl Changes {
     /// confirmed, which costs nothing: where we are stands in the database, too.
     pub async fn close(mut self) {
         if let Err(error) = self.client.shutdown().await {
-            tracing::debug!(%error, "stream ended");
+            tracing::debug!(%error, "failed to close the replication stream");
         }
     }
 }

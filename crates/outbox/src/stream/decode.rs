@@ -111,12 +111,12 @@ pub(super) fn relation(data: &Bytes) -> Result<(u32, Option<Columns>), Error> {
         });
         Some((id, name, columns.collect::<Option<_>>()?))
     };
-    let (id, name, columns) = read(&mut rest).ok_or(Error::Decode("relation"))?;
+    let (id, name, columns) = read(&mut rest).ok_or(Error::Decode("malformed Relation message"))?;
     if name != "outbox" {
         return Ok((id, None));
     }
     let find = |name| columns.iter().position(|column| column == name);
-    let position = |name| find(name).ok_or(Error::Decode("a column is not there"));
+    let position = |name| find(name).ok_or(Error::Decode("a column is missing"));
     let columns = Columns {
         count: columns.len(),
         id: position("id")?,
@@ -140,23 +140,23 @@ pub(super) fn relation_of(data: &Bytes) -> Option<u32> {
 
 /// Reads an Insert message of transaction `xid`.
 pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change, Error> {
-    let values = values(&data, columns.count).ok_or(Error::Decode("insert"))?;
+    let values = values(&data, columns.count).ok_or(Error::Decode("malformed Insert message"))?;
     let value = |column: usize| {
-        values.get(column).cloned().flatten().ok_or(Error::Decode("a value is null, or not sent"))
+        values.get(column).cloned().flatten().ok_or(Error::Decode("a value is null or was not sent"))
     };
     let text = |range: Range<usize>| match data.get(range.clone()).map(str::from_utf8) {
         Some(Ok(_)) => Ok(range),
-        _ => Err(Error::Decode("a text that is not UTF-8")),
+        _ => Err(Error::Decode("a text value is not UTF-8")),
     };
     let number = |column| {
         let bytes = data.get(value(column)?).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(i64::from_be_bytes).ok_or(Error::Decode("a number of another size"))
+        bytes.map(i64::from_be_bytes).ok_or(Error::Decode("a number has an unexpected size"))
     };
     // Its format's version comes first.
     let json = |column| {
         let range = value(column)?;
         if data.get(range.start) != Some(&1) {
-            return Err(Error::Decode("jsonb of another version"));
+            return Err(Error::Decode("unsupported jsonb version"));
         }
         text(range.start + 1..range.end)
     };
@@ -171,7 +171,7 @@ pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change,
         created_at: EPOCH + Duration::microseconds(number(columns.created_at)?),
         xid,
         settled: columns.settled.iter().any(|column| matches!(values.get(*column), Some(Some(_)))),
-        event_id: event_id.ok_or(Error::Decode("an event_id that is none"))?,
+        event_id: event_id.ok_or(Error::Decode("invalid event_id"))?,
         aggregate_id: text(value(columns.aggregate_id)?)?,
         topic: text(value(columns.topic)?)?,
         payload,

@@ -155,7 +155,7 @@ impl Keeper {
             by_login(&self.client, "select pg_terminate_backend($1, 5000)", &[&pid]).await?;
         }
         if begin == Begin::NewSlot {
-            tracing::error!(slot = found.slot_name, "the replication slot cannot be read and is made anew");
+            tracing::error!(slot = found.slot_name, "the replication slot cannot be read; recreating it");
             drop_slot(&self.client, false).await?;
             found.slot = SlotState::Missing;
         }
@@ -286,7 +286,7 @@ impl Keeper {
 pub(super) fn leave_slot(dropped: Result<bool, Error>) -> Result<(), Error> {
     match dropped {
         Err(Error::Session(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-            let what = "this login may not drop a replication slot that nobody reads, and that keeps the log";
+            let what = "permission denied to drop the unused replication slot, which still retains WAL";
             tracing::warn!(error = telemetry::chain(&error), "{what}");
             Ok(())
         }

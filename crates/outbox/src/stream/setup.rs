@@ -63,16 +63,19 @@ impl Found {
             return not(what, "set wal_level = logical and restart the server".to_owned());
         }
         if !self.may_replicate {
-            let fix = format!("as an administrator: ALTER ROLE \"{}\" REPLICATION", self.user);
-            return not(format!("the user {} may not replicate", self.user), fix);
+            let fix = format!("as an administrator, run ALTER ROLE \"{}\" REPLICATION", self.user);
+            return not(format!("the user {} lacks the REPLICATION attribute", self.user), fix);
         }
         if let Some(lacks) = self.publication_lacks {
             let what = format!("the publication {PUBLICATION} {lacks}");
-            return not(what, "as the table's owner: outbox-publisher setup-cdc".to_owned());
+            return not(what, "run outbox-publisher setup-cdc as the table's owner".to_owned());
         }
         if let SlotState::Foreign(whose) = &self.slot {
             let what = format!("the replication slot {} is {whose}", self.slot_name);
-            return not(what, "drop it, or give its owner another name".to_owned());
+            return not(
+                what,
+                "drop the slot, or configure the application that uses it with another slot name".to_owned(),
+            );
         }
         Ok(())
     }
@@ -101,7 +104,7 @@ pub async fn check(client: &Client) -> Result<Found, Error> {
     let publication = client.query_opt(PUBLISHED, &[&PUBLICATION]).await?;
     let publication_lacks = match publication {
         None => Some("is missing"),
-        Some(row) if !row.try_get::<_, bool>(2)? => Some("does not hold the table outbox"),
+        Some(row) if !row.try_get::<_, bool>(2)? => Some("does not include the table outbox"),
         Some(row) if !row.try_get::<_, bool>(0)? => Some("must publish inserts and nothing else"),
         Some(row) if !row.try_get::<_, bool>(1)? => Some("must have publish_via_partition_root = true"),
         Some(_) => None,
@@ -123,7 +126,10 @@ async fn slot_state(client: &Client, name: &str) -> Result<SlotState, Error> {
     let plugin: Option<String> = row.try_get(0)?;
     let here: Option<bool> = row.try_get(1)?;
     if plugin.as_deref() != Some("pgoutput") || here != Some(true) || row.try_get(2)? {
-        let whose = format!("of another kind (plugin {})", plugin.as_deref().unwrap_or("none"));
+        let whose = format!(
+            "incompatible (plugin {}; expected a permanent pgoutput slot in this database)",
+            plugin.as_deref().unwrap_or("none")
+        );
         return Ok(SlotState::Foreign(whose));
     }
     let status: Option<String> = row.try_get(3)?;
@@ -132,10 +138,10 @@ async fn slot_state(client: &Client, name: &str) -> Result<SlotState, Error> {
         return Ok(SlotState::Making { pid });
     }
     Ok(match (status.as_deref(), confirmed) {
-        (Some("lost") | None, _) => SlotState::Lost(
-            "the server has thrown away log that it needed (max_slot_wal_keep_size)".to_owned(),
-        ),
-        (Some(_), None) => SlotState::Lost("it was never completely made".to_owned()),
+        (Some("lost") | None, _) => {
+            SlotState::Lost("the server removed WAL that the slot needed (max_slot_wal_keep_size)".to_owned())
+        }
+        (Some(_), None) => SlotState::Lost("the slot's creation never finished".to_owned()),
         (Some(_), Some(confirmed)) => SlotState::Usable { confirmed: u64::from(confirmed), active_pid },
     })
 }
@@ -164,7 +170,7 @@ pub(super) async fn make_slot(client: &Client, found: &Found) -> Result<(bool, u
     match &found.slot {
         SlotState::Usable { confirmed, .. } => return Ok((false, *confirmed)),
         SlotState::Lost(why) => {
-            tracing::error!(slot = found.slot_name, why, "the replication slot is lost and made anew");
+            tracing::error!(slot = found.slot_name, why, "the replication slot is lost; recreating it");
             by_login(client, "select pg_drop_replication_slot($1)", &[&found.slot_name]).await?;
         }
         // What somebody was making has ended with him.
@@ -177,8 +183,8 @@ pub(super) async fn make_slot(client: &Client, found: &Found) -> Result<(bool, u
     let failover = if found.version >= 170_000 { ", failover => true" } else { "" };
     let make = format!("select lsn from pg_create_logical_replication_slot($1, 'pgoutput'{failover})");
     let rows = by_login(client, &make, &[&found.slot_name]).await?;
-    let lsn: PgLsn = rows.first().ok_or(Error::Decode("the new slot's position"))?.try_get(0)?;
-    tracing::info!(slot = found.slot_name, %lsn, "replication slot made");
+    let lsn: PgLsn = rows.first().ok_or(Error::Decode("the new slot has no LSN"))?.try_get(0)?;
+    tracing::info!(slot = found.slot_name, %lsn, "created the replication slot");
     Ok((true, u64::from(lsn)))
 }
 
@@ -186,7 +192,7 @@ pub(super) async fn make_slot(client: &Client, found: &Found) -> Result<(bool, u
 /// nobody. Not every system can look for it.
 pub(super) async fn end_with_client(client: &Client) {
     if let Err(error) = client.batch_execute("set client_connection_check_interval = 1000").await {
-        tracing::debug!(%error, "the server does not look whether its client is there");
+        tracing::debug!(%error, "failed to set client_connection_check_interval");
     }
 }
 
@@ -266,9 +272,9 @@ mod tests {
         let foreign = SlotState::Foreign("of another kind".to_owned());
         for (found, what, fix) in [
             (Found { wal_level: "replica".to_owned(), ..good() }, "wal_level is replica", "restart"),
-            (Found { may_replicate: false, ..good() }, "may not replicate", "ALTER ROLE \"publisher\""),
+            (Found { may_replicate: false, ..good() }, "lacks the REPLICATION", "ALTER ROLE \"publisher\""),
             (Found { publication_lacks: Some("is missing"), ..good() }, "is missing", "setup-cdc"),
-            (Found { slot: foreign, ..good() }, "brew_outbox_1 is of another kind", "drop it"),
+            (Found { slot: foreign, ..good() }, "brew_outbox_1 is of another kind", "drop the slot"),
         ] {
             let error = found.usable().unwrap_err().to_string();
             assert!(error.contains(what) && error.contains(fix), "{error}");

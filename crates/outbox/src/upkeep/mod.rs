@@ -89,9 +89,9 @@ fn or_left(
 ) -> Result<bool, tokio_postgres::Error> {
     let Err(error) = done else { return Ok(true) };
     let why = match error.code() {
-        Some(&SqlState::LOCK_NOT_AVAILABLE) => "others hold the table",
-        Some(&SqlState::QUERY_CANCELED) => "it takes too long",
-        Some(&SqlState::T_R_DEADLOCK_DETECTED) => "others wait for each other",
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => "lock timeout",
+        Some(&SqlState::QUERY_CANCELED) => "statement timeout",
+        Some(&SqlState::T_R_DEADLOCK_DETECTED) => "deadlock",
         _ => return Err(error),
     };
     kept.left.push((what.to_owned(), why.to_owned()));

@@ -71,7 +71,7 @@ async fn is_nearly_empty(
     let counted = client.query_one(&count, &[]).await?;
     let (mut rows, unsettled): (i64, i64) = (counted.try_get(0)?, counted.try_get(1)?);
     if unsettled > AT_ONCE {
-        let why = format!("{unsettled} row(s) are not published yet, too many to be moved at once");
+        let why = format!("{unsettled} unpublished row(s) are too many to move in one transaction");
         kept.left.push((DEFAULT.to_owned(), why));
         return Ok(false);
     }
@@ -93,7 +93,7 @@ async fn is_nearly_empty(
         return Ok(false);
     }
     if rows > AT_ONCE {
-        kept.left.push((DEFAULT.to_owned(), format!("{rows} row(s) have come meanwhile")));
+        kept.left.push((DEFAULT.to_owned(), format!("{rows} row(s) were inserted during the move")));
     }
     Ok(rows <= AT_ONCE)
 }

@@ -89,7 +89,7 @@ async fn session_and_stream_are_encrypted_and_checked_as_the_url_says() {
     let empty = write(folder.path(), "empty.crt", "");
     let by_number = &database.url;
     let by_name = &by_number.replace("127.0.0.1", "localhost");
-    let refused = "outbox session";
+    let refused = "outbox database error";
     // The stream's library checks the name where it should not; when it no longer does, docs/decisions/0017 says too
     // much.
     let strict = "replication stream";

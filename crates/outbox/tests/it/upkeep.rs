@@ -216,7 +216,7 @@ async fn a_claim_that_is_open_is_not_disturbed_and_nobody_waits_longer_than_the_
     let claim = claim_all(&mut session).await;
 
     let run = kept(&mut client).await;
-    assert!(run.moved == 0 && run.left.iter().any(|(_, why)| why == "others hold the table"), "{run:?}");
+    assert!(run.moved == 0 && run.left.iter().any(|(_, why)| why == "lock timeout"), "{run:?}");
     write(&client, "0", None, 1).await;
     assert_eq!(mark_all(claim).await, 10);
     assert_eq!(kept(&mut client).await.moved, 11);

@@ -88,7 +88,11 @@ impl Worker {
         let marked = marked?;
         fail::fail_point!("relay-committed", |_| std::process::abort());
         if marked < acknowledged.len() as u64 {
-            tracing::warn!(marked, acknowledged = acknowledged.len(), "rows were marked by somebody else");
+            tracing::warn!(
+                marked,
+                acknowledged = acknowledged.len(),
+                "rows were already marked by another session"
+            );
         }
         match outcome.failure {
             // The bad record is known, and the rest can go on at once.
@@ -180,6 +184,6 @@ pub(crate) async fn ask_for_unknown(
     }
     *asked = Instant::now();
     if let Err(error) = producer.refresh_topics(timeout).await {
-        tracing::warn!(%error, "topics not asked for again");
+        tracing::warn!(%error, "failed to refresh topic metadata");
     }
 }

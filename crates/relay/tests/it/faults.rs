@@ -180,7 +180,7 @@ async fn a_row_is_not_parked_for_a_topic_that_was_hardly_asked_for() {
     relay.drain_once().await.unwrap();
     let client = database.client().await;
     for (changed, parked) in [
-        ("reason = 'its partition takes no writes', attempts = 100", false),
+        ("reason = 'the partition is not accepting writes', attempts = 100", false),
         // While the publishers were away.
         ("attempts = 3", false),
         ("attempts = 100", true),

@@ -125,6 +125,7 @@ async fn a_topic_that_cannot_be_is_parked_and_holds_up_its_aggregate_only() {
     let records = testkit::read(&topic).await;
     let payloads: Vec<&[u8]> = records.iter().map(|record| record.payload.as_slice()).collect();
     assert_eq!(payloads, [b"3"]);
-    let parked = "select count(*) from outbox where parked_at is not null and last_error like '%no topic%'";
+    let parked =
+        "select count(*) from outbox where parked_at is not null and last_error like '%invalid topic name%'";
     assert_eq!(database.number(parked).await, 1);
 }

@@ -32,7 +32,7 @@ pub async fn apply_orders(
     if let Some(accepted) = apply_once(db, consumer, topic, batch, false).await? {
         return Ok(accepted);
     }
-    tracing::debug!("others have changed the stock; the batch is done again with the stock locked first");
+    tracing::debug!("stock changed concurrently; retrying the batch with the stock locked first");
     apply_once(db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
 }
 
@@ -101,7 +101,10 @@ fn rows(
         match answer {
             Some(answer) => rows.push(NewEvent::of(topic, &answer, envelope.trace.clone())?),
             None => {
-                tracing::debug!(order = %event.order_id(), event = envelope.event_type, "changes nothing");
+                tracing::debug!(
+                    order = %event.order_id(), event = envelope.event_type,
+                    "the event does not change the reservation"
+                );
             }
         }
     }

@@ -63,7 +63,7 @@ pub struct Reservation {
 
 /// What cannot be: a confirmation of an order whose stock was never reserved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{order_id} is confirmed, but its stock is {}", .status.as_str())]
+#[error("{order_id} is confirmed, but its reservation is {}", .status.as_str())]
 pub struct NotReserved {
     order_id: OrderId,
     status: Status,

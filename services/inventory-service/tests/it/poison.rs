@@ -33,7 +33,7 @@ fn poison() -> Vec<(&'static str, Order)> {
         ("`outbox-id` is not a decimal number", good().with(header::OUTBOX_ID, "seven")),
         ("`event-id` is not a UUID", good().with(header::EVENT_ID, "seven")),
         ("unknown event type `order.vanished`", good().with(header::EVENT_TYPE, "order.vanished")),
-        ("the payload `order.created`", good().with(header::EVENT_TYPE, "stock.reserved")),
+        ("the payload's type is `order.created`", good().with(header::EVENT_TYPE, "stock.reserved")),
         ("different aggregates", Order { key: "order-8".to_owned(), ..good() }),
         ("different aggregates", good().with(header::AGGREGATE_ID, "order-8")),
     ]

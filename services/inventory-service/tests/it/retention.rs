@@ -29,10 +29,7 @@ async fn settings_that_break_the_law_stop_the_start() {
     let said = String::from_utf8(end.stderr).unwrap();
     assert!(said.contains("`inbox.retention_ms` is 608401000"), "{said}");
     assert!(
-        said.contains(&format!(
-            "`retention.ms` and `segment.ms` of topic `{}`, which are {TOPIC_MS}",
-            shelf.topic
-        )),
+        said.contains(&format!("`retention.ms` and `segment.ms` of topic `{}` ({TOPIC_MS})", shelf.topic)),
         "{said}"
     );
 }

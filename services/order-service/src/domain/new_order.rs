@@ -64,7 +64,10 @@ impl NewOrder {
                 return Err(Invalid::new(format!("lines[{position}].quantity"), problem));
             }
             if !seen.insert(&line.sku) {
-                let problem = format!("`{}` stands in an earlier line; raise its quantity", line.sku);
+                let problem = format!(
+                    "`{}` already appears in an earlier line; increase that line's quantity instead",
+                    line.sku
+                );
                 return Err(Invalid::new(format!("lines[{position}].sku"), problem));
             }
         }
@@ -123,12 +126,12 @@ impl NewOrder {
                 return Err(Invalid::new(field, format!("`{}` is not on the menu", line.sku)));
             };
             if currency.get_or_insert_with(|| item.currency.clone()) != &item.currency {
-                return Err(Invalid::new(field, "is sold in another currency than the lines before"));
+                return Err(Invalid::new(field, "is priced in a different currency than the earlier lines"));
             }
             let sum = item.price_minor.checked_mul(i64::from(line.quantity));
             total = sum
                 .and_then(|sum| total.checked_add(sum))
-                .ok_or_else(|| Invalid::new("lines", "cost more than can be counted"))?;
+                .ok_or_else(|| Invalid::new("lines", "the total price is too large"))?;
             priced.push(events::OrderLine {
                 sku: line.sku,
                 quantity: line.quantity,
@@ -149,7 +152,7 @@ fn check_text(field: &str, text: &str, max_chars: usize) -> Result<(), Invalid> 
     } else if count > max_chars {
         Err(Invalid::new(field, format!("must be at most {max_chars} characters, not {count}")))
     } else if text.chars().any(char::is_control) {
-        Err(Invalid::new(field, "must not hold control characters such as U+0000"))
+        Err(Invalid::new(field, "must not contain control characters such as U+0000"))
     } else {
         Ok(())
     }

@@ -79,7 +79,10 @@ pub enum Input<'e> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// A payment over another amount than the order's.
-    #[error("payment over {found_minor} {found_currency}, but {order_id} is over {total_minor} {currency}")]
+    #[error(
+        "the payment is for {found_minor} {found_currency}, but the total of {order_id} is {total_minor} \
+         {currency}"
+    )]
     Amount {
         /// Which order.
         order_id: OrderId,

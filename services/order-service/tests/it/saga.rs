@@ -213,7 +213,7 @@ async fn the_consumer_applies_answers_and_sets_aside_what_cannot_be() {
     })
     .await;
     let reasons: Vec<&str> = dead.iter().filter_map(|one| one.header(header::DEAD_REASON)).collect();
-    assert!(reasons.iter().any(|reason| reason.contains("payment over 1 EUR")), "{reasons:?}");
+    assert!(reasons.iter().any(|reason| reason.contains("payment is for 1 EUR")), "{reasons:?}");
     assert!(reasons.iter().any(|reason| reason.contains("there is no order `order-99`")), "{reasons:?}");
     shop.close().await;
 }

@@ -67,7 +67,9 @@ async fn who_is_cut_off_from_the_broker_leaves_the_work_to_others() {
         let settings = [("FAILPOINTS", "relay-connect=return"), ("BREW__ADMIN__ADDRESS", admin.as_str())];
         let cut_off = stage.publisher(&settings);
         testkit::until("it to have tried", async || {
-            testkit::asked(&admin, "/readyz").await.filter(|answer| answer.contains("no producer"))
+            testkit::asked(&admin, "/readyz")
+                .await
+                .filter(|answer| answer.contains("producer is unavailable"))
         })
         .await;
         let other = stage.publisher(&[]);

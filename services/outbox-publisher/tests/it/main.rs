@@ -177,7 +177,7 @@ async fn who_has_nothing_to_send_is_ready_when_a_broker_has_answered() {
         // The outbox is looked at, and only then is it asked whether that is enough.
         testkit::until("its outbox to be well", async || {
             let answer = testkit::asked(&admin, "/readyz").await?;
-            let wanted = if ready { "200 OK" } else { "broker: no broker answers" };
+            let wanted = if ready { "200 OK" } else { "broker: no broker is reachable" };
             (answer.contains(wanted) && !answer.contains("relay of")).then_some(())
         })
         .await;

@@ -297,7 +297,7 @@ async fn what_a_stream_needs_is_checked_and_made() {
     let (good, said) = run(&["setup-cdc", "--check"]).await;
     assert!(!good && said.contains("is missing"), "{said}");
     let (good, said) = run(&["setup-cdc"]).await;
-    assert!(good && said.contains("a publisher makes it when it begins"), "{said}");
+    assert!(good && said.contains("a publisher creates it when it starts streaming"), "{said}");
     assert!(run(&["setup-cdc", "--check"]).await.0);
     assert!(outbox::set_mode(&mut client, outbox::Mode::Cdc, decider).await.unwrap());
     let spoil = "alter publication brew_outbox set (publish = 'insert, update')";

@@ -133,10 +133,10 @@ pub enum Impossible {
     #[error("{0} is confirmed, but its payment is {found}", found = .1.as_str())]
     NotAuthorized(OrderId, Status),
     /// An order without an amount.
-    #[error("{0} is over {1}, which cannot be paid")]
+    #[error("{0} has the invalid amount {1}")]
     Amount(OrderId, i64),
     /// The provider refuses to undo.
-    #[error("the provider refuses to undo what it did for {0}: {1}")]
+    #[error("the provider refused to reverse the payment for {0}: {1}")]
     NotUndone(OrderId, String),
 }
 
