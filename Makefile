@@ -23,14 +23,14 @@ help: ## List the targets
 build: ## Build everything
 	@$(CARGO) build --workspace --bins
 
-demo: build ## The whole story with a crash in the middle, on infrastructure of its own
+demo: build ## Crash a publisher and check that no event is lost (uses temporary servers)
 	@$(BREW) demo
 
-trace-demo: build ## One order's trace through all services, out of a Jaeger in Docker or the one that JAEGER_URL names
+trace-demo: build ## Show one order's trace (needs Docker, or JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT)
 	@$(BREW) trace-demo
 
 ALERTS := deploy/prometheus
-alerts: ## Check and test the alerts, by Prometheus' promtool
+alerts: ## Check and test the Prometheus alert rules (needs promtool)
 	@promtool check rules $(ALERTS)/alerts.yml && promtool test rules $(ALERTS)/alerts_test.yml
 
 # Checked without running anything; kubectl renders the overlays.
@@ -38,7 +38,7 @@ MANIFESTS := $(TARGET)/manifests/bin
 $(MANIFESTS)/ready: k8s/check.txt
 	@python3 -m venv $(TARGET)/manifests && $(MANIFESTS)/pip install --quiet -r k8s/check.txt && touch $@
 
-manifests: $(MANIFESTS)/ready ## Check the Dockerfile, docker-compose.yml and every Kubernetes overlay: schemas, house rules, edges
+manifests: $(MANIFESTS)/ready ## Validate the Dockerfile, docker-compose.yml and every Kubernetes overlay
 	@$(MANIFESTS)/hadolint Dockerfile
 	@$(MANIFESTS)/yamllint -c k8s/yamllint.yaml docker-compose.yml k8s deploy
 	@$(MANIFESTS)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml
@@ -47,22 +47,22 @@ manifests: $(MANIFESTS)/ready ## Check the Dockerfile, docker-compose.yml and ev
 # With bugs that can be switched on, for the tests of `brew verify`; no other build has them.
 TESTED := --workspace --features runtime/seeded-bugs
 
-test: ## All tests, on a Postgres and a Kafka of their own
+test: ## Run the main test suite on a temporary Postgres and Kafka
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test --fast --jaeger -- $(CARGO) test $(TESTED)
 
 # BREW_FAULT_SEED gives a run's chances again, BREW_FAULT_ROUNDS takes them more often.
-test-faults: ## Publishers and brokers that are killed, frozen and cut off: what is too long for `make test`
+test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2
 
-pooler: ## The relay behind a PgBouncer in transaction mode, of the version that is installed
+pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile pooler --fast -- $(CARGO) test $(TESTED) --test pooler
 
 # A Python with psycopg; the wheel brings libpq along.
 WRITERS := $(TARGET)/writers
-writers: ## The writers of docs/writers.md in psql, Python and Go, judged by `brew outbox selftest`
+writers: ## Test the psql, Python and Go writers from docs/writers.md
 	@test -x $(WRITERS)/bin/python || python3 -m venv $(WRITERS)
 	@$(WRITERS)/bin/python -c 'import psycopg' 2>/dev/null || $(WRITERS)/bin/pip install --quiet 'psycopg[binary]==3.2.*'
 	@go build -C docs/writers/go -o $(abspath $(WRITERS))/append .
@@ -75,7 +75,7 @@ DEBEZIUM := $(TARGET)/debezium
 $(DEBEZIUM)/ready: deploy/debezium/pom.xml
 	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(DEBEZIUM)) && touch $@
-debezium: $(DEBEZIUM)/ready ## Debezium on an outbox of Brew's, as docs/debezium.md says, beside Brew's publisher
+debezium: $(DEBEZIUM)/ready ## Test Debezium on a Brew outbox (docs/debezium.md)
 	@$(CARGO) build $(TESTED) --bins
 	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) $(BREW) local run --profile debezium --fast -- \
 	    $(CARGO) test $(TESTED) --test debezium
@@ -89,7 +89,7 @@ $(POSTGRES)/$(POSTGRES_VERSION)/ready:
 	@mvn --quiet --batch-mode dependency:copy -DoutputDirectory=$(abspath $(@D)) \
 	    -Dartifact=io.zonky.test.postgres:embedded-postgres-binaries-linux-$(POSTGRES_ARCH):$(POSTGRES_VERSION)
 	@cd $(@D) && python3 -m zipfile -e embedded-*.jar . && tar xf postgres-*.txz && chmod -R a+rX . && touch ready
-failover: $(POSTGRES)/$(POSTGRES_VERSION)/ready ## A primary that is lost, and its standby, while the outbox is published from the log
+failover: $(POSTGRES)/$(POSTGRES_VERSION)/ready ## Test a Postgres failover in CDC mode
 	@$(CARGO) build $(TESTED) --bins
 	@BREW_POSTGRES=system BREW_POSTGRES_BIN=$(abspath $(<D))/bin $(BREW) local run --profile failover --fast -- \
 	    $(CARGO) test $(TESTED) --test failover
@@ -97,107 +97,107 @@ failover: $(POSTGRES)/$(POSTGRES_VERSION)/ready ## A primary that is lost, and i
 up: build ## Start Postgres and Kafka
 	@$(BREW) local up
 
-down: build ## Stop them; the data stays
+down: build ## Stop Postgres and Kafka, and keep their data
 	@$(BREW) local down
 
-reset: build ## Stop them and delete the data
+reset: build ## Stop Postgres and Kafka, and delete their data
 	@$(BREW) local reset
 
-status: build ## Say what runs where
+status: build ## Show the local servers and their addresses
 	@$(BREW) local status
 
-db-init: ## Lab 1: make the databases
+db-init: ## Lab 1: create the databases
 	@$(LAB) db-init
 
-topic-create: ## Lab 2: make the topics
+topic-create: ## Lab 2: create the topics
 	@$(LAB) topic-create
 
 run-service: ## Lab 3: place COUNT orders through gRPC
 	@$(LAB) run-service --count $(COUNT)
 
-db-count: ## How many orders there are
+db-count: ## Count the orders
 	@$(LAB) db-count
 
-outbox-count: ## How many rows the outbox has
+outbox-count: ## Count the rows in order-service's outbox
 	@$(LAB) outbox-count
 
-outbox-pending: ## How many of them are not published
+outbox-pending: ## Count the unpublished rows in order-service's outbox
 	@$(LAB) outbox-pending
 
-chaos-kill-publisher: ## Lab 4: a publisher that dies after the acks of BATCH_SIZE records, before the mark
+chaos-kill-publisher: ## Lab 4: crash a publisher after it sends BATCH_SIZE rows, before it marks them
 	@$(LAB) chaos-kill-publisher $(addprefix --batch-size=,$(BATCH_SIZE)) $(addprefix --delivery=,$(DELIVERY))
 
 run-publisher: ## Lab 5: publish until nothing is pending
 	@$(LAB) run-publisher $(addprefix --batch-size=,$(BATCH_SIZE)) $(addprefix --delivery=,$(DELIVERY))
 
-run-consumer: ## Lab 6: consume until the topic is read to its end
+run-consumer: ## Lab 6: consume the orders topic to its end
 	@$(LAB) run-consumer
 
-dup-count: ## How many events the consumer has applied
+dup-count: ## Count the events that the consumer has applied
 	@$(LAB) dup-count
 
-end-offsets: ## How many records the topic has
+end-offsets: ## Show the end offsets and record count of the orders topic
 	@$(LAB) end-offsets
 
-stack-up: ## The whole stack in Docker, awaited until it is healthy
+stack-up: ## Start the Docker Compose stack and wait until it is healthy
 	@docker compose up --build --wait
 
-stack-demo: ## Orders that end in every way, on that stack; then one trace and everything else is checked
+stack-demo: ## Run the demo on the Compose stack
 	@docker compose run --rm brew demo
 
-stack-down: ## End it and delete its data
+stack-down: ## Stop the Compose stack and delete its data
 	@docker compose --profile '*' down --volumes
 
-stack-test: ## The same, mistreated: every container killed under load, Kafka away; ends with nothing left
+stack-test: ## Test the Compose stack with killed containers and a Kafka outage, then delete it
 	@bash deploy/stack_test.sh
 
 # On whichever cluster kubectl points to; `k8s/k8s.sh help` names the settings.
-k8s-up: ## Build and load the images, apply k8s/overlays/local, wait until all is ready
+k8s-up: ## Build and load the images, apply k8s/overlays/local, and wait until it is ready
 	@bash k8s/k8s.sh up
 
-k8s-demo: ## The demo and the trace's check in the cluster
+k8s-demo: ## Run the demo in the cluster
 	@bash k8s/k8s.sh demo
 
 REPLICAS ?= 4
-k8s-scale: ## Publishers from 1 to REPLICAS and back under load, with rolling updates and pods killed; then verify
+k8s-scale: ## Scale publishers to REPLICAS and back under load, restart and kill pods, then verify
 	@bash k8s/k8s.sh scale $(REPLICAS)
 
-k8s-netpol: $(MANIFESTS)/ready ## Every pair of a pod and a port tried for real, against the table in docs/deploy.md
+k8s-netpol: $(MANIFESTS)/ready ## Test the network policies in the cluster (docs/kubernetes.md)
 	@$(MANIFESTS)/python k8s/netpol_test.py
 
-k8s-down: ## Delete the namespace and all that is in it
+k8s-down: ## Delete the namespace and everything in it
 	@bash k8s/k8s.sh down
 
-shop: build ## The whole shop until Ctrl-C; then `brew order`, `brew stock` and `brew load` from another terminal
+shop: build ## Run all services until Ctrl-C, for use with `brew order`, `brew stock` and `brew load`
 	@$(BREW) shop
 
-storm: ## ORDERS orders with KILLS kills and MISBEHAVE % of provider calls going wrong, then verify
+storm: ## Place ORDERS orders with KILLS crashes and MISBEHAVE % faulty payment calls, then verify
 	@$(CARGO) build --quiet --workspace --bins && $(BREW) storm --orders $(ORDERS) --kills $(KILLS) --misbehave $(MISBEHAVE)
 
-load: ## RATE orders a second for DURATION, optimised build, on a shop of its own (`make up` first); then verify
+load: ## Place RATE orders per second for DURATION, then verify (release build; run `make up` first)
 	@$(CARGO) build --release --workspace --bins && $(TARGET)/release/brew load --shop --rate $(RATE) --duration $(DURATION)
 
 # Options of `brew bench`: BENCH="--repeats 5 --backlog 10000000 --held-snapshot"
 BENCH ?=
-bench: ## Rates, latency and cost beside this machine's ceilings, optimised build, on infrastructure of its own
+bench: ## Measure throughput, latency and resource use (release build; docs/performance.md)
 	@$(CARGO) build --release --workspace --bins && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)
 
-dual-write: build ## The two ways that fail, beside the outbox
+dual-write: build ## Show how a crash breaks dual writes, and how the outbox survives it
 	@$(BREW) dual-write kafka-first && $(BREW) dual-write db-first
 
-verify: ## Read every database, topic and book, and say whether all adds up
+verify: ## Check that the databases, the topics and the payment ledger are consistent
 	@$(CARGO) build --quiet --workspace --bins && $(BREW) verify
 
-fmt: ## Format
+fmt: ## Format the code
 	@$(CARGO) fmt --all
 
-fmt-check: ## Check the format
+fmt-check: ## Check the formatting
 	@$(CARGO) fmt --all --check
 
-lint: ## Clippy, warnings denied
+lint: ## Run Clippy with warnings as errors
 	@$(CARGO) clippy --workspace --all-targets -- -D warnings
 
-tidy: ## Check the arrows and the house rules
+tidy: ## Check the dependencies between crates and the source file rules
 	@$(CARGO) run --quiet --package xtask -- tidy
 
 deny: ## Check licences and sources of the dependencies

@@ -6,10 +6,10 @@ use outbox::Decider;
 
 #[derive(Args)]
 pub(crate) struct Because {
-    /// Why; written down beside the decision.
+    /// The reason, recorded with the decision. Required for `discard` and `skip-head`.
     #[arg(long, default_value = "")]
     why: String,
-    /// Who decides; written down beside the decision.
+    /// The operator's name, recorded with the decision.
     #[arg(long, env = "USER", default_value = "unknown")]
     by: String,
 }
@@ -22,7 +22,7 @@ impl Because {
     /// Fails where no reason is given.
     pub(crate) fn must_be_told(&self) -> anyhow::Result<()> {
         if self.why.trim().is_empty() {
-            bail!("--why is missing: say why, for whoever looks later");
+            bail!("--why is required: give a reason to record with this decision");
         }
         Ok(())
     }

@@ -10,8 +10,7 @@ use crate::{
     stock, topics, trace, verify,
 };
 
-/// Brew at a terminal: orders, stock, outboxes, local infrastructure, the lab, the demo, the storm and the check of
-/// everything.
+/// Run, operate and test Brew, a coffee shop built on the transactional outbox.
 #[derive(Parser)]
 #[command(name = "brew", version)]
 pub(crate) struct Args {
@@ -23,49 +22,54 @@ pub(crate) struct Args {
 enum Command {
     /// Place, show, watch, list and cancel orders.
     Order(order::OrderArgs),
-    /// One order's way through all services, as Jaeger has it.
+    /// Show an order's trace from Jaeger.
     Trace(trace::Args),
-    /// A shop with Jaeger, one order, and its trace; ends with the check of its shape.
+    /// Start a temporary shop with Jaeger, place one order, then show and check its trace.
     TraceDemo(trace::DemoArgs),
-    /// Show what is on the shelf, or put more there.
+    /// Show or add stock.
     Stock(stock::StockArgs),
-    /// Look at the services' outboxes.
+    /// Inspect and manage the services' outboxes.
     #[command(subcommand)]
     Outbox(outbox::Command),
-    /// Look at records that consumers could not apply, and put them back.
+    /// Inspect, redrive or discard dead letters (records that a consumer could not apply).
     #[command(subcommand)]
     Dlq(dlq::Command),
-    /// Make the topics that are not there: the job of a deployment.
+    /// Create any missing Kafka topics. Run this before the services start.
     Topics(topics::Args),
-    /// Do nothing until SIGTERM: for a pod in which commands are run.
+    /// Sleep until SIGTERM. Keeps a pod alive for `kubectl exec`.
     Wait,
-    /// How many records each partition of each topic has had.
+    /// Show the end offset of each partition of the event and dead letter topics.
     EndOffsets(end_offsets::Args),
-    /// Postgres and Kafka on this machine: with Docker where it runs, without where it does not.
+    /// Manage a local Postgres and Kafka, with or without Docker.
     #[command(subcommand)]
     Local(local::Command),
-    /// One step of the lab at a time, over the real services. Begin with `brew local up`.
+    /// Run one step of the lab (docs/lab.md). Run `brew local up` first.
     #[command(subcommand)]
     Lab(lab::Command),
-    /// The whole story with a crash in the middle, on infrastructure of its own; ends with a verdict. On a stack that
-    /// runs (--order-service): orders that end in every way, and the check of everything.
+    /// Place orders, crash a publisher, and check that each event takes effect exactly once.
+    ///
+    /// The demo starts a temporary Postgres and Kafka. With --order-service, it places orders on a running stack
+    /// instead and crashes nothing.
     Demo(demo::Args),
-    /// The two ways that fail, each with a crash between its two steps, beside the outbox with the same crash.
+    /// Show how a crash breaks a dual write to Postgres and Kafka, and how the outbox survives it.
     DualWrite(dual_write::Args),
-    /// The whole shop, four services and two publishers, until interrupted; prints where it listens.
+    /// Run the four services and two publishers until Ctrl-C, and print the gRPC addresses.
     Shop(shop::Args),
-    /// A steady stream of orders, and a table of latencies.
+    /// Place orders at a fixed rate and report the latency.
     Load(load::Args),
-    /// What the outbox, its relay and a consumer cost and reach beside the machine's ceilings, and whether all was
-    /// correct.
+    /// Measure throughput, latency and resource use (docs/performance.md).
     Bench(bench::Args),
-    /// Many orders at once, with services killed and a provider that misbehaves; then verify.
+    /// Place many concurrent orders, optionally with crashes and payment faults, then run `verify`.
     Storm(shop::StormArgs),
-    /// Read every database, topic and book, and say whether all adds up.
+    /// Check that the databases, the topics and the payment ledger are consistent.
+    ///
+    /// Exit codes: 0 if all invariants hold, 1 if any is broken, 2 if some could not be checked.
     Verify(verify::Args),
-    /// Print a shell's completions. Example: brew completions bash > /etc/bash_completion.d/brew
+    /// Print a shell completion script.
+    ///
+    /// Example: brew completions bash > /etc/bash_completion.d/brew
     Completions {
-        /// For which shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
 }

@@ -17,14 +17,15 @@ use crate::{
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How many orders.
+    /// Number of orders to place before the crash.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     count: u32,
-    /// Rows in the batch that the crash hits; at most as many as orders.
+    /// Number of rows in the batch that the crash interrupts. Must not exceed --count.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     batch_size: u32,
-    /// Where the order-service of a stack that runs listens. Then nothing is brought up and nothing is killed; traces
-    /// are looked at where JAEGER_URL is set, and all is verified where DATABASE_URL and KAFKA_BROKERS are.
+    /// URL of order-service in a running stack. The demo then starts and kills no processes.
+    ///
+    /// It checks one trace if JAEGER_URL is set. It runs `verify` if DATABASE_URL and KAFKA_BROKERS are set.
     #[arg(long, env = "BREW_ORDER_SERVICE")]
     order_service: Option<String>,
 }
@@ -50,7 +51,7 @@ impl Story {
         proves: &'static str,
     ) {
         let (did, good) = (did.into(), seen == *wanted);
-        let saw = if good { seen.to_string() } else { format!("{seen}, wanted {wanted}") };
+        let saw = if good { seen.to_string() } else { format!("{seen}, expected {wanted}") };
         note(format_args!("  {did}: {saw}"));
         self.0.push(Step { did, saw, proves, good });
     }
@@ -71,7 +72,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     verify::show(&findings);
     Ok(conclude(
         &story,
-        "the crash left duplicates in Kafka and exactly one effect in the business; every order came to its end",
+        "the crash left duplicates in Kafka, each event took effect once, and every order finished",
         began,
     ))
 }
@@ -110,29 +111,29 @@ async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<(
         "count outbox rows",
         lab::outbox_count(state).await?,
         &count,
-        "each order and its event are one transaction",
+        "each order commits with its event",
     );
     story.tell(
         "count pending rows",
         lab::outbox_pending(state).await?,
         &count,
-        "placing an order needs no Kafka",
+        "placing an order does not need Kafka",
     );
 
     let crash = lab::chaos_kill_publisher(state, args.batch_size, &lab::Delivery::default(), false).await?;
     let published = crash.starting_with("PUB ") as i64;
-    let how = if crash.crashed && crash.starting_with("CRASH ") == 1 { "dead" } else { "alive" };
+    let how = if crash.crashed && crash.starting_with("CRASH ") == 1 { "crashed" } else { "did not crash" };
     story.tell(
-        format!("kill a publisher after {batch} acks, before the mark"),
+        format!("crash a publisher after {batch} acks"),
         format!("{published} sent, {how}"),
-        &format!("{batch} sent, dead"),
-        "the worst moment to die",
+        &format!("{batch} sent, crashed"),
+        "records are sent before rows are marked",
     );
     story.tell(
         "count pending rows",
         lab::outbox_pending(state).await?,
         &count,
-        "nothing was marked that was not certain",
+        "the interrupted batch is still pending",
     );
 
     let run = lab::run_publisher(state, None, &lab::Delivery::default(), false).await?.must_succeed()?;
@@ -140,7 +141,7 @@ async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<(
         "run a publisher until nothing is pending",
         format!("{} sent", run.starting_with("PUB ")),
         &format!("{count} sent"),
-        "no event is lost; the unmarked ones go again",
+        "no event is lost: pending rows are sent again",
     );
     story.tell("count pending rows", lab::outbox_pending(state).await?, &0, "the outbox is drained");
     story.tell(
@@ -158,14 +159,14 @@ async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<(
         &format!("processed={} inserted={count} skipped={batch}", count + batch),
         "each event takes effect once",
     );
-    story.tell("count applied events", lab::dup_count(state).await?, &count, "exactly one effect an order");
+    story.tell("count applied events", lab::dup_count(state).await?, &count, "exactly one effect per order");
     Ok(())
 }
 
 fn show(story: &Story, setting: &[String]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_header(["", "step", "seen", "what it proves"]);
+    table.set_header(["", "step", "result", "what it proves"]);
     for step in &story.0 {
         table.add_row([if step.good { "✓" } else { "✗" }, &step.did, &step.saw, step.proves]);
     }

@@ -40,7 +40,7 @@ fn show(ends: &[(String, Vec<i64>)]) {
     let partitions = ends.iter().map(|(_, ends)| ends.len()).max().unwrap_or_default();
     let mut table = table();
     let numbers = (0..partitions).map(|number| number.to_string());
-    table.set_header(std::iter::once("topic".to_owned()).chain(numbers).chain(["in all".to_owned()]));
+    table.set_header(std::iter::once("topic".to_owned()).chain(numbers).chain(["total".to_owned()]));
     for (topic, ends) in ends {
         let counts = ends.iter().chain([&ends.iter().sum()]).map(i64::to_string).collect::<Vec<_>>();
         table.add_row(std::iter::once(topic.clone()).chain(counts));

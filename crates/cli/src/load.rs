@@ -34,19 +34,21 @@ const REST: Patience = Patience { whole: Duration::from_secs(300), quiet: Durati
 pub(crate) struct Args {
     #[command(flatten)]
     profile: Profile,
-    /// Where order-service listens.
+    /// URL of order-service.
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051")]
     order_service: String,
-    /// Open a shop on the local Postgres and Kafka for as long as this takes, instead of using one that is open.
+    /// Start a shop on the local Postgres and Kafka for this run, instead of using a running one.
     #[arg(long)]
     shop: bool,
-    /// Orders a second.
+    /// Orders per second.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rate: u32,
-    /// For how long; at most an hour.
+    /// How long to place orders, from 100ms to 1h.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// Do not wait for the orders' ends, and do not verify. Without a local Postgres and Kafka that is so anyway.
+    /// Do not wait for the orders to finish, and skip `verify`.
+    ///
+    /// This is implied unless `brew local up` has run or DATABASE_URL and KAFKA_BROKERS are set.
     #[arg(long)]
     no_verify: bool,
     /// Print JSON, for scripts.
@@ -57,7 +59,7 @@ pub(crate) struct Args {
 fn duration(text: &str) -> Result<Duration, String> {
     match humantime::parse_duration(text) {
         Ok(found) if (Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&found) => Ok(found),
-        Ok(_) => Err("from 100ms to 1h".to_owned()),
+        Ok(_) => Err("must be between 100ms and 1h".to_owned()),
         Err(error) => Err(format!("{error}; for example 30s")),
     }
 }
@@ -78,7 +80,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (seen, took) = send(&args, &address).await?;
     let looked = match &state {
         Some(state) if !args.no_verify => {
-            note("waiting for the orders' ends ...");
+            note("waiting for the orders to finish ...");
             Some(at_rest(state, REST).await?)
         }
         _ => None,
@@ -97,7 +99,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// Places the orders, each at its time.
 async fn send(args: &Args, address: &str) -> anyhow::Result<(Seen, Duration)> {
     let client = OrderServiceClient::connect(address.to_owned()).await.with_context(|| {
-        format!("order-service does not answer at {address} (--order-service, or --shop)")
+        format!("cannot connect to order-service at {address}; set --order-service or use --shop")
     })?;
     let count = (f64::from(args.rate) * args.duration.as_secs_f64()).round().max(1.0) as u64;
     let bar = ProgressBar::new(count);
@@ -198,8 +200,8 @@ async fn place(client: OrderServiceClient<Channel>, number: u64, due: Instant) -
             Ok(Placed { us, turned_away })
         }
         Ok(Err(status)) => Err(said(&status)),
-        Err(_) if last.is_empty() => Err(format!("no answer within {CALL_TIMEOUT:?}")),
-        Err(_) => Err(format!("not taken within {CALL_TIMEOUT:?}: {last}")),
+        Err(_) if last.is_empty() => Err(format!("no response within {CALL_TIMEOUT:?}")),
+        Err(_) => Err(format!("not accepted within {CALL_TIMEOUT:?}: {last}")),
     }
 }
 
@@ -221,16 +223,7 @@ fn report(args: &Args, seen: &Seen, took: Duration, looked: Option<&Looked>) -> 
         return Ok(());
     }
     let mut table = table();
-    table.set_header([
-        "accepted",
-        "turned away",
-        "failed",
-        "per second",
-        "p50 ms",
-        "p90 ms",
-        "p99 ms",
-        "max ms",
-    ]);
+    table.set_header(["accepted", "retries", "failed", "per second", "p50 ms", "p90 ms", "p99 ms", "max ms"]);
     table.add_row([
         latency_us.len().to_string(),
         seen.turned_away.to_string(),
@@ -252,7 +245,7 @@ fn report(args: &Args, seen: &Seen, took: Duration, looked: Option<&Looked>) -> 
             }
             verify::show(findings);
         }
-        None => note("not verified: that takes the local Postgres and Kafka, and no --no-verify"),
+        None => note("not verified: --no-verify is set, or Postgres and Kafka are not configured"),
     }
     Ok(())
 }

@@ -22,10 +22,10 @@ pub(crate) type Client = OrderServiceClient<Traced<Channel>>;
 
 #[derive(Args)]
 pub(crate) struct OrderArgs {
-    /// Where order-service listens.
+    /// URL of order-service.
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051", global = true)]
     order_service: String,
-    /// Print JSON, for scripts: one document, of `watch` one a line.
+    /// Print JSON, for scripts. `watch` prints one document per line.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -34,19 +34,20 @@ pub(crate) struct OrderArgs {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Place an order; prints its id and, if it is traced, where its trace is. Example: brew order place latte=2
-    /// croissant=1
+    /// Place an order and print its id. A traced order also gets a link to its trace.
+    ///
+    /// Example: brew order place latte=2 croissant=1
     Place {
-        /// What and how many: SKU=QUANTITY, or SKU for one.
+        /// Items to order, as SKU=QUANTITY. The quantity defaults to 1.
         #[arg(required = true)]
         lines: Vec<String>,
-        /// Who orders.
+        /// The customer's name.
         #[arg(long, default_value = "me")]
         customer: String,
-        /// What the provider calls the means of payment; tok_declined, tok_timeout_once and others misbehave.
+        /// The payment token. Tokens such as tok_declined and tok_timeout_once simulate failures.
         #[arg(long, default_value = "tok_good")]
         token: String,
-        /// Names this order: the same key again gives the same order back. A new one if not given.
+        /// The idempotency key. Repeating a request with the same key returns the same order. Random by default.
         #[arg(long)]
         key: Option<String>,
         #[command(flatten)]
@@ -54,26 +55,26 @@ enum Command {
     },
     /// Show an order.
     Get {
-        /// order-42
+        /// The order id, for example order-42.
         order_id: String,
     },
-    /// Show an order, and each change of it until it is final.
+    /// Print each change to an order until it is completed or cancelled.
     Watch {
-        /// order-42
+        /// The order id, for example order-42.
         order_id: String,
     },
     /// List orders, newest first.
     List {
-        /// Only this customer's.
+        /// List only this customer's orders.
         #[arg(long, default_value = "")]
         customer: String,
-        /// How many, at most 100.
+        /// Number of orders to list, at most 100.
         #[arg(long, default_value_t = 20)]
         count: i32,
     },
     /// Cancel an order that is not completed.
     Cancel {
-        /// order-42
+        /// The order id, for example order-42.
         order_id: String,
     },
 }
@@ -99,7 +100,7 @@ pub(crate) async fn run(args: OrderArgs) -> anyhow::Result<ExitCode> {
 
 async fn call(args: OrderArgs) -> anyhow::Result<()> {
     let mut client = connect(&args.order_service).await.with_context(|| {
-        format!("order-service does not answer at {} (--order-service)", args.order_service)
+        format!("cannot connect to order-service at {} (--order-service)", args.order_service)
     })?;
     match args.command {
         Command::Place { lines, customer, token, key, jaeger } => {
@@ -108,7 +109,7 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
             let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
             let placed = client.place_order(request).await.map_err(said)?;
             let trace = trace_id(&placed);
-            let order = placed.into_inner().order.context("an answer without an order")?;
+            let order = placed.into_inner().order.context("the response has no order")?;
             line(if args.json { pretty(&as_json(&order)) } else { order.order_id });
             if let Some(id) = trace {
                 note(format_args!("trace: {}", jaeger.link(&id)));
@@ -116,7 +117,7 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
         }
         Command::Get { order_id } => {
             let found = client.get_order(GetOrderRequest { order_id }).await.map_err(said)?.into_inner();
-            show_one(&found.order.context("an answer without an order")?, args.json);
+            show_one(&found.order.context("the response has no order")?, args.json);
         }
         Command::Watch { order_id } => watch(&mut client, order_id, args.json).await?,
         Command::List { customer, count } => {
@@ -131,7 +132,7 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
         Command::Cancel { order_id } => {
             let request = CancelOrderRequest { order_id };
             let cancelled = client.cancel_order(request).await.map_err(said)?.into_inner();
-            show_one(&cancelled.order.context("an answer without an order")?, args.json);
+            show_one(&cancelled.order.context("the response has no order")?, args.json);
         }
     }
     Ok(())
@@ -140,7 +141,7 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
 async fn watch(client: &mut Client, order_id: String, json: bool) -> anyhow::Result<()> {
     let mut changes = client.watch_order(WatchOrderRequest { order_id }).await.map_err(said)?.into_inner();
     while let Some(change) = changes.message().await.map_err(said)? {
-        let order = change.order.context("a change without an order")?;
+        let order = change.order.context("the update has no order")?;
         if json {
             line(as_json(&order));
         } else {
@@ -154,7 +155,7 @@ async fn watch(client: &mut Client, order_id: String, json: bool) -> anyhow::Res
 fn order_line(text: &str) -> anyhow::Result<OrderLine> {
     let (sku, quantity) = text.split_once('=').unwrap_or((text, "1"));
     let Ok(quantity) = quantity.parse() else {
-        bail!("`{text}` is no line of an order; write SKU=QUANTITY, for example latte=2");
+        bail!("invalid order line `{text}`; use SKU=QUANTITY, for example latte=2");
     };
     Ok(OrderLine { sku: sku.to_owned(), quantity })
 }

@@ -14,7 +14,7 @@ use crate::output::line;
 
 #[derive(Args)]
 pub(crate) struct StockArgs {
-    /// Where inventory-service listens.
+    /// URL of inventory-service.
     #[arg(long, env = "BREW_INVENTORY_SERVICE", default_value = "http://127.0.0.1:50052", global = true)]
     inventory_service: String,
     /// Print JSON, for scripts.
@@ -26,13 +26,13 @@ pub(crate) struct StockArgs {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Say how many of each are available (the default).
+    /// Show the available quantity of each SKU (the default).
     List,
-    /// Put more on the shelf.
+    /// Add stock.
     Add {
-        /// What.
+        /// The SKU, for example latte.
         sku: String,
-        /// How many.
+        /// Number of units to add.
         quantity: i32,
     },
 }
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: StockArgs) -> anyhow::Result<ExitCode> {
     let place = args.inventory_service;
     let mut client = InventoryServiceClient::connect(place.clone())
         .await
-        .with_context(|| format!("inventory-service does not answer at {place} (--inventory-service)"))?;
+        .with_context(|| format!("cannot connect to inventory-service at {place} (--inventory-service)"))?;
     let levels = match args.command.unwrap_or(Command::List) {
         Command::List => client.list_stock(ListStockRequest {}).await?.into_inner().levels,
         Command::Add { sku, quantity } => {

@@ -15,18 +15,17 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Where Kafka is: host:port, or several with commas between.
+    /// Kafka bootstrap servers, as a comma-separated list of host:port.
     #[arg(long, env = "KAFKA_BROKERS", default_value = "127.0.0.1:9092")]
     brokers: String,
-    /// Into how many partitions events are spread: `kafka.partitions` of the services and publishers.
+    /// Partitions per topic. Must match `kafka.partitions` in the services and publishers.
     #[arg(long, env = "BREW__KAFKA__PARTITIONS", default_value_t = 6)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: u16,
-    /// Copies of each partition, at most as many as there are brokers. All but one of them must have a record before it
-    /// is acknowledged (min.insync.replicas).
+    /// Replication factor, at most the number of brokers. min.insync.replicas is set to one less, but at least 1.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..=10))]
     replication: i32,
-    /// How long to wait for a broker that is away.
+    /// How long to wait for Kafka to become reachable.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     wait: Duration,
 }

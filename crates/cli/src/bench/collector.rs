@@ -42,7 +42,7 @@ pub(crate) struct Collector {
 impl Collector {
     /// Starts one on a free port of the loopback.
     pub(crate) async fn start() -> anyhow::Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("bind a collector")?;
+        let listener = TcpListener::bind("127.0.0.1:0").await.context("failed to bind a collector")?;
         let url = format!("http://{}", listener.local_addr()?);
         let (count, stop) = (Count::default(), CancellationToken::new());
         let service = TraceServiceServer::new(count.clone());
@@ -57,7 +57,7 @@ impl Collector {
     /// Ends it, after those that send to it, and returns how many spans came.
     pub(crate) async fn close(self) -> anyhow::Result<u64> {
         self.stop.cancel();
-        self.running.await?.context("the collector")?;
+        self.running.await?.context("the span collector failed")?;
         Ok(self.count.0.load(Relaxed))
     }
 }

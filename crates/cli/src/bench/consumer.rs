@@ -144,6 +144,6 @@ async fn check(client: &Client, events: u64) -> anyhow::Result<Check> {
         ..Check::default()
     };
     check.none(events.saturating_sub(reserved), "not reserved");
-    check.none(events.saturating_sub(answers.min(taken)), "without an answer, or without what was taken");
+    check.none(events.saturating_sub(answers.min(taken)), "without a reply event or a stock change");
     Ok(check)
 }

@@ -288,12 +288,12 @@ pub(crate) async fn judge(
     events: u64,
     client: &Client,
 ) -> anyhow::Result<Check> {
-    note("  reading the topic whole ...");
+    note("  checking every record in the topic ...");
     let take = |judge: &mut Judge, record: Received| judge.take(&record);
     let judge = messaging::fold(&ground.kafka()?, topic, READ_TIMEOUT, Judge::of(events), take).await?;
     let mut check = judge.verdict();
-    check.none(u64::try_from(unmarked(client).await?)?, "not marked");
+    check.none(u64::try_from(unmarked(client).await?)?, "not marked as published");
     let written: i64 = client.query_one("select count(*) from outbox", &[]).await?.try_get(0)?;
-    check.none(events.abs_diff(u64::try_from(written)?), "more or fewer rows than were written");
+    check.none(events.abs_diff(u64::try_from(written)?), "missing or extra outbox rows");
     Ok(check)
 }

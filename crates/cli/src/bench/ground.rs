@@ -201,9 +201,9 @@ impl Ground {
             let (name, partitions) = (topic::progress(&self.outbox(part)), topic::PROGRESS_PARTITIONS);
             specs.push(TopicSpec { name, partitions, compacted: true, ..spec });
         }
-        admin::create(&kafka, &specs, TIMEOUT)
-            .await
-            .context("make a topic; the embedded broker cannot, a bench takes Apache Kafka")?;
+        admin::create(&kafka, &specs, TIMEOUT).await.context(
+            "failed to create a topic (the benchmark needs Apache Kafka, not the embedded broker)",
+        )?;
         Ok(name)
     }
 
@@ -215,7 +215,7 @@ impl Ground {
                             'full_page_writes', 'fsync', 'synchronous_commit')
              order by name";
         let rows = client.query(sql, &[]).await?;
-        let processor = CpuInfo::current()?.model_name(0).unwrap_or("of a kind that is not said").to_owned();
+        let processor = CpuInfo::current()?.model_name(0).unwrap_or("unknown CPU model").to_owned();
         let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
         Ok(Setting {
             machine: format!("{cores} cores, {processor}"),

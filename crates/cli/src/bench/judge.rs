@@ -114,9 +114,9 @@ impl Judge {
             out_of_order: self.out_of_order,
             other: Vec::new(),
         };
-        check.none(self.strangers, "of no outbox row");
-        check.none(self.astray, "in a second partition of their aggregate");
-        check.none(self.unlike, "whose header names another aggregate than the key");
+        check.none(self.strangers, "without a matching outbox row");
+        check.none(self.astray, "in a different partition from their aggregate");
+        check.none(self.unlike, "whose aggregate-id header differs from the key");
         check
     }
 }
@@ -163,17 +163,17 @@ mod tests {
         let backwards = verdict(&[("2", "a", 0), ("1", "a", 0), ("3", "b", 1), ("4", "b", 1)]);
         assert_eq!((backwards.out_of_order, backwards.lost, backwards.holds()), (1, 0, false));
         for stranger in ["5", "0", "-1", "x", ""] {
-            assert_eq!(with((stranger, "a", 0)).other, ["1 of no outbox row"]);
+            assert_eq!(with((stranger, "a", 0)).other, ["1 without a matching outbox row"]);
         }
         let astray = verdict(&[("1", "a", 0), ("2", "a", 1), ("3", "b", 1), ("4", "b", 1)]);
-        assert_eq!(astray.other, ["1 in a second partition of their aggregate"]);
+        assert_eq!(astray.other, ["1 in a different partition from their aggregate"]);
     }
 
     #[test]
     fn a_record_must_be_what_its_header_says() {
         let mut judge = Judge::of(1);
         judge.take(&Received { key: b"b".to_vec(), ..record("1", "a", 0) });
-        assert_eq!(judge.verdict().other, ["1 whose header names another aggregate than the key"]);
+        assert_eq!(judge.verdict().other, ["1 whose aggregate-id header differs from the key"]);
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Reading {
 fn cpu_s(pid: i32) -> anyhow::Result<f64> {
     let stat = process::Process::new(pid)
         .and_then(|process| process.stat())
-        .with_context(|| format!("look at process {pid}"))?;
+        .with_context(|| format!("failed to read the CPU time of process {pid}"))?;
     Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
@@ -102,8 +102,8 @@ fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
 pub(crate) fn peak_resident_mb(pid: i32) -> anyhow::Result<f64> {
     let status = process::Process::new(pid)
         .and_then(|process| process.status())
-        .with_context(|| format!("look at process {pid}"))?;
-    Ok(status.vmhwm.context("a process without memory")? as f64 / 1024.0)
+        .with_context(|| format!("failed to read the memory use of process {pid}"))?;
+    Ok(status.vmhwm.context("the process reports no peak memory (VmHWM)")? as f64 / 1024.0)
 }
 
 /// A span that has begun.

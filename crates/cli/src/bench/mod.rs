@@ -1,5 +1,5 @@
 //! What the outbox, its relay and a consumer cost and reach, in one run with the ceilings of the machine.
-//! docs/bench.md says how, and what the figures are worth.
+//! docs/performance.md describes the method and its limits.
 
 mod backlog;
 mod ceilings;
@@ -39,42 +39,45 @@ const WARMUP: u64 = 50_000;
 /// What can be measured.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Measure {
-    /// Drains, and the ceilings.
+    /// Throughput of each publish mode, and of Postgres and Kafka alone.
     Rates,
-    /// Drains without and with tracing.
+    /// Publisher throughput with and without tracing.
     Tracing,
+    /// Time from commit until the event is readable in Kafka.
     Latency,
+    /// Throughput of inventory-service.
     Consumer,
+    /// Cost of the outbox row in the transaction that places an order.
     PlaceOrder,
 }
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Measure this; all if not given. May be repeated.
+    /// Run only this benchmark. Can be repeated. By default, all of them run.
     #[arg(long)]
     only: Vec<Measure>,
-    /// Events a drain.
+    /// Number of events in each throughput round.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1000..=5_000_000))]
     events: u64,
-    /// How many times each rate is measured; the table has the median.
+    /// Number of rounds for each throughput figure. The table shows the median.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     repeats: u32,
-    /// For how long latency is measured, with and without NOTIFY each, after a warm-up of at most 3 s.
+    /// Duration of each latency run (with and without NOTIFY), after a warm-up of at most 3 s.
     #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
     latency: Duration,
-    /// Also drain a backlog of so many events at once; ten million take 30 GB of disk.
+    /// Also publish a backlog of this many events. Ten million events need 30 GB of disk.
     #[arg(long)]
     backlog: Option<u64>,
-    /// Hold a snapshot of Postgres while the backlog is drained.
+    /// Keep a Postgres snapshot open while the backlog is published.
     #[arg(long, requires = "backlog")]
     held_snapshot: bool,
-    /// Before each measured part, wait at most so long for the rest of the machine to be quiet.
+    /// Maximum time to wait for the machine to become idle before each measurement.
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     quiet_wait: Duration,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
-    /// Where bench.json and bench.svg go.
+    /// Output directory for bench.json and bench.svg.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
 }
@@ -88,9 +91,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     ground.clear().await?;
     let figures = measured?;
 
-    std::fs::create_dir_all(&args.out).with_context(|| format!("make {}", args.out.display()))?;
+    std::fs::create_dir_all(&args.out).with_context(|| format!("failed to create {}", args.out.display()))?;
     let json = report::json(&figures)?;
-    std::fs::write(args.out.join("bench.json"), &json).context("write bench.json")?;
+    std::fs::write(args.out.join("bench.json"), &json).context("failed to write bench.json")?;
     plot::draw(&figures, &args.out.join("bench.svg"))?;
     if args.json {
         line(json);
@@ -109,13 +112,13 @@ impl Args {
 
 async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Figures> {
     if cfg!(debug_assertions) {
-        note("this is a debug build: its figures say nothing (`make bench` makes the other)");
+        note("this is a debug build, so its results are not meaningful; `make bench` uses a release build");
     }
     let mut figures = Figures::of(ground.setting().await?);
     note("warming up the broker ...");
     let produce = Produce::open(ground, WARMUP.min(args.events)).await?;
     if args.wants(Measure::Rates) {
-        note("rates ...");
+        note("throughput ...");
         figures.rates = Some(rates(ground, args, produce).await?);
     } else {
         produce.close().await;
@@ -126,7 +129,7 @@ async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Figures> {
     }
     if args.wants(Measure::Latency) {
         // Whichever came first was slower by half: the broker had not compiled yet what small requests take.
-        note("latency, not measured yet ...");
+        note("latency warm-up ...");
         latency::measure(ground, args, Part::Unmeasured).await?;
         note("latency with NOTIFY ...");
         figures.latency.push(latency::measure(ground, args, Part::Notified).await?);
@@ -170,7 +173,8 @@ async fn rates(ground: &Ground, args: &Args, mut produce: Produce<'_>) -> anyhow
         let (check, drained) = drain.close().await?;
         checked.push(Checked::new(check, drained));
     }
-    let [drain, cdc, exactly_once] = checked.try_into().map_err(|_| anyhow::anyhow!("three drains"))?;
+    let [drain, cdc, exactly_once] =
+        checked.try_into().map_err(|_| anyhow::anyhow!("expected results for three publish modes"))?;
     Ok(Rates {
         drain,
         cdc,

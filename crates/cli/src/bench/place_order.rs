@@ -126,7 +126,7 @@ async fn place(db: &DatabaseConnection, row: bool) -> anyhow::Result<Duration> {
         on conflict (idempotency_key) do nothing returning id";
     let fingerprint: Value = vec![0_u8; 32].into();
     let made = query(&tx, order, ["a customer of the bench".into(), key.into(), fingerprint]).await?;
-    let id: i64 = made.first().context("no order was made")?.try_get_by_index(0)?;
+    let id: i64 = made.first().context("the order was not inserted")?.try_get_by_index(0)?;
     let lines = "
         insert into order_lines (order_id, position, sku, quantity, unit_price_minor)
         values ($1, 1, 'latte', 1, 420), ($1, 2, 'mocha', 1, 450)";

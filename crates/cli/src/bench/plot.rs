@@ -37,7 +37,7 @@ fn drains(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
     let end = highest(&lines, |(seconds, _)| *seconds);
     for (name, spans) in ceilings {
         let best = spans.iter().map(super::meter::Span::rate).fold(0.0, f64::max);
-        lines.push((format!("ceiling: {name}"), vec![(0.0, best), (end, best)]));
+        lines.push((format!("baseline: {name}"), vec![(0.0, best), (end, best)]));
     }
     let mut chart = ChartBuilder::on(area)
         .caption("events/s while a backlog is drained", ("sans-serif", 20))
@@ -89,7 +89,7 @@ fn latencies(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
         .configure_mesh()
         .max_light_lines(0)
         .x_labels(4)
-        .x_desc("so many of 100 were as fast, or faster")
+        .x_desc("percentile")
         .y_desc("milliseconds")
         .x_label_formatter(&|rare: &f64| format!("{:.1}", 100.0 * (1.0 - 10_f64.powf(-rare))))
         .draw()?;

@@ -21,7 +21,7 @@ use super::{
 };
 
 const NONE: &str = "-";
-const NOT_OURS: &str = "not ours";
+const NOT_OURS: &str = "n/a";
 
 /// Drains and ceilings.
 #[derive(Serialize)]
@@ -115,21 +115,21 @@ pub(crate) fn json(figures: &Figures) -> anyhow::Result<String> {
 
 pub(crate) fn show(figures: &Figures) {
     figures.setting.lines().iter().for_each(line);
-    line("\ncorrect?");
+    line("\ncorrectness");
     line(correctness(figures));
     let good = figures.hold();
-    let text = if good { "all correct" } else { "NOT CORRECT: what failed has no figures" };
+    let text = if good { "all correct" } else { "NOT CORRECT: results of the failed parts are omitted" };
     line(verdict(text, good));
     if figures.rates.is_some() || figures.consumed().is_some() {
-        line("\nrates: the medians of the quiet rounds; * = in some, others used more than 0.3 cores");
         line(
-            "client: the service, or brew itself; M: a million events; images: of pages, after a checkpoint",
+            "\nthroughput: median of undisturbed rounds; * = other processes used over 0.3 cores in a round",
         );
+        line("client: the service or brew itself; s/M: seconds per million events; FPI: full-page images");
         line(rates(figures));
     }
     if !figures.traced.is_empty() {
         line(
-            "\ntracing: the same drain without and with it, in turns; spans: that came to a collector in brew itself",
+            "\ntracing: throughput with and without tracing, in alternating rounds; brew collects the spans",
         );
         line(traced(figures));
     }
@@ -138,19 +138,19 @@ pub(crate) fn show(figures: &Figures) {
         line(latencies(figures));
     }
     if let Some(cost) = &figures.place_order {
-        line("\nthe outbox row in PlaceOrder: the same statements with and without it, in turns, in SQL");
+        line("\ncost of the outbox row: the SQL statements of PlaceOrder with and without it");
         line(place_order(cost));
     }
     if let Some(flatness) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
-        let others = flatness.span.other_cores.map_or("not known".to_owned(), |cores| format!("{cores:.2}"));
-        line(format_args!("\nbacklog; cores that others used: {others}"));
+        let others = flatness.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));
+        line(format_args!("\nbacklog; cores used by other processes: {others}"));
         line(backlog(figures, flatness));
     }
 }
 
 fn correctness(figures: &Figures) -> Table {
     let mut table = table();
-    table.set_header(["", "events", "lost", "duplicates", "out of order", "else"]);
+    table.set_header(["", "events", "lost", "duplicates", "out of order", "other errors"]);
     for (name, check) in figures.checks() {
         table.add_row([
             name.to_owned(),
@@ -170,15 +170,15 @@ fn rates(figures: &Figures) -> Table {
     table.set_header([
         "",
         "events/s",
-        "of the\nceiling",
+        "vs fetch\nand mark",
         "client\nCPU s/M",
         "Postgres\nCPU s/M",
         "Kafka\nCPU s/M",
-        "all three\nCPU s/M",
+        "total\nCPU s/M",
         "WAL\nB/event",
-        "without\nimages",
+        "WAL less\nFPI",
         "peak\nMB",
-        "others\ncores",
+        "other\ncores",
     ]);
     if let Some(rates) = &figures.rates {
         let ceiling = Summary::of(&rates.fetch_and_mark);
@@ -204,11 +204,11 @@ fn traced(figures: &Figures) -> Table {
     table.set_header([
         "",
         "events/s",
-        "of untraced",
+        "vs untraced",
         "client\nCPU s/M",
-        "spans\nof 100 due",
+        "% of spans\nreceived",
         "peak\nMB",
-        "others\ncores",
+        "other\ncores",
     ]);
     let of = |traced: &Traced| traced.drained.figures.as_ref().map(|drained| Summary::of(&drained.spans()));
     let untraced = figures.traced.iter().find(|traced| traced.percent.is_none()).and_then(of);
@@ -300,7 +300,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 
 fn latencies(figures: &Figures) -> Table {
     let mut table = table();
-    table.set_header(["", "p50", "p95", "p99", "max", "relay\ncores", "peak\nMB", "others\ncores"]);
+    table.set_header(["", "p50", "p95", "p99", "max", "relay\ncores", "peak\nMB", "other\ncores"]);
     for latency in figures.latency.iter().filter_map(|latency| latency.figures.as_ref()) {
         let with = if latency.notify { "with" } else { "without" };
         let name = |what: &str| format!("{}/s {with} NOTIFY: {what}", latency.per_second);
@@ -313,7 +313,7 @@ fn latencies(figures: &Figures) -> Table {
         table.add_row(times(name("commit to readable"), &latency.commit_to_readable, more));
         let none = || [(); 3].map(|()| String::new());
         table.add_row(times(name("schedule to readable"), &latency.scheduled_to_readable, none()));
-        table.add_row(times(name("writer late"), &latency.writer_late, none()));
+        table.add_row(times(name("writer delay"), &latency.writer_late, none()));
     }
     align_numbers(&mut table);
     table
@@ -339,17 +339,17 @@ fn place_order(cost: &Cost) -> Table {
 
 fn backlog(figures: &Figures, flatness: &Flatness) -> Table {
     let mut table = table();
-    table.set_header(["", "events/s", "of the empty start"]);
+    table.set_header(["", "events/s", "vs small backlog"]);
     let empty = figures.drained().map(|drained| Summary::of(&drained.spans()).per_second);
     let mut add = |name: String, rate: f64| {
         let share = empty.map_or(NONE.to_owned(), |empty| format!("{:.0} %", rate / empty * 100.0));
         table.add_row([name, format!("{rate:.0}"), share]);
     };
-    empty.into_iter().for_each(|rate| add("empty start".to_owned(), rate));
+    empty.into_iter().for_each(|rate| add("small backlog".to_owned(), rate));
     let held = if flatness.held_snapshot { ", snapshot held" } else { "" };
     add(format!("{} events{held}", flatness.span.events), flatness.span.rate());
     for (tenth, rate) in (1..).zip(&flatness.tenths) {
-        add(format!("  tenth {tenth}"), *rate);
+        add(format!("  part {tenth} of 10"), *rate);
     }
     align_numbers(&mut table);
     table

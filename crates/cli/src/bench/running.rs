@@ -24,7 +24,8 @@ impl Running {
     pub(crate) fn start(name: &'static str, settings: &[(&str, String)]) -> anyhow::Result<Self> {
         let mut command = lab::service(name)?;
         command.envs(settings.iter().map(|(name, value)| (*name, value.as_str())));
-        let child = command.stdout(Stdio::null()).spawn().with_context(|| format!("start {name}"))?;
+        let child =
+            command.stdout(Stdio::null()).spawn().with_context(|| format!("failed to start {name}"))?;
         Ok(Self { name, child })
     }
 
@@ -36,7 +37,7 @@ impl Running {
     }
 
     pub(crate) fn pid(&self) -> anyhow::Result<i32> {
-        Ok(i32::try_from(self.child.id().with_context(|| format!("{} has ended", self.name))?)?)
+        Ok(i32::try_from(self.child.id().with_context(|| format!("{} has exited", self.name))?)?)
     }
 
     /// Stops it where it stands, until it is to [go on](Self::go_on).
@@ -49,13 +50,13 @@ impl Running {
     }
 
     fn signal(&self, what: Signal) -> anyhow::Result<()> {
-        signal(self.pid()?, what).with_context(|| format!("signal {}", self.name))
+        signal(self.pid()?, what).with_context(|| format!("failed to signal {}", self.name))
     }
 
     /// Fails if it has ended.
     pub(crate) fn must_run(&mut self) -> anyhow::Result<()> {
         match self.child.try_wait()? {
-            Some(end) => bail!("{} ended with {end}", self.name),
+            Some(end) => bail!("{} exited with {end}", self.name),
             None => Ok(()),
         }
     }
@@ -66,7 +67,7 @@ impl Running {
         self.signal(Signal::SIGTERM)?;
         let end = self.child.wait().await?;
         if !end.success() {
-            bail!("{} ended with {end}", self.name);
+            bail!("{} exited with {end}", self.name);
         }
         Ok(resident_mb)
     }
@@ -81,9 +82,9 @@ pub(crate) fn signal(pid: i32, signal: Signal) -> anyhow::Result<()> {
 pub(crate) async fn migrate(name: &str, arguments: &[&str], setting: (&str, String)) -> anyhow::Result<()> {
     let mut command = lab::service(name)?;
     command.args(arguments).env(setting.0, setting.1).stdout(Stdio::null());
-    let end = command.status().await.with_context(|| format!("run {name}"))?;
+    let end = command.status().await.with_context(|| format!("failed to run {name}"))?;
     if !end.success() {
-        bail!("{name} {} ended with {end}", arguments.join(" "));
+        bail!("{name} {} exited with {end}", arguments.join(" "));
     }
     Ok(())
 }

@@ -34,42 +34,42 @@ const CASES: [Case; 6] = [
         lines: &[("latte", 1), ("croissant", 1)],
         token: "tok_good",
         end: "completed",
-        proves: "both answers good: captured and committed",
+        proves: "payment is captured and stock is committed",
     },
     Case {
-        what: "six panettoni, of five",
+        what: "six panettoni with five in stock",
         lines: &[("espresso", 1), ("panettone", 6)],
         token: "tok_good",
         end: "cancelled (out_of_stock)",
-        proves: "no stock: the money is let go",
+        proves: "the payment is released",
     },
     Case {
-        what: "a card that is declined",
+        what: "a declined card",
         lines: &[("mocha", 2)],
         token: "tok_declined",
         end: "cancelled (payment_declined)",
-        proves: "no money: the stock goes back",
+        proves: "the stock is released",
     },
     Case {
-        what: "a provider that charges and never replies",
+        what: "the provider charges, then times out",
         lines: &[("flat-white", 1)],
         token: "tok_timeout_once",
         end: "completed",
-        proves: "same key, same bytes: charged once",
+        proves: "a retry after a timeout charges only once",
     },
     Case {
-        what: "a provider that charges and says 500",
+        what: "the provider charges, then returns 500",
         lines: &[("americano", 3)],
         token: "tok_500_after_once",
         end: "completed",
-        proves: "the same",
+        proves: "a retry after an error charges only once",
     },
     Case {
-        what: "a hold that cannot be captured",
+        what: "a payment that fails at capture",
         lines: &[("cappuccino", 1)],
         token: "tok_capture_declined",
         end: "cancelled (capture_failed)",
-        proves: "undone after it was confirmed",
+        proves: "a confirmed order can be compensated",
     },
 ];
 
@@ -130,27 +130,27 @@ pub(super) fn tell_ends(orders: &[Ordered], story: &mut Story) {
 pub(super) async fn check_all(state: &State, story: &mut Story) -> anyhow::Result<Vec<Finding>> {
     let (_, findings) = at_rest(state, REST).await?;
     let broken = findings.iter().filter(|finding| !finding.holds()).count();
-    story.tell("read every database, topic and book", broken, &0, "stock and money add up (below)");
+    story.tell("count failed invariant checks", broken, &0, "stock and money add up (see below)");
     Ok(findings)
 }
 
 /// Opens the shop, tells how each order ended, and returns what an independent look at everything found.
 pub(super) async fn tell(state: &State, story: &mut Story) -> anyhow::Result<Vec<Finding>> {
-    note("  opening the shop: five services, two publishers");
+    note("  starting the shop: four services and two publishers");
     let mut shop = shop::open(state, 0).await?;
     let address = format!("http://{}", shop.orders);
     let (orders, killed) = tokio::join!(place_all(&address), shop.kill(PUBLISHER));
     let orders = orders?;
     story.tell(
-        "kill one of two publishers meanwhile",
+        "kill one of the two publishers",
         killed?,
         &"outbox-publisher",
-        "the other takes its shards",
+        "the other publisher takes over its shards",
     );
     tell_ends(&orders, story);
     let findings = check_all(state, story).await?;
     shop.close().await?;
     let left = lab::outbox_pending(state).await?;
-    story.tell("count pending rows", left, &0, "nothing is left over");
+    story.tell("count pending rows", left, &0, "every event was published");
     Ok(findings)
 }

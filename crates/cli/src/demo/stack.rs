@@ -40,7 +40,7 @@ pub(super) async fn run(order_service: &str) -> anyhow::Result<ExitCode> {
         note("not verified: DATABASE_URL and KAFKA_BROKERS are not set");
     }
     links(jaeger.as_ref(), &orders);
-    Ok(conclude(&story, "every order came to its end", began))
+    Ok(conclude(&story, "every order finished", began))
 }
 
 /// The waterfall of one order, with the check of its shape.
@@ -52,9 +52,9 @@ async fn trace_one(
 ) -> anyhow::Result<()> {
     note(format_args!("  brew trace {} --check", ordered.order_id));
     let good = trace::show_checked(&ordered.order_id, jaeger, SPANS, began.elapsed()).await?;
-    let seen = if good { "one trace, one root" } else { "not as it should be" };
-    let did = format!("look at the trace of {}", ordered.order_id);
-    story.tell(did, seen, &"one trace, one root", "every service and every event is in it");
+    let seen = if good { "one trace, one root" } else { "missing or malformed trace" };
+    let did = format!("check the trace of {}", ordered.order_id);
+    story.tell(did, seen, &"one trace, one root", "the trace covers every service and event");
     Ok(())
 }
 

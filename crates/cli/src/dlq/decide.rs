@@ -22,16 +22,16 @@ const CHUNK: usize = 500;
 pub(crate) struct Decision {
     #[command(flatten)]
     which: Which,
-    /// Of this aggregate only, for example order-42; any number of times.
+    /// Select the dead letters of this aggregate, for example order-42. Can be repeated.
     #[arg(long, conflicts_with = "all")]
     key: Vec<String>,
-    /// Where the letters stand, as `list` says: partition:offset. Needs --topic.
+    /// Positions of the dead letters (partition:offset), as shown by `list`. Requires --topic.
     #[arg(requires = "topic", required_unless_present_any = ["all", "key"], conflicts_with_all = ["all", "key"])]
     at: Vec<String>,
-    /// Every dead letter about which nobody has decided yet.
+    /// Select every dead letter that has not been redriven or discarded.
     #[arg(long)]
     all: bool,
-    /// Say what would be done, and do nothing.
+    /// Show what would be done without changing anything.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -56,11 +56,11 @@ impl Decision {
         for at in &self.at {
             let found = trays.iter().flat_map(|one| &one.letters);
             if !found.into_iter().any(|letter| spot(&letter.received.place()) == *at) {
-                bail!("there is no dead letter at {at}, or somebody has decided about it (`brew dlq list`)");
+                bail!("no unresolved dead letter at {at}; see `brew dlq list`");
             }
         }
         if trays.iter().all(|one| one.letters.is_empty()) {
-            note("no dead letter waits for a decision");
+            note("no unresolved dead letters match");
         }
         Ok(trays)
     }
@@ -75,7 +75,7 @@ impl Decision {
             let letter = LetterAt { place: &place, origin, first_place, event: event.as_ref() };
             inbox::decide(&mut tray.client, tray.consumer, action, letter, self.because.decider())
                 .await
-                .context("write the decision down")?;
+                .context("failed to record the decision")?;
         }
         Ok(())
     }
@@ -114,7 +114,11 @@ async fn send(
     decision.write_down(tray, Action::Redrive, &sent).await?;
     if sent.len() < letters.len() {
         let why = outcome.why().unwrap_or_default();
-        bail!("{} of {} were put back, then: {why}; run it again for the rest", sent.len(), letters.len());
+        bail!(
+            "redrive stopped after {} of {} records: {why}; run the command again for the rest",
+            sent.len(),
+            letters.len()
+        );
     }
     Ok(())
 }
@@ -138,6 +142,6 @@ fn tell(decision: &Decision, what: &str, topic: &str, letters: &[&Letter]) {
     let would = if decision.dry_run { "would " } else { "" };
     for letter in letters {
         let (at, key) = (spot(&letter.received.place()), String::from_utf8_lossy(&letter.received.key));
-        line(format_args!("{would}{what} {topic} {at}, of {key}, from {}", letter.origin));
+        line(format_args!("{would}{what} {topic} {at}, key {key}, from {}", letter.origin));
     }
 }

@@ -24,13 +24,13 @@ pub(super) async fn list(which: &Which, json: bool) -> anyhow::Result<ExitCode> 
         return Ok(ExitCode::SUCCESS);
     }
     if trays.iter().all(|one| one.letters.is_empty()) {
-        note("no dead letter waits for a decision");
+        note("no unresolved dead letters");
     } else {
         show_all(&trays);
     }
     for one in &trays {
         for (aggregate, count) in &one.waiting {
-            note(format_args!("{aggregate} waits at {}, behind {count} dead letter(s)", one.consumer));
+            note(format_args!("{aggregate} is blocked in {} by {count} dead letter(s)", one.consumer));
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -41,14 +41,14 @@ fn show_all(trays: &[Tray]) {
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header([
         "dead letter topic",
-        "at",
+        "position",
         "consumer",
         "key",
         "outbox-id",
         "type",
-        "why",
-        "when",
-        "from",
+        "reason",
+        "failed at",
+        "origin",
     ]);
     for one in trays {
         for letter in &one.letters {
@@ -91,8 +91,8 @@ fn as_json(one: &Tray, letter: &Letter) -> serde_json::Value {
 pub(super) async fn show(profile: &Profile, topic: &str, at: &str, json: bool) -> anyhow::Result<ExitCode> {
     let records = read_all(&kafka(profile)?, topic, TIMEOUT).await?;
     let found = records.into_iter().find(|record| spot(&record.place()) == at);
-    let found = found.with_context(|| format!("nothing stands at {at} of {topic} (partition:offset)"))?;
-    let letter = Letter::read(found).with_context(|| format!("{topic} {at} is no dead letter of Brew's"))?;
+    let found = found.with_context(|| format!("no record at position {at} (partition:offset) in {topic}"))?;
+    let letter = Letter::read(found).with_context(|| format!("{topic} {at} is not a Brew dead letter"))?;
     let headers: Vec<(&str, String)> =
         letter.original_headers().iter().map(|(name, value)| (name.as_str(), text(value))).collect();
     if json {
@@ -105,12 +105,12 @@ pub(super) async fn show(profile: &Profile, topic: &str, at: &str, json: bool) -
         return Ok(ExitCode::SUCCESS);
     }
     let say = |name: &str, value: &str| line(format_args!("{name:<12} {value}"));
-    say("letter", &format!("{topic} {at}, of {}", letter.consumer));
-    say("why", &letter.reason);
-    say("when", &letter.at);
-    say("from", &letter.origin.to_string());
+    say("dead letter", &format!("{topic} {at}, consumer {}", letter.consumer));
+    say("reason", &letter.reason);
+    say("failed at", &letter.at);
+    say("origin", &letter.origin.to_string());
     if letter.first_place != letter.origin {
-        say("first at", &letter.first_place.to_string());
+        say("first origin", &letter.first_place.to_string());
     }
     say("key", &text(&letter.received.key));
     for (name, value) in headers {

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// List the dead letters about which nobody has decided yet.
+    /// List the dead letters that have not been redriven or discarded.
     List {
         #[command(flatten)]
         which: Which,
@@ -34,22 +34,23 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Show one dead letter whole: reason, headers and payload.
+    /// Show a dead letter's reason, headers and payload.
     Show {
         #[command(flatten)]
         profile: Profile,
         /// The dead letter topic.
         topic: String,
-        /// Where it stands in it, as `list` says: partition:offset.
+        /// The position in that topic (partition:offset), as shown by `list`.
         at: String,
         /// Print JSON, for scripts.
         #[arg(long)]
         json: bool,
     },
-    /// Put records back to the topics that they came from, in their order. Their consumer sees them again, and applies
-    /// those that it has not applied.
+    /// Send dead letters back to their original topics, in order.
+    ///
+    /// Consumers skip any event that they have already applied.
     Redrive(decide::Decision),
-    /// Give records up for good, and let their aggregates go on without them.
+    /// Discard dead letters permanently and unblock their aggregates.
     Discard(decide::Decision),
 }
 
@@ -58,10 +59,10 @@ pub(crate) enum Command {
 pub(crate) struct Which {
     #[command(flatten)]
     profile: Profile,
-    /// One consumer's only, for example inventory-service.
+    /// Select only this consumer, for example inventory-service.
     #[arg(long)]
     of: Option<String>,
-    /// One dead letter topic only, for example brew.orders.v1.inventory-service.dlq.
+    /// Select only this dead letter topic, for example brew.orders.v1.inventory-service.dlq.
     #[arg(long)]
     topic: Option<String>,
 }
@@ -96,14 +97,14 @@ impl Which {
                 continue;
             }
             let client = lab::open(&state, database(consumer)?).await?;
-            let settled = decided(&client, &topic).await.context("read decisions")?;
+            let settled = decided(&client, &topic).await.context("failed to read decisions")?;
             let letters = dead_letters(&kafka, &topic, &settled, TIMEOUT).await?;
             let waiting = waiting(&client, consumer, events).await?.into_iter().collect();
             trays.push(Tray { topic, consumer, client, letters, others: BTreeSet::new(), waiting });
         }
         if trays.is_empty() {
             let known = lab::CONSUMERS.map(|(events, consumer)| topic::dead_letter(events, consumer));
-            bail!("there is no such dead letter topic; there are {}", known.join(", "));
+            bail!("no dead letter topic matches; the topics are {}", known.join(", "));
         }
         Ok(trays)
     }
@@ -114,7 +115,7 @@ fn database(consumer: &str) -> anyhow::Result<&'static str> {
         "order-service" => Ok(lab::ORDERS),
         "inventory-service" => Ok(lab::INVENTORY),
         "payment-service" => Ok(lab::PAYMENTS),
-        other => bail!("the database of {other} is not known"),
+        other => bail!("no database is known for consumer {other}"),
     }
 }
 

@@ -18,9 +18,9 @@ use crate::{
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Way {
-    /// First the event to Kafka, then the order to the database.
+    /// Send the event to Kafka, then store the order in Postgres.
     KafkaFirst,
-    /// First the order to the database, then the event to Kafka.
+    /// Store the order in Postgres, then send the event to Kafka.
     DbFirst,
 }
 
@@ -35,9 +35,9 @@ impl Way {
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// In which order the two are told.
+    /// The order of the two writes.
     way: Way,
-    /// Be the writer: this database and these brokers, then die between the two steps.
+    /// Internal: act as the writer on this database, and crash between the two writes.
     #[arg(long, hide = true, requires = "brokers")]
     database: Option<String>,
     #[arg(long, hide = true, requires = "database")]
@@ -78,10 +78,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let good = naive == wanted(args.way) && outbox == OUTBOX;
     let text = match (good, args.way) {
         (true, Way::KafkaFirst) => {
-            "kafka-first sold what nobody ordered; the outbox lost nothing and invented nothing"
+            "kafka-first reserved stock for an order that does not exist; the outbox stayed consistent"
         }
-        (true, Way::DbFirst) => "db-first forgot an order; the outbox lost nothing and invented nothing",
-        (false, _) => "the lesson did not come out as it is told",
+        (true, Way::DbFirst) => "db-first stored an order but lost its event; the outbox stayed consistent",
+        (false, _) => "the counts differ from the expected result",
     };
     line(verdict(text, good));
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -100,15 +100,15 @@ const OUTBOX: Sight = Sight { orders: 1, events: 2, reservations: 1, lost: 0, ph
 async fn tell(state: &State, way: Way) -> anyhow::Result<(Sight, Vec<String>, Sight)> {
     lab::db_init(state).await?;
     lab::topic_create(state).await?;
-    note(format_args!("  {}: one order, and the writer dies between its two steps", way.name()));
+    note(format_args!("  {}: placing one order; the writer crashes between its two writes", way.name()));
     die_between(state, way).await?;
     lab::run_consumer(state, false).await?.must_succeed()?;
     let (naive, examples) = look(state).await?;
 
-    note("  outbox: one order, and the publisher dies between its two steps");
+    note("  outbox: placing one order; the publisher crashes between sending and marking the row");
     lab::run_service(state, 1).await?;
     if !lab::chaos_kill_publisher(state, 1, &lab::Delivery::default(), false).await?.crashed {
-        bail!("the publisher did not die");
+        bail!("the publisher did not crash as expected");
     }
     lab::run_publisher(state, None, &lab::Delivery::default(), false).await?.must_succeed()?;
     lab::run_consumer(state, false).await?.must_succeed()?;
@@ -123,8 +123,8 @@ async fn die_between(state: &State, way: Way) -> anyhow::Result<()> {
         .args(["dual-write", way.name(), "--database", &database, "--brokers", state.brokers()?])
         .status()
         .await
-        .context("start the writer")?;
-    if end.signal() == Some(Signal::SIGABRT as i32) { Ok(()) } else { bail!("the writer ended with {end}") }
+        .context("failed to start the writer")?;
+    if end.signal() == Some(Signal::SIGABRT as i32) { Ok(()) } else { bail!("the writer exited with {end}") }
 }
 
 /// Looks at everything; with what verify finds lost or invented.
@@ -148,7 +148,7 @@ async fn look(state: &State) -> anyhow::Result<(Sight, Vec<String>)> {
 
 fn show(way: Way, naive: Sight, examples: &[String], outbox: Sight) {
     let mut table = table();
-    table.set_header(["dies between its steps", "orders", "events", "reservations", "lost", "phantom"]);
+    table.set_header(["approach", "orders", "events", "reservations", "lost", "phantom"]);
     for (name, sight) in [(way.name(), naive), ("outbox", outbox)] {
         let counts = [sight.orders, sight.events, sight.reservations, sight.lost, sight.phantoms];
         table.add_row(std::iter::once(name.to_owned()).chain(counts.iter().map(usize::to_string)));

@@ -62,7 +62,7 @@ impl Draft {
         let mut producer = Producer::connect(&lab::kafka_options(brokers), "dual-write", TIMEOUT).await?;
         let outcome = producer.send(vec![record], Instant::now() + TIMEOUT).await;
         if outcome.acks.iter().flatten().count() == 0 {
-            bail!("Kafka did not take the event: {outcome:?}");
+            bail!("Kafka did not acknowledge the event: {outcome:?}");
         }
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Draft {
         let (aggregate, topic) = (self.order_id.to_string(), topic::ORDERS);
         let values: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =
             [&self.outbox_id, &aggregate, &topic, &payload, &self.event_id, &event.event_type()];
-        tx.execute(noted, &values).await.context("note the event as sent")?;
+        tx.execute(noted, &values).await.context("failed to record the event as published")?;
         tx.commit().await?;
         Ok(())
     }

@@ -78,8 +78,8 @@ pub(crate) async fn make_topics(
     let found = admin::create(&options(brokers), &specs, TIMEOUT).await?;
     let tell = |(spec, found): (&TopicSpec, Created)| {
         let what = match found {
-            Created::New => "made",
-            Created::Existed => "was there",
+            Created::New => "created",
+            Created::Existed => "already exists",
         };
         format!("{:<42} {} partitions, {what}", spec.name, spec.partitions)
     };

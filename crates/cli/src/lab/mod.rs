@@ -29,25 +29,25 @@ pub(crate) use tables::{
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Make the services' databases and bring them to this version's schema.
+    /// Create the services' databases and run their migrations.
     DbInit,
-    /// Make the topics.
+    /// Create the Kafka topics.
     TopicCreate,
     /// Run order-service and place orders through gRPC.
     RunService {
-        /// How many orders.
+        /// Number of orders to place.
         #[arg(long, default_value_t = 20)]
         count: u32,
     },
-    /// How many orders there are.
+    /// Count the orders.
     DbCount,
-    /// How many rows order-service's outbox has.
+    /// Count the rows in order-service's outbox.
     OutboxCount,
-    /// How many of them are not published.
+    /// Count the unpublished rows in order-service's outbox.
     OutboxPending,
-    /// Run a publisher that dies for real after the acks of its first batch and before the mark.
+    /// Run a publisher that crashes after Kafka acknowledges its first batch, before it marks the rows.
     ChaosKillPublisher {
-        /// Rows a batch.
+        /// Rows per batch.
         #[arg(long, default_value_t = 5)]
         batch_size: u32,
         #[command(flatten)]
@@ -55,7 +55,7 @@ pub(crate) enum Command {
     },
     /// Run a publisher until nothing is pending.
     RunPublisher {
-        /// Rows a batch; the publisher's own default if not given.
+        /// Rows per batch. Defaults to the publisher's own setting.
         #[arg(long)]
         batch_size: Option<u32>,
         #[command(flatten)]
@@ -63,10 +63,11 @@ pub(crate) enum Command {
     },
     /// Run inventory-service until it has read its topic to the end.
     RunConsumer,
-    /// How many events inventory-service has applied.
+    /// Count the events that inventory-service has applied.
     DupCount,
-    /// How far the orders topic has come, per partition and in all, and how many records a reader of what is committed
-    /// meets; a transaction's end takes an offset, too.
+    /// Show the end offsets of the orders topic and its number of committed records.
+    ///
+    /// The totals differ with exactly-once delivery, because transaction markers also use offsets.
     EndOffsets,
 }
 
@@ -85,7 +86,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ChaosKillPublisher { batch_size, delivery } => {
             let run = chaos_kill_publisher(&state, batch_size, &delivery, true).await?;
             if !run.crashed {
-                bail!("the publisher was to die of its crash point, but {}", run.end);
+                bail!("the publisher did not reach its crash point ({})", run.end);
             }
         }
         Command::RunPublisher { batch_size, delivery } => {
@@ -108,5 +109,5 @@ fn print_end_offsets(counts: &[i64]) {
     for (partition, count) in counts.iter().enumerate() {
         line(format_args!("{} partition {partition}: {count:>6}", events::topic::ORDERS));
     }
-    line(format_args!("{} in all:      {:>6}", events::topic::ORDERS, counts.iter().sum::<i64>()));
+    line(format_args!("{} total:       {:>6}", events::topic::ORDERS, counts.iter().sum::<i64>()));
 }

@@ -23,7 +23,7 @@ pub(crate) async fn run_service(state: &State, count: u32) -> anyhow::Result<Str
     let mut service = service::order_service(state)?
         .env("BREW__GRPC__ADDRESS", &address)
         .spawn()
-        .context("start order-service")?;
+        .context("failed to start order-service")?;
     let placed = place(&address, count, &mut service).await;
     stop(service).await?;
     let ids = placed?;
@@ -43,8 +43,8 @@ async fn place(address: &str, count: u32, service: &mut Child) -> anyhow::Result
             idempotency_key: uuid::Uuid::new_v4().to_string(),
             payment_token: String::new(),
         };
-        let placed = client.place_order(request).await.context("place an order")?.into_inner();
-        ids.push(placed.order.context("an answer without an order")?.order_id);
+        let placed = client.place_order(request).await.context("failed to place an order")?.into_inner();
+        ids.push(placed.order.context("the response has no order")?.order_id);
     }
     Ok(ids)
 }
@@ -55,12 +55,12 @@ async fn client(address: &str, service: &mut Child) -> anyhow::Result<OrderServi
         match OrderServiceClient::connect(format!("http://{address}")).await {
             Ok(client) => return Ok(client),
             Err(error) if tokio::time::Instant::now() > deadline => {
-                return Err(error).context("order-service does not answer");
+                return Err(error).context("cannot connect to order-service");
             }
             Err(_) => {}
         }
         if let Some(end) = service.try_wait()? {
-            bail!("order-service ended with {end}");
+            bail!("order-service exited with {end}");
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -71,5 +71,5 @@ async fn stop(mut service: Child) -> anyhow::Result<()> {
         nix::sys::signal::kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGTERM)?;
     }
     let end = service.wait().await?;
-    if end.success() { Ok(()) } else { bail!("order-service ended with {end}") }
+    if end.success() { Ok(()) } else { bail!("order-service exited with {end}") }
 }

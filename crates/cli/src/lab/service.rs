@@ -20,7 +20,7 @@ use super::tables::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, database_url};
 /// How a publisher of order-service's outbox delivers.
 #[derive(clap::Args)]
 pub(crate) struct Delivery {
-    /// What a reader of what is committed meets after a crash: some events twice, or each once.
+    /// The delivery guarantee. With exactly-once, a `read_committed` consumer sees no duplicates after a crash.
     #[arg(long, default_value = "at-least-once", value_parser = ["at-least-once", "exactly-once"])]
     delivery: String,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Run {
 
 impl Run {
     pub(crate) fn must_succeed(self) -> anyhow::Result<Self> {
-        if self.end.success() { Ok(self) } else { bail!("the service ended with {}", self.end) }
+        if self.end.success() { Ok(self) } else { bail!("the service exited with {}", self.end) }
     }
 
     pub(crate) fn starting_with(&self, prefix: &str) -> usize {
@@ -134,7 +134,7 @@ fn publisher(state: &State, delivery: &Delivery) -> anyhow::Result<Command> {
 pub(crate) fn service(name: &str) -> anyhow::Result<Command> {
     let program: PathBuf = std::env::current_exe()?.with_file_name(name);
     if !program.exists() {
-        bail!("{} is not built; `make build` builds it", program.display());
+        bail!("{} is not built; run `make build`", program.display());
     }
     let mut command = Command::new(program);
     command.stdin(Stdio::null()).kill_on_drop(true).env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
@@ -147,8 +147,8 @@ pub(crate) fn service(name: &str) -> anyhow::Result<Command> {
 
 /// Runs a service to its end; prints its lines as they come if `echo`.
 async fn run(command: &mut Command, echo: bool) -> anyhow::Result<Run> {
-    let mut child = command.stdout(Stdio::piped()).spawn().context("start a service")?;
-    let output = child.stdout.take().context("a service without output")?;
+    let mut child = command.stdout(Stdio::piped()).spawn().context("failed to start a service")?;
+    let output = child.stdout.take().context("failed to capture the service's output")?;
     let mut reader = BufReader::new(output).lines();
     let mut lines = Vec::new();
     while let Some(text) = reader.next_line().await? {

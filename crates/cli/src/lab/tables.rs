@@ -63,13 +63,13 @@ async fn number(state: &State, database: &str, query: &'static str) -> anyhow::R
 /// A connection to one of the services' databases.
 pub(crate) async fn open(state: &State, database: &str) -> anyhow::Result<Client> {
     let client = connect(&database_url(state.postgres_url()?, database)?).await;
-    client.with_context(|| format!("database {database}; `make db-init` makes it"))
+    client.with_context(|| format!("cannot connect to database {database} (`make db-init` creates it)"))
 }
 
 /// `url` with another database.
 pub(crate) fn database_url(url: &str, database: &str) -> anyhow::Result<String> {
     let (base, query) = url.split_once('?').unwrap_or((url, ""));
-    let (server, _) = base.rsplit_once('/').context("the Postgres URL names no database")?;
+    let (server, _) = base.rsplit_once('/').context("the Postgres URL has no database name")?;
     let mark = if query.is_empty() { "" } else { "?" };
     Ok(format!("{server}/{database}{mark}{query}"))
 }

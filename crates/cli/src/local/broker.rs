@@ -29,7 +29,7 @@ pub(crate) async fn serve(_: Args) -> anyhow::Result<()> {
 pub(crate) async fn announced(log: &Path, process: &Process) -> anyhow::Result<String> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     loop {
-        let text = std::fs::read_to_string(log).context("read the embedded broker's log")?;
+        let text = std::fs::read_to_string(log).context("failed to read the embedded broker's log")?;
         if let Some(brokers) = text.lines().find_map(|text| text.strip_prefix(PREFIX)) {
             return Ok(brokers.to_owned());
         }

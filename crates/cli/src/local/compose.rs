@@ -17,10 +17,10 @@ pub(crate) async fn usable() -> Result<(), String> {
         return Err("there is no docker-compose.yml in this folder".to_owned());
     }
     if !runs("docker", &["info"]).await {
-        return Err("Docker does not run here".to_owned());
+        return Err("Docker is not available".to_owned());
     }
     if !runs("docker", &["compose", "version"]).await {
-        return Err("Docker has no compose plugin here".to_owned());
+        return Err("the Docker Compose plugin is not installed".to_owned());
     }
     Ok(())
 }
@@ -44,7 +44,7 @@ pub(crate) async fn up<const N: usize>(
         .envs(variables)
         .output()
         .await
-        .context("run docker compose")?;
+        .context("failed to run docker compose")?;
     if !output.status.success() {
         note(String::from_utf8_lossy(&output.stderr).trim());
         // What was made of it must not be in the way of what is tried next.
@@ -56,7 +56,8 @@ pub(crate) async fn up<const N: usize>(
 
 /// Stops one service; its volume stays.
 pub(crate) async fn stop(profile: &Profile, service: &str) -> anyhow::Result<()> {
-    let status = docker(profile, &["stop", service]).output().await.context("run docker compose")?;
+    let status =
+        docker(profile, &["stop", service]).output().await.context("failed to run docker compose")?;
     if !status.status.success() {
         bail!("docker compose stop {service} failed");
     }
@@ -66,7 +67,8 @@ pub(crate) async fn stop(profile: &Profile, service: &str) -> anyhow::Result<()>
 /// Deletes containers and volumes, if there are any.
 pub(crate) async fn delete(profile: &Profile, state: &State) -> anyhow::Result<()> {
     if state.in_docker() {
-        let output = docker(profile, &["down", "--volumes"]).output().await.context("run docker compose")?;
+        let output =
+            docker(profile, &["down", "--volumes"]).output().await.context("failed to run docker compose")?;
         if !output.status.success() {
             bail!("docker compose down --volumes failed");
         }

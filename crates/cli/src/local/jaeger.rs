@@ -13,16 +13,16 @@ use super::{
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Jaeger> {
     match (std::env::var("JAEGER_URL"), std::env::var(OTLP)) {
         (Ok(url), Ok(otlp)) => {
-            reqwest::get(&url).await.context("JAEGER_URL is set, but nobody answers there")?;
+            reqwest::get(&url).await.context("cannot connect to Jaeger at JAEGER_URL")?;
             let what = format!("given by JAEGER_URL and {OTLP}");
             return Ok(Jaeger { url, otlp, what, how: JaegerKind::Given });
         }
-        (Ok(_), Err(_)) => bail!("JAEGER_URL is set, but not {OTLP}: where it takes spans"),
-        (Err(_), Ok(_)) => bail!("{OTLP} is set, but not JAEGER_URL: where its web page is"),
+        (Ok(_), Err(_)) => bail!("JAEGER_URL is set; also set {OTLP} to Jaeger's OTLP endpoint"),
+        (Err(_), Ok(_)) => bail!("{OTLP} is set; also set JAEGER_URL to the URL of the Jaeger UI"),
         (Err(_), Err(_)) => {}
     }
     if let Err(why) = docker {
-        bail!("no Jaeger: {why}, and JAEGER_URL and {OTLP} name none");
+        bail!("cannot start Jaeger: {why}; set JAEGER_URL and {OTLP} to use an existing one");
     }
     note("jaeger: docker compose up ...");
     let ports = [("16686", "BREW_JAEGER_PORT"), ("4317", "BREW_OTLP_PORT")];

@@ -16,11 +16,11 @@ const LOG4J_VERSION: &str = "2.24.3";
 /// The folder with the jars; downloads them the first time.
 pub(crate) async fn get() -> anyhow::Result<PathBuf> {
     let java = tokio::process::Command::new("java").arg("-version").output().await;
-    let java = java.map_err(|_| anyhow::anyhow!("there is no Java"))?;
+    let java = java.map_err(|_| anyhow::anyhow!("Java was not found"))?;
     let major =
-        java_major(&String::from_utf8_lossy(&java.stderr)).context("Java does not tell its version")?;
+        java_major(&String::from_utf8_lossy(&java.stderr)).context("cannot parse the Java version")?;
     if major < 17 {
-        bail!("Java is {major}, and Kafka 4 needs 17");
+        bail!("found Java {major}, but Kafka 4 needs Java 17 or later");
     }
     let root = state::root();
     std::fs::create_dir_all(&root)?;
@@ -29,14 +29,14 @@ pub(crate) async fn get() -> anyhow::Result<PathBuf> {
         return Ok(folder);
     }
     if !runs("mvn", &["--version"]).await {
-        bail!("there is no Maven to bring Kafka's jars");
+        bail!("Maven was not found, so Kafka's jars cannot be downloaded");
     }
     download(&folder).await?;
     Ok(folder)
 }
 
 async fn download(folder: &PathBuf) -> anyhow::Result<()> {
-    note(format_args!("kafka: bringing Apache Kafka {VERSION} by Maven, once ..."));
+    note(format_args!("kafka: downloading Apache Kafka {VERSION} with Maven (first run only) ..."));
     if folder.exists() {
         std::fs::remove_dir_all(folder)?;
     }
@@ -52,10 +52,10 @@ async fn download(folder: &PathBuf) -> anyhow::Result<()> {
         .arg(target)
         .output()
         .await
-        .context("run Maven")?;
+        .context("failed to run Maven")?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stdout);
-        bail!("Maven could not bring Kafka: {}", said.lines().next().unwrap_or_default());
+        bail!("Maven failed to download Kafka: {}", said.lines().next().unwrap_or_default());
     }
     std::fs::write(folder.join("complete"), "")?;
     Ok(())

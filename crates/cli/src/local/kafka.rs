@@ -29,7 +29,7 @@ const MEASURED: &[&str] = &["-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseM
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Kafka> {
     if let Ok(brokers) = std::env::var("KAFKA_BROKERS") {
-        lab::topics(&brokers).await.context("KAFKA_BROKERS is set, but no broker answers there")?;
+        lab::topics(&brokers).await.context("cannot connect to Kafka at KAFKA_BROKERS")?;
         let what = "given by KAFKA_BROKERS".to_owned();
         return Ok(Kafka { brokers, what, how: KafkaKind::Given });
     }
@@ -58,7 +58,7 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
             Err(error) => reasons.push(format!("{error:#}")),
         }
     }
-    bail!("no Kafka: {}", reasons.join("; "))
+    bail!("cannot start Kafka: {}", reasons.join("; "))
 }
 
 pub(crate) async fn stop(profile: &Profile, kafka: &Kafka) -> anyhow::Result<()> {
@@ -78,8 +78,9 @@ pub(crate) async fn refuse_topics_of_others(kafka: &Kafka) -> anyhow::Result<()>
     };
     if let Some(topic) = events::topic::ALL.iter().find(|topic| there.contains_key(**topic)) {
         bail!(
-            "KAFKA_BROKERS names a broker that has topics of a shop ({topic}), which this would use and then \
-             delete: unset it, or delete them if nobody needs them"
+            "the broker at KAFKA_BROKERS already has Brew topics ({topic}), which this command would use \
+             and cleanup would delete; unset KAFKA_BROKERS, or delete the topics if they are no longer \
+             needed"
         );
     }
     Ok(())
@@ -139,7 +140,7 @@ async fn embedded(profile: &Profile) -> anyhow::Result<Kafka> {
     let process = Process::start(&mut command, &log)?;
     let brokers = broker::announced(&log, &process).await?;
     wait(&brokers, &process, &log).await?;
-    let what = "EMBEDDED broker, not Apache Kafka: in memory, proves nothing about durability".to_owned();
+    let what = "EMBEDDED broker, not Apache Kafka: records are kept in memory only".to_owned();
     Ok(Kafka { brokers, what, how: KafkaKind::Process(process) })
 }
 
@@ -149,9 +150,9 @@ fn format_storage(jars: &Path, folder: &Path, properties: &Path) -> anyhow::Resu
         .arg(properties)
         .stdin(Stdio::null())
         .output()
-        .context("run java")?;
+        .context("failed to run java")?;
     if !output.status.success() {
-        bail!("formatting Kafka's storage: {}", String::from_utf8_lossy(&output.stderr).trim());
+        bail!("failed to format Kafka's storage: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(())
 }

@@ -25,30 +25,32 @@ pub(crate) use state::{Profile, State};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Start Postgres and Kafka, and say what was used and why.
+    /// Start Postgres and Kafka, and report how each was started.
     ///
-    /// Postgres: DATABASE_URL if set, else Docker, else the system's binaries.
+    /// Postgres uses the first available of: DATABASE_URL, Docker, the installed binaries.
     ///
-    /// Kafka: KAFKA_BROKERS if set, else Docker, else Apache Kafka's jars (Java 17 and Maven), else an embedded
-    /// broker.
+    /// Kafka uses the first available of: KAFKA_BROKERS, Docker, Apache Kafka's jars (needs Java 17 and Maven), an
+    /// embedded broker.
     ///
-    /// Jaeger (--jaeger): JAEGER_URL with OTEL_EXPORTER_OTLP_ENDPOINT if set, else Docker.
+    /// Jaeger (--jaeger) uses JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT if they are set, otherwise Docker.
     ///
-    /// BREW_POSTGRES=compose|system and BREW_KAFKA=compose|jars|embedded choose by hand; BREW_POSTGRES_BIN names the
-    /// folder of the system's binaries. A broker from jars listens at BREW_KAFKA_PORT; behind a proxy,
-    /// BREW_KAFKA_ADVERTISED=host:port is where it sends its clients.
+    /// To choose explicitly, set BREW_POSTGRES=compose|system or BREW_KAFKA=compose|jars|embedded. BREW_POSTGRES_BIN
+    /// sets the directory of the Postgres binaries. For a broker started from jars, BREW_KAFKA_PORT sets the port and
+    /// BREW_KAFKA_ADVERTISED=host:port sets the advertised listener.
     Up(Profile),
-    /// Stop them; their data stays.
+    /// Stop Postgres and Kafka, and keep their data.
     Down(Profile),
-    /// Stop them and delete their data.
+    /// Stop Postgres and Kafka, and delete their data.
     Reset(Profile),
-    /// Say what runs where.
+    /// Show the local servers and their addresses.
     Status(Profile),
-    /// Start them, run a command with BREW_TEST_POSTGRES and BREW_TEST_KAFKA set, then delete everything.
+    /// Start Postgres and Kafka, run a command, then delete the servers and their data.
     ///
-    /// Ctrl-C ends the command and deletes everything, too.
+    /// The command gets their addresses in BREW_TEST_POSTGRES and BREW_TEST_KAFKA. Ctrl-C stops the command and also
+    /// cleans up.
     ///
-    /// With --jaeger, BREW_TEST_JAEGER and BREW_TEST_OTLP say where one is; tests that want one are not run without.
+    /// With --jaeger, BREW_TEST_JAEGER and BREW_TEST_OTLP are set if Jaeger is available. Tests that need Jaeger are
+    /// skipped otherwise.
     Run {
         #[command(flatten)]
         profile: Profile,
@@ -56,7 +58,7 @@ pub(crate) enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
-    /// Serve as the embedded broker until ended; prints its address.
+    /// Run the embedded broker until interrupted, and print its address.
     #[command(hide = true)]
     Broker(broker::Args),
 }
@@ -125,11 +127,11 @@ pub(crate) async fn with_servers<T>(
 /// Stops what `up` started.
 pub(crate) async fn down(profile: &Profile) -> anyhow::Result<()> {
     let Some(state) = State::load(profile)? else {
-        note("nothing runs");
+        note("no local servers are running");
         return Ok(());
     };
     stop(profile, &state).await?;
-    note("stopped; the data stays (`make reset` deletes it)");
+    note("stopped; the data is kept (`make reset` deletes it)");
     Ok(())
 }
 
@@ -170,7 +172,7 @@ pub(crate) async fn discard(profile: &Profile) -> anyhow::Result<()> {
     }
     let folder = profile.folder();
     if folder.exists() {
-        std::fs::remove_dir_all(&folder).with_context(|| format!("delete {}", folder.display()))?;
+        std::fs::remove_dir_all(&folder).with_context(|| format!("failed to delete {}", folder.display()))?;
     }
     Ok(())
 }
@@ -178,7 +180,7 @@ pub(crate) async fn discard(profile: &Profile) -> anyhow::Result<()> {
 fn status(profile: &Profile) -> anyhow::Result<()> {
     match State::load(profile)? {
         Some(state) => state.describe().into_iter().for_each(line),
-        None => bail!("nothing runs; `make up` starts Postgres and Kafka"),
+        None => bail!("no local servers are running; `make up` starts Postgres and Kafka"),
     }
     Ok(())
 }
@@ -191,7 +193,7 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
         if profile.jaeger {
             match jaeger::start(profile, &compose::usable().await).await {
                 Ok(jaeger) => state.jaeger = Some(jaeger),
-                Err(why) => note(format_args!("not run: trace in Jaeger ({why:#})")),
+                Err(why) => note(format_args!("skipping the tests that need Jaeger ({why:#})")),
             }
             state.save(profile)?;
         }
@@ -208,7 +210,7 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
             .kill_on_drop(true)
             .status()
             .await
-            .with_context(|| format!("run {}", program.to_string_lossy()))
+            .with_context(|| format!("failed to run {}", program.to_string_lossy()))
     })
     .await?;
     Ok(end.code().and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))

@@ -28,7 +28,7 @@ const USER: &str = "brew";
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Postgres> {
     if let Ok(url) = std::env::var("DATABASE_URL") {
-        connect(&url).await.context("DATABASE_URL is set, but Postgres does not answer there")?;
+        connect(&url).await.context("cannot connect to Postgres at DATABASE_URL")?;
         let what = "given by DATABASE_URL".to_owned();
         return Ok(Postgres { url, what, how: PostgresKind::Given });
     }
@@ -68,8 +68,8 @@ pub(crate) async fn refuse_databases_of_others(postgres: &Postgres) -> anyhow::R
     };
     if !there.is_empty() {
         bail!(
-            "DATABASE_URL names a server that has databases of a shop ({}), which this would use and then delete: \
-             unset it, or drop them if nobody needs them",
+            "the server at DATABASE_URL already has Brew databases ({}), which this command would use and \
+             cleanup would drop; unset DATABASE_URL, or drop the databases if they are no longer needed",
             there.join(", ")
         );
     }
@@ -88,7 +88,7 @@ pub(crate) async fn clear(postgres: &Postgres) -> anyhow::Result<()> {
 pub(crate) fn delete(postgres: &Postgres) -> anyhow::Result<()> {
     match &postgres.how {
         PostgresKind::System { data, .. } if data.exists() => {
-            std::fs::remove_dir_all(data).with_context(|| format!("delete {}", data.display()))
+            std::fs::remove_dir_all(data).with_context(|| format!("failed to delete {}", data.display()))
         }
         PostgresKind::System { .. } | PostgresKind::Compose | PostgresKind::Given => Ok(()),
     }
@@ -147,8 +147,9 @@ fn make_cluster(bin: &Path, data: &Path, user: Option<&User>) -> anyhow::Result<
     std::fs::create_dir_all(data)?;
     if let Some(user) = user {
         for path in [data, &password] {
-            chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
-                .with_context(|| format!("give {} to {}", path.display(), user.name))?;
+            chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw())).with_context(|| {
+                format!("failed to change the owner of {} to {}", path.display(), user.name)
+            })?;
         }
     }
     let mut pwfile = std::ffi::OsString::from("--pwfile=");
@@ -159,7 +160,7 @@ fn make_cluster(bin: &Path, data: &Path, user: Option<&User>) -> anyhow::Result<
         .args(["-U", USER, "-A", "scram-sha-256", "--locale=C.UTF-8", "-E", "UTF8", "--no-sync"])
         .arg(pwfile)
         .output()
-        .context("run initdb")?;
+        .context("failed to run initdb")?;
     std::fs::remove_file(&password)?;
     if !output.status.success() {
         std::fs::remove_dir_all(data)?;
@@ -227,7 +228,7 @@ fn data_folder(profile: &Profile) -> anyhow::Result<PathBuf> {
     }
     let outside = std::env::temp_dir().join(format!("brew-{}-{}", profile.profile, std::process::id()));
     note(format_args!(
-        "postgres: its user cannot enter {}, so the data goes to {}",
+        "postgres: the server's user cannot access {}, so the data is stored in {}",
         folder.display(),
         outside.display()
     ));

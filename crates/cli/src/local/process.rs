@@ -23,13 +23,13 @@ pub(crate) struct Process {
 impl Process {
     /// The process that has this id now.
     pub(crate) fn find(pid: i32) -> anyhow::Result<Self> {
-        let began = began(pid).with_context(|| format!("process {pid} is gone"))?;
+        let began = began(pid).with_context(|| format!("process {pid} has exited"))?;
         Ok(Self { pid, began })
     }
 
     /// Starts `command` in a process group of its own (a Ctrl-C here does not reach it), writing to `log`.
     pub(crate) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
-        let file = File::create(log).with_context(|| format!("write {}", log.display()))?;
+        let file = File::create(log).with_context(|| format!("failed to write {}", log.display()))?;
         let program = command.get_program().to_string_lossy().into_owned();
         let child = command
             .stdin(Stdio::null())
@@ -37,7 +37,7 @@ impl Process {
             .stderr(file)
             .process_group(0)
             .spawn()
-            .with_context(|| format!("start {program}"))?;
+            .with_context(|| format!("failed to start {program}"))?;
         Self::find(i32::try_from(child.id())?)
     }
 
@@ -61,7 +61,7 @@ impl Process {
     fn send(&self, signal: Signal) -> anyhow::Result<()> {
         if self.alive() {
             nix::sys::signal::kill(Pid::from_raw(self.pid), signal)
-                .with_context(|| format!("signal process {}", self.pid))?;
+                .with_context(|| format!("failed to signal process {}", self.pid))?;
         }
         Ok(())
     }
@@ -84,7 +84,7 @@ fn began(pid: i32) -> Option<u64> {
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
-    socket.bind(([127, 0, 0, 1], 0).into()).context("find a free port")?;
+    socket.bind(([127, 0, 0, 1], 0).into()).context("failed to find a free port")?;
     let port = socket.local_addr()?.port();
     std::mem::forget(socket);
     Ok(port)

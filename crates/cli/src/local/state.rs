@@ -11,13 +11,13 @@ use super::process::Process;
 /// Which set of Postgres and Kafka: sets run side by side and know nothing of each other.
 #[derive(Args, Clone)]
 pub(crate) struct Profile {
-    /// Name of the set.
+    /// Name of the local environment. Each profile has its own Postgres and Kafka.
     #[arg(long, default_value = "lab")]
     pub(crate) profile: String,
-    /// Give up durability for speed; for tests.
+    /// Turn off fsync and other durability settings, for tests. Applies to a Postgres started without Docker.
     #[arg(long)]
     pub(crate) fast: bool,
-    /// Jaeger, too: the one that JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT name, else one in Docker.
+    /// Also start Jaeger in Docker, or use the one at JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long)]
     pub(crate) jaeger: bool,
     /// For measuring: with more memory, code compiled as far as it goes, and no checkpoint in between.
@@ -114,15 +114,16 @@ impl State {
         if !file.exists() {
             return Ok(None);
         }
-        let text = std::fs::read(&file).with_context(|| format!("read {}", file.display()))?;
-        let state = serde_json::from_slice(&text).with_context(|| format!("read {}", file.display()))?;
+        let text = std::fs::read(&file).with_context(|| format!("failed to read {}", file.display()))?;
+        let state =
+            serde_json::from_slice(&text).with_context(|| format!("failed to read {}", file.display()))?;
         Ok(Some(state))
     }
 
     /// What runs, for verbs that need it.
     pub(crate) fn running(profile: &Profile) -> anyhow::Result<Self> {
         Self::found(profile)?.context(
-            "Postgres and Kafka do not run; `make up` starts them, or DATABASE_URL and KAFKA_BROKERS name them",
+            "Postgres and Kafka are not running; run `make up`, or set DATABASE_URL and KAFKA_BROKERS",
         )
     }
 
@@ -151,19 +152,19 @@ impl State {
         // Renamed into place, so that a crash leaves the old state or the new one.
         let (new, file) = (folder.join("state.json.new"), folder.join("state.json"));
         std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
-        std::fs::rename(&new, &file).with_context(|| format!("write {}", file.display()))
+        std::fs::rename(&new, &file).with_context(|| format!("failed to write {}", file.display()))
     }
 
     pub(crate) fn postgres_url(&self) -> anyhow::Result<&str> {
-        Ok(&self.postgres.as_ref().context("Postgres does not run; `make up` starts it")?.url)
+        Ok(&self.postgres.as_ref().context("Postgres is not running; run `make up`")?.url)
     }
 
     pub(crate) fn brokers(&self) -> anyhow::Result<&str> {
-        Ok(&self.kafka.as_ref().context("Kafka does not run; `make up` starts it")?.brokers)
+        Ok(&self.kafka.as_ref().context("Kafka is not running; run `make up`")?.brokers)
     }
 
     pub(crate) fn jaeger(&self) -> anyhow::Result<&Jaeger> {
-        self.jaeger.as_ref().context("Jaeger does not run; `brew local up --jaeger` starts it")
+        self.jaeger.as_ref().context("Jaeger is not running; run `brew local up --jaeger`")
     }
 
     /// Whether anything is in Docker.

@@ -11,7 +11,7 @@ use super::Which;
 
 pub(super) async fn run(which: &Which, outbox_id: i64, json: bool) -> anyhow::Result<ExitCode> {
     let Some(found) = ::outbox::explain(&mut which.open().await?, outbox_id).await? else {
-        bail!("there is no row {outbox_id}; published rows are pruned after their retention");
+        bail!("outbox row {outbox_id} not found; published rows are pruned after the retention period");
     };
     let advice = found.advice(&which.option());
     if json {
@@ -25,10 +25,10 @@ pub(super) async fn run(which: &Which, outbox_id: i64, json: bool) -> anyhow::Re
         return Ok(ExitCode::SUCCESS);
     }
     let say = |name: &str, value: &str| line(format_args!("{name:<12} {value}"));
-    say("row", &format!("{} of {}, for {}", found.outbox_id, found.aggregate_id, found.topic));
-    say("state", &format!("{}, for {:.1} s", found.state, found.age_ms as f64 / 1000.0));
-    say("shard", &format!("{}; {} row(s) go first", found.shard, found.before));
-    say("held by", found.held_by.as_deref().unwrap_or("nobody now"));
+    say("row", &format!("{}, aggregate {}, topic {}", found.outbox_id, found.aggregate_id, found.topic));
+    say("state", &format!("{}, age {:.1} s", found.state, found.age_ms as f64 / 1000.0));
+    say("shard", &format!("{}; {} row(s) ahead of this one", found.shard, found.before));
+    say("locked by", found.held_by.as_deref().unwrap_or("no replica"));
     if let Some(by) = &found.paused {
         say("paused", by);
     }
@@ -39,8 +39,8 @@ pub(super) async fn run(which: &Which, outbox_id: i64, json: bool) -> anyhow::Re
         say("last error", error);
     }
     if let Some(ms) = found.next_try_in_ms {
-        say("next try", &format!("in {:.1} s", ms.max(0) as f64 / 1000.0));
+        say("next attempt", &format!("in {:.1} s", ms.max(0) as f64 / 1000.0));
     }
-    say("do", &advice);
+    say("advice", &advice);
     Ok(ExitCode::SUCCESS)
 }

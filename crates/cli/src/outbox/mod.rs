@@ -18,19 +18,19 @@ use crate::{
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// How many rows wait in each outbox, since when, and how many are parked.
+    /// Show each outbox's pending rows, the age of the oldest, and its parked rows.
     Status {
         #[command(flatten)]
         profile: Profile,
-        /// Read every row that is kept, which takes minutes where there are many millions: also how many are published
-        /// and discarded, and exactly how many wait.
+        /// Count pending, published and discarded rows exactly. This scans the whole outbox, which takes minutes for
+        /// many millions of rows.
         #[arg(long)]
         count: bool,
         /// Print JSON, for scripts.
         #[arg(long)]
         json: bool,
     },
-    /// List the rows that cannot be sent: parked ones, and those that wait for another try.
+    /// List the rows that failed to publish: parked rows and rows waiting for a retry.
     Parked {
         #[command(flatten)]
         which: Which,
@@ -38,13 +38,13 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Try rows that cannot be sent again, now. Their aggregates go on when they are sent.
+    /// Retry failed rows now. Each aggregate is unblocked once its row is published.
     Redrive(parked::Decision),
-    /// Leave parked rows where they are, and let their aggregates go on without them.
+    /// Leave rows parked, but publish the later events of their aggregates.
     SkipHead(parked::Decision),
-    /// Give rows that cannot be sent up for good, and let their aggregates go on without them.
+    /// Discard failed rows permanently and unblock their aggregates.
     Discard(parked::Decision),
-    /// Say where a row stands, what it waits for, and what to do.
+    /// Show a row's state, what blocks it, and what to do about it.
     Explain {
         #[command(flatten)]
         which: Which,
@@ -54,16 +54,19 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Stop publishing an outbox; what is under way is ended first. Events wait, and none is lost;
-    /// orders that nobody answers are cancelled (`orders.answer_timeout_ms`).
+    /// Pause publishing after the batches in flight have finished.
+    ///
+    /// New events stay in the outbox, and none is lost. Orders that get no reply within `orders.answer_timeout_ms` are
+    /// cancelled.
     Pause(parked::Why),
-    /// Go on publishing.
+    /// Resume publishing.
     Resume(parked::Why),
-    /// Say how an outbox is published from now on: `polling` looks at the table, `cdc` reads the database's log.
-    /// Publishers follow within seconds; nothing is lost, no event overtakes another of its aggregate.
-    #[command(after_help = "Before the first `cdc`: outbox-publisher setup-cdc")]
+    /// Show or set the publish mode.
+    ///
+    /// Publishers switch within seconds. No event is lost, and each aggregate's events stay in order.
+    #[command(after_help = "Run `outbox-publisher setup-cdc` before the first switch to `cdc`.")]
     Mode {
-        /// How; without it, say how it is published now.
+        /// The new mode. Omit it to show the current mode.
         #[arg(value_enum)]
         mode: Option<parked::Way>,
         #[command(flatten)]
@@ -71,8 +74,8 @@ pub(crate) enum Command {
     },
     /// Check an outbox, and a program that writes to it, against the contract (docs/writers.md).
     ///
-    /// For a database of your own, in which no publisher runs: the writer's rows are deleted again, and the table has a
-    /// trigger more for as long as it is run.
+    /// Use a test database with no publisher running. To test a writer, the command adds a temporary trigger to the
+    /// outbox and deletes the writer's rows afterwards.
     #[command(
         after_help = "Example: brew outbox selftest --url postgres://127.0.0.1/shop -- python3 my_writer.py"
     )]
@@ -84,10 +87,10 @@ pub(crate) enum Command {
 pub(crate) struct Which {
     #[command(flatten)]
     profile: Profile,
-    /// Whose outbox; order-service's, if there is no --url either.
+    /// The service that owns the outbox. Defaults to order-service unless --url is set.
     #[arg(long, value_enum)]
     of: Option<Service>,
-    /// An outbox in this database (postgres://user:password@host:port/name); --of goes before it.
+    /// URL of the outbox's database (postgres://user:password@host:port/name). --of takes precedence.
     #[arg(long, env = "BREW_OUTBOX_URL", hide_env_values = true)]
     url: Option<String>,
 }
@@ -135,7 +138,7 @@ impl Which {
 
     async fn open(&self) -> anyhow::Result<Client> {
         match (self.of, &self.url) {
-            (None, Some(url)) => lab::connect(url).await.context("connect to the outbox (--url)"),
+            (None, Some(url)) => lab::connect(url).await.context("failed to connect to the outbox (--url)"),
             (of, _) => of.unwrap_or(Service::Orders).open(&self.profile).await,
         }
     }

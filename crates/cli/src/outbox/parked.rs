@@ -31,13 +31,13 @@ pub(crate) struct Why {
 pub(crate) struct Decision {
     #[command(flatten)]
     why: Why,
-    /// The rows' ids.
+    /// The ids of the outbox rows.
     #[arg(required_unless_present = "all", conflicts_with = "all")]
     outbox_id: Vec<i64>,
-    /// Every row that cannot be sent.
+    /// Select every row that failed to publish.
     #[arg(long)]
     all: bool,
-    /// Say what would be done, and do nothing.
+    /// Show what would be done without changing anything.
     #[arg(long)]
     dry_run: bool,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Decision {
 pub(super) async fn list(which: &Which, json: bool) -> anyhow::Result<ExitCode> {
     let found = ::outbox::parked(&which.open().await?, i64::MIN, LIMIT).await?;
     if found.len() as i64 == LIMIT {
-        note(format_args!("the first {LIMIT}; there may be more"));
+        note(format_args!("showing the first {LIMIT} rows; there may be more"));
     }
     if json {
         let all: Vec<_> = found.iter().map(as_json).collect();
@@ -53,12 +53,12 @@ pub(super) async fn list(which: &Which, json: bool) -> anyhow::Result<ExitCode> 
         return Ok(ExitCode::SUCCESS);
     }
     if found.is_empty() {
-        note("no row is parked, and none waits");
+        note("no rows are parked or waiting for a retry");
         return Ok(ExitCode::SUCCESS);
     }
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_header(["id", "aggregate", "topic", "type", "state", "since", "tries", "behind it", "why"]);
+    table.set_header(["id", "aggregate", "topic", "type", "state", "age", "attempts", "blocked", "reason"]);
     for one in &found {
         table.add_row([
             one.outbox_id.to_string(),
@@ -94,7 +94,7 @@ pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result
         match decide_one(&mut client, action, id, &decision).await {
             // A publisher has sent it meanwhile.
             Err(::outbox::Error::NotParked(_)) if decision.all => {}
-            decided => decided.with_context(|| format!("{} row {id}", action.as_str()))?,
+            decided => decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?,
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -121,14 +121,14 @@ async fn decide_one(
     let decider = decision.why.because.decider();
     let row = ::outbox::decide(client, action, id, decider, decision.dry_run).await?;
     line(format_args!(
-        "{}{} row {id} of {}, {} behind it",
+        "{}{} row {id} of {}, {} row(s) behind it",
         if decision.dry_run { "would " } else { "" },
         action.as_str(),
         row.aggregate_id,
         row.behind
     ));
     if action == Action::Redrive && row.parked && row.behind == 0 {
-        note("  if its aggregate went on without it, it now comes after its successors");
+        note("  if later events of this aggregate were already published, this one arrives out of order");
     }
     Ok(())
 }
@@ -136,17 +136,17 @@ async fn decide_one(
 pub(super) async fn pause(paused: bool, why: &Why) -> anyhow::Result<ExitCode> {
     let mut client = why.which.open().await?;
     let changed = ::outbox::pause(&mut client, paused, why.because.decider()).await?;
-    let state = if paused { "paused" } else { "published" };
-    line(format_args!("{state}{}", if changed { "" } else { ", as before" }));
+    let state = if paused { "paused" } else { "publishing" };
+    line(format_args!("{state}{}", if changed { "" } else { " (unchanged)" }));
     Ok(ExitCode::SUCCESS)
 }
 
 /// How an outbox is published.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum Way {
-    /// By looking at the table.
+    /// Poll the outbox table.
     Polling,
-    /// By reading the database's log.
+    /// Stream the WAL through logical replication.
     Cdc,
 }
 
@@ -161,9 +161,9 @@ pub(super) async fn mode(way: Option<Way>, why: &Why) -> anyhow::Result<ExitCode
         Way::Cdc => ::outbox::Mode::Cdc,
     };
     if mode == ::outbox::Mode::Cdc {
-        note("the stream can begin when the transactions that are open now have ended; publishing goes on");
+        note("CDC can start once the currently open transactions have finished; publishing continues");
     }
     let changed = ::outbox::set_mode(&mut client, mode, why.because.decider()).await?;
-    line(format_args!("{}{}", mode.as_str(), if changed { "" } else { ", as before" }));
+    line(format_args!("{}{}", mode.as_str(), if changed { "" } else { " (unchanged)" }));
     Ok(ExitCode::SUCCESS)
 }

@@ -26,7 +26,7 @@ pub(super) async fn run(profile: &Profile, count: bool, json: bool) -> anyhow::R
     let mut all = Vec::new();
     for service in Service::ALL {
         let name = service.name();
-        let outbox = || format!("outbox of {name}");
+        let outbox = || format!("failed to read the outbox of {name}");
         let mut client = service.open(profile).await?;
         let gauges = ::outbox::gauges(&mut client).await.with_context(outbox)?;
         let counted = match count {
@@ -57,7 +57,7 @@ fn as_json(Found { service, gauges, counted }: &Found) -> serde_json::Value {
 
 fn show(all: &[Found], count: bool) {
     let mut table = table();
-    let mut header = vec!["outbox of", "pending", "first", "oldest waits", "parked"];
+    let mut header = vec!["outbox", "pending", "first pending id", "oldest age", "parked"];
     if count {
         header.extend(["published", "discarded", "rows"]);
     }

@@ -14,7 +14,7 @@ use super::services::{ground, open};
 pub(crate) struct Args {
     #[command(flatten)]
     profile: Profile,
-    /// So many of 100 calls to the payment provider go wrong.
+    /// Percentage of payment provider calls that get a simulated fault.
     #[arg(long, default_value_t = 0)]
     misbehave: u64,
 }
@@ -28,9 +28,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     for (name, value) in state.jaeger.iter().flat_map(|jaeger| jaeger.variables()) {
         line(format_args!("export {name}={value}"));
     }
-    note("the shop is open; Ctrl-C closes it");
+    note("the shop is running; press Ctrl-C to stop it");
     interrupt.heard().await;
-    note("closing ...");
+    note("stopping ...");
     shop.close().await?;
     Ok(ExitCode::SUCCESS)
 }

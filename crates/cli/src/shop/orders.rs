@@ -43,9 +43,9 @@ pub(crate) async fn place_and_watch(
         idempotency_key: uuid::Uuid::new_v4().to_string(),
         payment_token: token.to_owned(),
     };
-    let placed = client.place_order(request).await.context("place an order")?;
+    let placed = client.place_order(request).await.context("failed to place an order")?;
     let trace_id = order::trace_id(&placed);
-    let order_id = placed.into_inner().order.context("an answer without an order")?.order_id;
+    let order_id = placed.into_inner().order.context("the response has no order")?.order_id;
     let mut last = Ordered {
         order_id: order_id.clone(),
         status: OrderStatus::Pending,
@@ -73,8 +73,8 @@ async fn watch(
     changed: impl Fn(&mut Ordered),
 ) -> anyhow::Result<()> {
     let mut changes = client.watch_order(WatchOrderRequest { order_id }).await?.into_inner();
-    while let Some(change) = changes.message().await.context("watch an order")? {
-        let order = change.order.context("a change without an order")?;
+    while let Some(change) = changes.message().await.context("failed to watch an order")? {
+        let order = change.order.context("the update has no order")?;
         last.status = order.status();
         last.reason = order.cancel_reason;
         changed(last);

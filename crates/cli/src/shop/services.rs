@@ -24,7 +24,10 @@ impl Spec {
     fn start(&self) -> anyhow::Result<Child> {
         let mut command = lab::service(self.name)?;
         command.envs(self.settings.iter().map(|(name, value)| (*name, value.as_str())));
-        command.stdout(std::process::Stdio::null()).spawn().with_context(|| format!("start {}", self.name))
+        command
+            .stdout(std::process::Stdio::null())
+            .spawn()
+            .with_context(|| format!("failed to start {}", self.name))
     }
 }
 
@@ -139,11 +142,11 @@ impl Shop {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
         while tokio::net::TcpStream::connect(&self.orders).await.is_err() {
             if tokio::time::Instant::now() > deadline {
-                bail!("order-service does not answer");
+                bail!("cannot connect to order-service");
             }
             for (spec, child) in &mut self.running {
                 if let Some(end) = child.as_mut().and_then(|child| child.try_wait().transpose()) {
-                    bail!("{} ended with {}", spec.name, end?);
+                    bail!("{} exited with {}", spec.name, end?);
                 }
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -181,7 +184,7 @@ impl Shop {
             let Some(child) = child else { continue };
             let end = child.wait().await?;
             if !end.success() {
-                bad.push(format!("{} ended with {end}", spec.name));
+                bad.push(format!("{} exited with {end}", spec.name));
             }
         }
         if bad.is_empty() { Ok(()) } else { bail!("{}", bad.join("; ")) }

@@ -31,31 +31,31 @@ const REST: Duration = Duration::from_secs(240);
 pub(crate) struct Args {
     #[command(flatten)]
     profile: Profile,
-    /// How many orders.
+    /// Number of orders to place.
     #[arg(long, default_value_t = 500)]
     orders: u64,
-    /// How many times a service is killed (SIGKILL) and started again.
+    /// Number of times to kill (SIGKILL) and restart a service.
     #[arg(long, default_value_t = 0)]
     kills: u32,
-    /// So many of 100 calls to the payment provider go wrong.
+    /// Percentage of payment provider calls that get a simulated fault.
     #[arg(long, default_value_t = 0)]
     misbehave: u64,
-    /// So many of 100 customers cancel as soon as they have ordered.
+    /// Percentage of orders to cancel right after they are placed.
     #[arg(long, default_value_t = 0)]
     cancel: u64,
-    /// Publish no order before all are in (and cancelled, where so): a backlog, as after an outage of the publishers.
+    /// Pause order-service's outbox until all orders are placed, to simulate a publisher outage.
     #[arg(long)]
     backlog: bool,
-    /// All orders are for one of this; several kinds if not given.
+    /// Order one unit of this SKU in every order. By default, SKUs are chosen at random.
     #[arg(long)]
     sku: Option<String>,
-    /// Put so many more of --sku on the shelf first.
+    /// Add this many units of --sku to the stock first.
     #[arg(long, requires = "sku")]
     restock: Option<i32>,
-    /// Take the shop as it stands when nothing has moved for so long.
+    /// Stop waiting and report the result after this much time without progress.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     quiet: Duration,
-    /// Where the faults come from; by chance if not given.
+    /// Seed for the kill schedule, the SKUs and the cancellations. Random by default.
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -115,7 +115,9 @@ async fn restock(address: &str, sku: &str, quantity: i32) -> anyhow::Result<()> 
         };
         match sent.await {
             Ok(_) => return Ok(()),
-            Err(error) if tokio::time::Instant::now() > deadline => return Err(error).context("restock"),
+            Err(error) if tokio::time::Instant::now() > deadline => {
+                return Err(error).context("failed to restock");
+            }
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
@@ -166,7 +168,7 @@ async fn place(address: &str, sku: &str, seed: u64, number: u64) -> anyhow::Resu
         };
         match sent.await {
             Ok(placed) => {
-                return Ok(placed.into_inner().order.context("an answer without an order")?.order_id);
+                return Ok(placed.into_inner().order.context("the response has no order")?.order_id);
             }
             Err(error) if tokio::time::Instant::now() > deadline => {
                 return Err(error).context("an order was not accepted");

@@ -12,11 +12,11 @@ use super::jaeger::{Span, Trace};
 /// every event sent and processed by each service that reads its topic, every call answered.
 pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     let trace = match traces {
-        [] => return vec!["there is no trace".to_owned()],
+        [] => return vec!["no trace found".to_owned()],
         [trace] => trace,
         several => {
             let ids: Vec<&str> = several.iter().map(|trace| trace.id.as_str()).collect();
-            return vec![format!("one order is one trace; this has {}: {}", ids.len(), ids.join(", "))];
+            return vec![format!("expected one trace, found {}: {}", ids.len(), ids.join(", "))];
         }
     };
     let children = trace.children();
@@ -32,11 +32,11 @@ fn shape(spans: &[Span]) -> Vec<String> {
     let ids: BTreeSet<&str> = spans.iter().map(|span| span.id.as_str()).collect();
     let roots: Vec<String> = spans.iter().filter(|span| span.parent.is_none()).map(said).collect();
     if roots.len() != 1 {
-        problems.push(format!("a trace has one root; this has {}: {}", roots.len(), roots.join(", ")));
+        problems.push(format!("expected one root span, found {}: {}", roots.len(), roots.join(", ")));
     }
     for span in spans {
         if let Some(parent) = span.parent.as_deref().filter(|parent| !ids.contains(parent)) {
-            problems.push(format!("{} is an orphan: its parent {parent} is not there", said(span)));
+            problems.push(format!("{} is an orphan: its parent span {parent} is missing", said(span)));
         }
     }
     problems
@@ -54,13 +54,13 @@ fn events(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> 
         let of_event = |span: &&&Span| span.event() == created.event() && topic_of(span) == topic_of(created);
         let children = || children.get(created.id.as_str()).into_iter().flatten().filter(of_event);
         if !children().any(|span| span.is("send")) {
-            problems.push(format!("missing service: nobody has sent what {} wrote", said(created)));
+            problems.push(format!("missing service: no publisher has sent the event from {}", said(created)));
         }
         let readers = lab::CONSUMERS.iter().filter(|(topic, _)| *topic == topic_of(created));
         for (_, reader) in readers {
             if !children().any(|span| span.is("process") && span.service == *reader) {
                 problems.push(format!(
-                    "missing service: {reader} has not processed what {} wrote",
+                    "missing service: {reader} has not processed the event from {}",
                     said(created)
                 ));
             }
@@ -78,7 +78,7 @@ fn calls(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> {
             && span.tags.contains_key("http.response.status_code")
     };
     let unanswered = spans.iter().filter(client).filter(|span| !children.contains_key(span.id.as_str()));
-    unanswered.map(|span| format!("missing service: nobody has served {}", said(span))).collect()
+    unanswered.map(|span| format!("missing service: no server span for {}", said(span))).collect()
 }
 
 fn topic_of(span: &Span) -> &str {
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn no_trace_and_two_are_wrong() {
         assert!(problems(&[])[0].contains("no trace"));
-        assert!(problems(&[whole(), whole()])[0].contains("this has 2"));
+        assert!(problems(&[whole(), whole()])[0].contains("found 2"));
     }
 
     #[test]
@@ -139,18 +139,17 @@ mod tests {
         trace.spans.push(span("6", "", "payment-service", "lost"));
         trace.spans.push(span("7", "99", "payment-gateway", "POST"));
         let found = problems(&[trace]);
-        assert!(
-            found[0].contains("this has 2") && found[0].contains("`lost` of payment-service"),
-            "{found:?}"
-        );
+        assert!(found[0].contains("found 2") && found[0].contains("`lost` of payment-service"), "{found:?}");
         assert!(found[1].contains("`POST` of payment-gateway (7) is an orphan"), "{found:?}");
     }
 
     #[test]
     fn each_service_that_is_missing_is_named() {
-        for (without, said) in
-            [("3", "nobody has sent"), ("4", "inventory-service has not"), ("5", "payment-service has not")]
-        {
+        for (without, said) in [
+            ("3", "no publisher has sent"),
+            ("4", "inventory-service has not"),
+            ("5", "payment-service has not"),
+        ] {
             let mut trace = whole();
             trace.spans.retain(|span| span.id != without);
             let found = problems(&[trace]);
@@ -165,6 +164,6 @@ mod tests {
         call.id = "7".to_owned();
         call.tags.insert("http.response.status_code".to_owned(), 200.into());
         trace.spans.push(call);
-        assert!(problems(&[trace])[0].contains("nobody has served `POST /v1/charges`"));
+        assert!(problems(&[trace])[0].contains("no server span for `POST /v1/charges`"));
     }
 }

@@ -18,10 +18,10 @@ use super::{Args, Jaeger};
 
 #[derive(clap::Args)]
 pub(crate) struct DemoArgs {
-    /// What and how many: SKU=QUANTITY, or SKU for one.
+    /// Items to order, as SKU=QUANTITY. The quantity defaults to 1.
     #[arg(default_values = ["latte=2", "croissant=1"])]
     lines: Vec<String>,
-    /// Show the statements, too.
+    /// Also show the spans of SQL statements.
     #[arg(long)]
     statements: bool,
 }
@@ -66,9 +66,9 @@ async fn order(state: &State, address: &str, arguments: &[String]) -> anyhow::Re
         .kill_on_drop(true)
         .output()
         .await
-        .context("run `brew order`")?;
+        .context("failed to run `brew order`")?;
     if !output.status.success() {
-        bail!("`brew order` ended with {}", output.status);
+        bail!("`brew order` exited with {}", output.status);
     }
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }

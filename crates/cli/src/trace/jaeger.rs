@@ -20,10 +20,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Where Jaeger is.
 #[derive(clap::Args, Clone)]
 pub(crate) struct Jaeger {
-    /// Where Jaeger's web page and query API are.
+    /// URL of the Jaeger UI and query API.
     #[arg(long = "jaeger", env = "JAEGER_URL", default_value = "http://127.0.0.1:16686")]
     pub(crate) url: String,
-    /// Where a person opens its web page, if that is not there: from inside of a network of containers.
+    /// Base URL for printed links, if the browser reaches Jaeger at a different address than --jaeger.
     #[arg(long = "jaeger-link", env = "JAEGER_LINK")]
     pub(crate) page: Option<String>,
 }
@@ -112,11 +112,11 @@ impl Jaeger {
                 &format!("{}/api/traces", self.url.trim_end_matches('/')),
                 &query,
             )
-            .with_context(|| format!("`{}` is no address of Jaeger (--jaeger)", self.url))?;
+            .with_context(|| format!("`{}` is not a valid Jaeger URL (--jaeger)", self.url))?;
             let answer = client.get(url).send().await.and_then(reqwest::Response::error_for_status);
             let answer = answer
-                .with_context(|| format!("Jaeger does not answer at {} (--jaeger, JAEGER_URL)", self.url))?;
-            let found: Answer = answer.json().await.context("read Jaeger's answer")?;
+                .with_context(|| format!("failed to query Jaeger at {} (--jaeger, JAEGER_URL)", self.url))?;
+            let found: Answer = answer.json().await.context("failed to read Jaeger's response")?;
             let new = found.data.into_iter().filter(|trace| seen.insert(trace.trace_id.clone()));
             traces.extend(new.map(Trace::from));
         }

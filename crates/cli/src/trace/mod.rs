@@ -25,21 +25,23 @@ const LOOK: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// order-42
+    /// The order id, for example order-42.
     order_id: String,
     #[command(flatten)]
     jaeger: Jaeger,
-    /// Fail unless the trace has its right shape: one trace and one root, no orphan, each event sent and processed by
-    /// every service that reads its topic. Spans of a process that was killed may be lost; then it fails, too.
+    /// Fail unless the order has exactly one complete trace.
+    ///
+    /// A complete trace has one root and no orphan spans. Each event in it is sent, and is processed by every consumer
+    /// of its topic. A killed process can lose spans, which also fails the check.
     #[arg(long)]
     check: bool,
-    /// With --check: how long to wait until the spans are there, since services send theirs every 5 s.
+    /// How long --check waits for missing spans. Services export spans every 5 s.
     #[arg(long, default_value = "15s", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// Only what began so long ago at most: a new database begins with order-1 again.
+    /// Ignore traces older than this. Useful after a database reset, when ids restart at order-1.
     #[arg(long, default_value = "2days", value_parser = humantime::parse_duration)]
     since: Duration,
-    /// Show the statements, too.
+    /// Also show the spans of SQL statements.
     #[arg(long)]
     statements: bool,
     /// Print JSON, for scripts.
@@ -70,8 +72,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     } else {
         if traces.is_empty() {
             bail!(
-                "Jaeger at {} knows nothing of {}: are the services started with OTEL_EXPORTER_OTLP_ENDPOINT, and \
-                 did it have 5 s to come? Jaeger in memory forgets with a restart",
+                "Jaeger at {} has no trace for {}. Check that the services run with \
+                 OTEL_EXPORTER_OTLP_ENDPOINT set. Spans take up to 5 s to arrive, and an in-memory Jaeger \
+                 loses them when it restarts",
                 args.jaeger.url,
                 args.order_id
             );
@@ -90,7 +93,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         note(format_args!("check: {}", verdict("one trace, one root, every service", true)));
         Ok(ExitCode::SUCCESS)
     } else {
-        note(format_args!("check: {}", verdict("the trace is not as it should be", false)));
+        note(format_args!("check: {}", verdict("the trace is missing, incomplete or malformed", false)));
         Ok(ExitCode::FAILURE)
     }
 }
@@ -116,7 +119,7 @@ fn show(trace: &Trace, args: &Args) {
     let (begin, end) = waterfall::range(trace);
     let hidden = if args.statements { "" } else { ", --statements shows them" };
     line(format_args!(
-        "{}: {} ms, {} services, {} spans ({statements} of them statements{hidden})",
+        "{}: {} ms, {} services, {} spans ({statements} for SQL statements{hidden})",
         args.order_id,
         waterfall::ms(end - begin),
         services.len(),

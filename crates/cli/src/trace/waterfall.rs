@@ -130,7 +130,7 @@ fn label(span: &Span) -> String {
     if let Some(number) = span.tags.get("brew.outbox.attempt").and_then(serde_json::Value::as_i64)
         && number > 1
     {
-        text += &format!(" (try {number})");
+        text += &format!(" (attempt {number})");
     }
     if span.tags.get("brew.message.duplicate").and_then(serde_json::Value::as_bool) == Some(true) {
         text += " (duplicate: no effect)";

@@ -94,9 +94,9 @@ impl Evidence {
         let gateway = lab::open(state, lab::GATEWAY).await?;
         let mut rows = Vec::new();
         for client in [&orders, &inventory, &payments] {
-            rows.extend(outbox(client).await.context("read an outbox")?);
+            rows.extend(outbox(client).await.context("failed to read an outbox")?);
         }
-        let (records, dead) = records(state).await.context("read the topics")?;
+        let (records, dead) = records(state).await.context("failed to read the topics")?;
         let mut processed = BTreeMap::new();
         for (consumer, client) in
             [("order-service", &orders), ("inventory-service", &inventory), ("payment-service", &payments)]

@@ -36,6 +36,23 @@ impl Finding {
         }
     }
 
+    /// The text shown in the table. Scripts match on `invariant` in the JSON output, so that value is fixed.
+    pub(crate) fn title(&self) -> &'static str {
+        match self.invariant.split(':').next().unwrap_or_default() {
+            "no lost event" => "no lost event: every order has an event, every published row is in Kafka",
+            "no phantom" => "no phantom: every Kafka record has an outbox row",
+            "copies agree" => "copies agree: duplicates have the same key, payload and partition",
+            "order per aggregate" => "order per aggregate: events first appear in outbox id order",
+            "effect once" => "effect once: each consumer applied each event once",
+            "stock adds up" => "stock adds up: opening + restocked = available + reserved + sold",
+            "money adds up" => "money adds up: charges match orders, no authorization is open",
+            "no double capture" => "no double capture: at most one authorization and capture per order",
+            "none stuck" => "none stuck: order, reservation and payment reached matching final states",
+            "drained" => "drained: no outbox row or payment provider call is pending",
+            _ => self.invariant,
+        }
+    }
+
     pub(crate) fn holds(&self) -> bool {
         self.verdict() == Verdict::Holds
     }
@@ -75,11 +92,9 @@ fn seen(evidence: &Evidence) -> BTreeSet<Uuid> {
 
 fn no_lost_event(evidence: &Evidence) -> Finding {
     let seen = seen(evidence);
-    let lost = evidence
-        .rows
-        .iter()
-        .filter(|row| row.published && !seen.contains(&row.event_id))
-        .map(|row| format!("{} outbox row {} is marked and in no topic", row.source, row.id));
+    let lost = evidence.rows.iter().filter(|row| row.published && !seen.contains(&row.event_id)).map(|row| {
+        format!("{} outbox row {} is marked as published but is not in Kafka", row.source, row.id)
+    });
     let told: BTreeSet<&str> = evidence
         .rows
         .iter()
@@ -90,7 +105,7 @@ fn no_lost_event(evidence: &Evidence) -> Finding {
         .orders
         .iter()
         .filter(|order| !told.contains(order.id.as_str()))
-        .map(|order| format!("{} is stored and no outbox row tells of it", order.id));
+        .map(|order| format!("{} has no order.created outbox row", order.id));
     let lost = lost.chain(untold).collect();
     finding("no lost event: each order told, what is marked in Kafka", evidence.rows.len(), lost)
 }
@@ -108,7 +123,7 @@ fn no_phantom(evidence: &Evidence) -> Finding {
             let row = record.event_id.and_then(|id| rows.get(&id));
             row != Some(&(record.topic.as_str(), record.key.as_str()))
         })
-        .map(|record| format!("{} is of no outbox row", record.place));
+        .map(|record| format!("{} has no matching outbox row", record.place));
     finding("no phantom: what is in Kafka was committed", evidence.records.len(), phantom.collect())
 }
 
@@ -121,7 +136,7 @@ fn copies_agree(evidence: &Evidence) -> Finding {
         let same =
             one.payload == record.payload && one.key == record.key && one.partition == record.partition;
         if !same {
-            broken.push(format!("{} and {} are one event and differ", one.place, record.place));
+            broken.push(format!("{} and {} are differing copies of one event", one.place, record.place));
         }
     }
     finding("copies agree: one event, one content, one partition", first.len(), broken)
@@ -170,8 +185,9 @@ fn effect_once(evidence: &Evidence) -> Finding {
         looked_at += expected.len();
         let missing = expected.iter().filter(|id| !processed.contains(id));
         broken.extend(missing.map(|id| format!("{consumer} has not applied {id}")));
-        broken
-            .extend(processed.difference(&told).map(|id| format!("{consumer} has applied {id} of no topic")));
+        broken.extend(
+            processed.difference(&told).map(|id| format!("{consumer} applied {id}, not found in Kafka")),
+        );
     }
     broken.extend(told_twice(evidence));
     finding("effect once: each event applied, each answer given once", looked_at, broken)
@@ -187,7 +203,7 @@ fn told_twice(evidence: &Evidence) -> impl Iterator<Item = String> {
     counts
         .into_iter()
         .filter(|(_, count)| *count > 1)
-        .map(|((order, event), count)| format!("{order} has {count} times {event}"))
+        .map(|((order, event), count)| format!("{order} has {count} {event} events"))
 }
 
 fn stock_adds_up(evidence: &Evidence) -> Finding {
@@ -195,7 +211,10 @@ fn stock_adds_up(evidence: &Evidence) -> Finding {
         let there = stock.available + stock.taken;
         let wanted = stock.opening + stock.restocked;
         (there != wanted || stock.available < 0).then(|| {
-            format!("{}: {} available and {} taken, of {wanted}", stock.sku, stock.available, stock.taken)
+            format!(
+                "{}: {} available + {} reserved or sold, expected {wanted}",
+                stock.sku, stock.available, stock.taken
+            )
         })
     });
     finding("stock adds up: opening + restocked = available + taken", evidence.stock.len(), broken.collect())
@@ -212,7 +231,7 @@ fn money_adds_up(evidence: &Evidence) -> Finding {
             let currency_is_good = booked.currencies.iter().all(|currency| *currency == order.currency);
             (booked.net_minor != wanted || booked.held != 0 || !currency_is_good).then(|| {
                 format!(
-                    "{} is {}: {} taken, {wanted} due, {} still held",
+                    "{} is {}: {} charged, {wanted} due, {} open authorization(s)",
                     order.id, order.status, booked.net_minor, booked.held
                 )
             })
@@ -220,7 +239,7 @@ fn money_adds_up(evidence: &Evidence) -> Finding {
         .collect();
     let known: BTreeSet<&str> = evidence.orders.iter().map(|order| order.id.as_str()).collect();
     let strangers = evidence.booked.keys().filter(|id| !known.contains(id.as_str()));
-    broken.extend(strangers.map(|id| format!("the provider has booked for {id}, which is no order")));
+    broken.extend(strangers.map(|id| format!("the payment ledger has entries for unknown order {id}")));
     finding("money adds up: taken is due, nothing is held", evidence.orders.len(), broken)
 }
 

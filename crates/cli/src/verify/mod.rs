@@ -23,7 +23,7 @@ pub(crate) use rest::{Patience, at_rest};
 pub(crate) struct Args {
     #[command(flatten)]
     profile: Profile,
-    /// Look again until all holds, for so long at most: what is on its way is no fault yet.
+    /// Repeat the check for up to this long until all invariants hold. Use it while orders are in progress.
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     wait: Duration,
     /// Print JSON, for scripts.
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let findings = match at_rest(&state, Patience { whole: args.wait, quiet: args.wait }).await {
         Ok((_, findings)) => findings,
         Err(error) => {
-            line(format_args!("unknown: {error:#}"));
+            line(format_args!("unknown: could not run the checks: {error:#}"));
             return Ok(ExitCode::from(2));
         }
     };
@@ -62,7 +62,7 @@ pub(crate) fn exit_code(findings: &[Finding]) -> ExitCode {
 pub(crate) fn show(findings: &[Finding]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_header(["", "invariant", "looked at", "first counterexamples"]);
+    table.set_header(["", "invariant", "checked", "violations (first 10)"]);
     for finding in findings {
         let mark = match finding.verdict() {
             Verdict::Holds => "✓",
@@ -70,13 +70,13 @@ pub(crate) fn show(findings: &[Finding]) {
             Verdict::Unknown => "?",
         };
         let examples = finding.broken.iter().take(10).cloned().collect::<Vec<_>>().join("\n");
-        table.add_row([mark, finding.invariant, &finding.looked_at.to_string(), &examples]);
+        table.add_row([mark, finding.title(), &finding.looked_at.to_string(), &examples]);
     }
     line(table);
     let count = |verdict| findings.iter().filter(|finding| finding.verdict() == verdict).count();
     let text = match (count(Verdict::Broken), count(Verdict::Unknown)) {
         (0, 0) => "verify: all hold".to_owned(),
-        (0, unknown) => format!("verify: {unknown} unknown, there was nothing to look at"),
+        (0, unknown) => format!("verify: {unknown} unknown (no data to check)"),
         (broken, _) => format!("verify: {broken} broken"),
     };
     line(verdict(&text, findings.iter().all(Finding::holds)));

@@ -92,7 +92,7 @@ async fn the_lab_and_the_storms() {
 async fn a_shop_that_is_there_is_left_alone(lab: &Lab) {
     let other = Lab::new("other");
     lab.brew("local up").await;
-    for (step, found) in [("lab topic-create", "topics of a shop"), ("lab db-init", "databases of a shop")] {
+    for (step, found) in [("lab topic-create", "has Brew topics"), ("lab db-init", "has Brew databases")] {
         lab.brew(step).await;
         for verb in ["demo", "dual-write db-first", "local up", "local run -- true"] {
             let (code, said, noted) = other.ends(verb, None).await;
@@ -180,10 +180,14 @@ async fn each_seeded_bug_is_found(lab: &Lab) {
 /// `brew` itself compares what it sees with what the lesson says.
 async fn a_writer_that_tells_two_one_after_the_other_loses_or_invents(lab: &Lab) {
     let said = lab.brew("dual-write kafka-first").await;
-    assert!(said.contains("verify, after kafka-first: ") && said.contains("is of no outbox row"), "{said}");
+    assert!(
+        said.contains("verify, after kafka-first: ") && said.contains("has no matching outbox row"),
+        "{said}"
+    );
     let said = lab.brew("dual-write db-first").await;
     assert!(
-        said.contains("verify, after db-first: ") && said.contains("is marked and in no topic"),
+        said.contains("verify, after db-first: ")
+            && said.contains("is marked as published but is not in Kafka"),
         "{said}"
     );
 }

@@ -126,7 +126,7 @@ async fn the_demo_passes_on_a_shop_that_is_open(traced: &Traced<'_>) {
     let link = "http://jaeger.example:16686";
     let mut demo = traced.command("demo");
     let said = succeeds(demo.env("BREW_ORDER_SERVICE", &address).env("JAEGER_LINK", link)).await;
-    assert!(said.contains("PASS: every order came to its end"), "{said}");
+    assert!(said.contains("PASS: every order finished"), "{said}");
     assert!(said.contains("verify: all hold") && said.contains("one trace, one root"), "{said}");
     assert_eq!(said.matches(&format!("{link}/trace/")).count(), 7, "one waterfall, six orders: {said}");
     close(traced, shop).await;

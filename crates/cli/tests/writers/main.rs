@@ -59,12 +59,12 @@ async fn writers_that_break_the_contract_are_told_what_is_wrong() {
     };
     let typed = r#"'{"type": "x"}', '{}'"#;
     let cases = [
-        (insert(typed), "draws its id while the first is not committed"),
-        (format!("begin; {}", insert(typed)), "does it commit"),
-        (format!("{}; {}", insert(typed), insert(typed)), "there are 2 rows"),
+        (insert(typed), "gets its id before the first commits"),
+        (format!("begin; {}", insert(typed)), "the writer must commit"),
+        (format!("{}; {}", insert(typed), insert(typed)), "expected 1 row, found 2"),
         (insert("'{}', '{}'"), "no type"),
         (insert("'3', '{}'"), "make it an object"),
-        (insert(r#"'{"type": "x"}', '{"traceparent": "mine"}'"#), "is no W3C trace"),
+        (insert(r#"'{"type": "x"}', '{"traceparent": "mine"}'"#), "is not in W3C format"),
         ("select 1/0".to_owned(), "division by zero"),
     ];
     for (sql, expected) in cases {
@@ -85,9 +85,9 @@ async fn an_outbox_that_is_not_as_it_should_be_is_said() {
     assert!(said.contains("outbox-publisher migrate"), "{said}");
 
     let cases = [
-        ("alter sequence outbox_id_seq cache 50", "draws 50 ids ahead"),
+        ("alter sequence outbox_id_seq cache 50", "caches 50 ids"),
         ("alter table outbox alter column source set default 'unnamed'", "outbox_set_source"),
-        ("alter table outbox drop constraint outbox_payload_size", "is taken: the outbox lacks a rule"),
+        ("alter table outbox drop constraint outbox_payload_size", "was accepted: a constraint is missing"),
         (
             "create or replace function outbox_append(aggregate_id text, topic text, payload jsonb,
                  event_type text default null, headers jsonb default '{}') returns bigint language sql as

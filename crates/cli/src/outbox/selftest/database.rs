@@ -38,7 +38,7 @@ pub(super) async fn check(url: &str) -> anyhow::Result<Vec<Check>> {
 }
 
 pub(super) async fn open(url: &str) -> anyhow::Result<Client> {
-    lab::connect(url).await.context("connect to the outbox (--url)")
+    lab::connect(url).await.context("failed to connect to the outbox (--url)")
 }
 
 /// What a statement came to, undone.
@@ -57,11 +57,11 @@ async fn three_columns(client: &Client) -> Result<String, String> {
     match rolled_back(client, INSERT).await {
         Ok(()) => Ok("an INSERT with aggregate_id, topic and payload works for this role".to_owned()),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
-            Err("there is no table outbox here: `outbox-publisher migrate` makes it".to_owned())
+            Err("the outbox table does not exist: run `outbox-publisher migrate`".to_owned())
         }
         Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             let grant =
-                "grant insert and select (id) on outbox, and usage on sequence outbox_id_seq, to its role";
+                "grant this role insert and select (id) on outbox, and usage on sequence outbox_id_seq";
             Err(format!("{}; {grant}", say(&error)))
         }
         Err(error) => Err(say(&error)),
@@ -76,8 +76,7 @@ async fn name(client: &Client) -> Result<String, String> {
     let text: String = row.map(|row| row.get(0)).unwrap_or_default();
     match text.split('\'').nth(1) {
         None | Some("" | "unnamed") => {
-            Err("its rows cannot be told from another outbox's: select outbox_set_source('my-service')"
-                .to_owned())
+            Err("the outbox has no source name: run select outbox_set_source('my-service')".to_owned())
         }
         Some(name) => Ok(format!("`{name}`")),
     }
@@ -87,11 +86,11 @@ async fn sequence(client: &Client) -> Result<String, String> {
     let cache = "select seqcache from pg_sequence where seqrelid = to_regclass('outbox_id_seq')";
     let row = client.query_opt(cache, &[]).await.map_err(|error| say(&error))?;
     match row.map(|row| row.get::<_, i64>(0)) {
-        Some(1) => Ok("the sequence caches nothing".to_owned()),
+        Some(1) => Ok("outbox_id_seq has CACHE 1".to_owned()),
         Some(cached) => Err(format!(
-            "each session draws {cached} ids ahead, so they are in no order: alter sequence outbox_id_seq cache 1"
+            "each session caches {cached} ids, which breaks ordering: run alter sequence outbox_id_seq cache 1"
         )),
-        None => Err("there is no sequence outbox_id_seq".to_owned()),
+        None => Err("the sequence outbox_id_seq does not exist".to_owned()),
     }
 }
 
@@ -102,7 +101,7 @@ async fn refusals(client: &Client) -> Result<String, String> {
             Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => columns.push(column),
             Err(error) => return Err(format!("{column}: {}", say(&error))),
             Ok(()) => {
-                return Err(format!("a bad {column} is taken: the outbox lacks a rule of its migrations"));
+                return Err(format!("an invalid {column} value was accepted: a constraint is missing"));
             }
         }
     }
@@ -124,10 +123,10 @@ async fn append_waits(one: &Client, two: &Client) -> Result<String, String> {
     };
     match watched.await.map_err(|error| say(&error))? {
         (Err(error), Ok(())) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-            Ok("a later writer waits for an earlier one, others do not".to_owned())
+            Ok("only writers of the same aggregate wait for each other".to_owned())
         }
         (Ok(()), _) => {
-            Err("a later writer does not wait: outbox_append is not that of the migrations".to_owned())
+            Err("a later writer does not wait: outbox_append() differs from the migrations".to_owned())
         }
         (Err(error), Ok(())) | (_, Err(error)) => Err(say(&error)),
     }

@@ -12,14 +12,14 @@ use crate::output::{line, note, table, verdict};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The outbox's database: postgres://user:password@host:port/name
+    /// URL of the outbox's database (postgres://user:password@host:port/name).
     #[arg(long, env = "BREW_OUTBOX_URL", hide_env_values = true)]
     url: String,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
-    /// Your writer, after `--`: it is run with an aggregate id as its last argument, which no other row has, and must
-    /// append one event of that aggregate and commit. It finds the database in DATABASE_URL.
+    /// The writer command to test, after `--`. It gets a new aggregate id as its last argument and the database in
+    /// DATABASE_URL. It must append one event for that aggregate and commit.
     #[arg(last = true)]
     writer: Vec<String>,
 }
@@ -35,6 +35,19 @@ impl Check {
     fn new(what: &'static str, found: Result<String, String>) -> Self {
         Self { what, found }
     }
+
+    /// The text shown in the table. Scripts match on `what` in the JSON output, so that value is fixed.
+    fn title(&self) -> &'static str {
+        match self.what {
+            "three columns are enough" => "a three-column INSERT works",
+            "the outbox has a name" => "the outbox has a source name",
+            "ids are drawn one by one" => "the id sequence is not cached",
+            "what could not be sent is refused" => "invalid rows are rejected",
+            "its event can be read" => "the writer's event is well formed",
+            "its ids commit in their order" => "the writer commits an aggregate's events in id order",
+            _ => self.what,
+        }
+    }
 }
 
 /// Exit codes: 0 all holds, 1 something does not.
@@ -45,7 +58,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some((program, arguments)) if sound => {
             checks.extend(writer::check(&args.url, program, arguments).await?);
         }
-        Some(_) => note("the writer was not run: first mend the outbox"),
+        Some(_) => note("the writer was not run: fix the outbox first"),
         None => {}
     }
     show(&checks, args.json)?;
@@ -67,18 +80,21 @@ fn show(checks: &[Check], as_json: bool) -> anyhow::Result<()> {
     }
     let mut table = table();
     table.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
-    table.set_header(["", "what must hold", "found"]);
+    table.set_header(["", "check", "result"]);
     for check in checks {
         let (mark, text) = match &check.found {
             Ok(text) => ("✓", text),
             Err(text) => ("✗", text),
         };
-        table.add_row([mark, check.what, text]);
+        table.add_row([mark, check.title(), text]);
     }
     line(table);
     let broken = checks.iter().filter(|check| check.found.is_err()).count();
-    let text =
-        if broken == 0 { "selftest: all holds".to_owned() } else { format!("selftest: {broken} broken") };
+    let text = if broken == 0 {
+        "selftest: all checks passed".to_owned()
+    } else {
+        format!("selftest: {broken} failed")
+    };
     line(verdict(&text, broken == 0));
     Ok(())
 }

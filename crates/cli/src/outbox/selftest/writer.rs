@@ -46,7 +46,7 @@ pub(super) async fn check(url: &str, program: &str, arguments: &[String]) -> any
     client
         .batch_execute(CLOSE)
         .await
-        .context("make a trigger on outbox; the selftest wants a role that may do that")?;
+        .context("failed to create a trigger on outbox; the selftest needs a role that can create one")?;
     let checked = async {
         Ok::<_, anyhow::Error>(vec![
             Check::new(
@@ -68,14 +68,14 @@ type Running = JoinHandle<std::io::Result<Output>>;
 /// Why a writer did not end well, if it did not.
 async fn ended(writer: Running) -> anyhow::Result<Result<(), String>> {
     let Ok(end) = tokio::time::timeout(PATIENCE, writer).await else {
-        return Ok(Err(format!("it did not end within {PATIENCE:?}")));
+        return Ok(Err(format!("the writer did not exit within {PATIENCE:?}")));
     };
-    let output = end?.context("run the writer")?;
+    let output = end?.context("failed to run the writer")?;
     let said = String::from_utf8_lossy(&output.stderr);
     Ok(if output.status.success() {
         Ok(())
     } else {
-        Err(format!("it ended with {}: {}", output.status, said.trim()))
+        Err(format!("the writer exited with {}: {}", output.status, said.trim()))
     })
 }
 
@@ -94,8 +94,10 @@ async fn one_event(
     }
     Ok(match count(client, aggregate).await? {
         1 => Ok("one row, committed".to_owned()),
-        0 => Err("there is no row: does it commit, with the aggregate id of its last argument?".to_owned()),
-        rows => Err(format!("there are {rows} rows")),
+        0 => {
+            Err("no row found: the writer must commit, and use its last argument as aggregate id".to_owned())
+        }
+        rows => Err(format!("expected 1 row, found {rows}")),
     })
 }
 
@@ -105,20 +107,22 @@ async fn readable(client: &Client, aggregate: &str) -> anyhow::Result<Result<Str
                       headers ->> 'traceparent', topic
                  from outbox where aggregate_id = $1 limit 1";
     let Some(row) = client.query_opt(row, &[&aggregate]).await? else {
-        return Ok(Err("there is no row".to_owned()));
+        return Ok(Err("no row found".to_owned()));
     };
     let (kind, event_type): (&str, Option<&str>) = (row.get(0), row.get(1));
     let (traceparent, topic): (Option<&str>, &str) = (row.get(2), row.get(3));
     if kind != "object" {
-        return Ok(Err(format!("the payload is a JSON {kind}; make it an object, so that it can grow")));
+        return Ok(Err(format!("the payload is a JSON {kind}; make it an object so fields can be added")));
     }
     let Some(event_type) = event_type else {
         return Ok(Err("no type: set event_type, or a field `type` in the payload".to_owned()));
     };
     let trace = match traceparent {
-        Some(text) if text.len() == 55 && text.starts_with("00-") => "its trace goes on",
-        Some(text) => return Ok(Err(format!("headers.{} is no W3C trace: {text}", header::TRACEPARENT))),
-        None => "no traceparent: its trace begins at the relay",
+        Some(text) if text.len() == 55 && text.starts_with("00-") => "the event continues the writer's trace",
+        Some(text) => {
+            return Ok(Err(format!("headers.{} is not in W3C format: {text}", header::TRACEPARENT)));
+        }
+        None => "no traceparent, so the trace starts at the publisher",
     };
     Ok(Ok(format!("`{event_type}` for {topic}; {trace}")))
 }
@@ -159,7 +163,7 @@ async fn in_order(
     let first = run();
     if !until(client, &first, |(gate, _)| gate == 1).await? {
         client.execute("select pg_advisory_unlock($1)", &[&GATE]).await?;
-        return Ok(Err("it did not come to its commit a second time".to_owned()));
+        return Ok(Err("the writer did not reach its commit on the second run".to_owned()));
     }
     let second = run();
     // The second waits too: for the first, or, if it got as far as that, at the gate.
@@ -172,12 +176,14 @@ async fn in_order(
         }
     }
     Ok(match (met, gate) {
-        _ if count(client, aggregate).await? != 3 => Err("after three runs there are not three rows".to_owned()),
+        _ if count(client, aggregate).await? != 3 => {
+            Err("three runs did not write exactly three rows".to_owned())
+        }
         (true, 1) => Ok("a second writer of the aggregate waits for the first".to_owned()),
-        (true, _) => Err("a second writer of the aggregate draws its id while the first is not committed, so they \
-                          may be sent in the wrong order: append with outbox_append(), or lock the aggregate's row \
+        (true, _) => Err("a second writer of the aggregate gets its id before the first commits, so events \
+                          may be published out of order: use outbox_append(), or lock the aggregate's row \
                           before the INSERT"
             .to_owned()),
-        (false, _) => Err("a second writer of the aggregate did not come to the outbox".to_owned()),
+        (false, _) => Err("a second writer of the aggregate did not reach the outbox".to_owned()),
     })
 }

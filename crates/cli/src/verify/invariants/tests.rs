@@ -169,3 +169,10 @@ fn each_wound_is_found_by_its_invariant() {
     let wounded: BTreeSet<&str> = WOUNDS.iter().map(|(invariant, _, _)| *invariant).collect();
     assert_eq!(wounded.len(), check(&sound()).len(), "an invariant has no wound");
 }
+
+#[test]
+fn every_invariant_has_a_title() {
+    for finding in check(&sound()) {
+        assert_ne!(finding.title(), finding.invariant);
+    }
+}
