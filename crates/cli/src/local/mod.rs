@@ -37,6 +37,7 @@ pub(crate) enum Command {
     /// To choose explicitly, set BREW_POSTGRES=compose|system or BREW_KAFKA=compose|jars|embedded. BREW_POSTGRES_BIN
     /// sets the directory of the Postgres binaries. For a broker started from jars, BREW_KAFKA_PORT sets the port and
     /// BREW_KAFKA_ADVERTISED=host:port sets the advertised listener.
+    #[command(mut_arg("fast", |arg| arg.hide(false)), mut_arg("jaeger", |arg| arg.hide(false)))]
     Up(Profile),
     /// Stop Postgres and Kafka, and keep their data.
     Down(Profile),
@@ -51,6 +52,7 @@ pub(crate) enum Command {
     ///
     /// With --jaeger, BREW_TEST_JAEGER and BREW_TEST_OTLP are set if Jaeger is available. Tests that need Jaeger are
     /// skipped otherwise.
+    #[command(mut_arg("fast", |arg| arg.hide(false)), mut_arg("jaeger", |arg| arg.hide(false)))]
     Run {
         #[command(flatten)]
         profile: Profile,

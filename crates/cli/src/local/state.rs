@@ -15,10 +15,10 @@ pub(crate) struct Profile {
     #[arg(long, default_value = "lab")]
     pub(crate) profile: String,
     /// Turn off fsync and other durability settings, for tests. Applies to a Postgres started without Docker.
-    #[arg(long)]
+    #[arg(long, hide = true)]
     pub(crate) fast: bool,
     /// Also start Jaeger in Docker, or use the one at JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT.
-    #[arg(long)]
+    #[arg(long, hide = true)]
     pub(crate) jaeger: bool,
     /// For measuring: with more memory, code compiled as far as it goes, and no checkpoint in between.
     #[arg(skip)]

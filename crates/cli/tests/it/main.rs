@@ -320,6 +320,19 @@ async fn completions_know_the_verbs() {
     assert!(["dual-write", "end-offsets", "storm"].iter().all(|verb| said.contains(verb)));
 }
 
+#[tokio::test]
+async fn only_commands_that_start_servers_list_fast_and_jaeger() {
+    let cases = [("local up", true), ("local run", true), ("outbox status", false), ("dlq list", false)];
+    for (command, listed) in cases {
+        // An unknown flag before `--help` is an error, so success shows that both flags are accepted.
+        let arguments = command.split(' ').chain(["--fast", "--jaeger", "--help"]);
+        let output = Command::new(BREW).args(arguments).output().await.unwrap();
+        assert!(output.status.success(), "{command}");
+        let help = String::from_utf8(output.stdout).unwrap();
+        assert_eq!((help.contains("--fast"), help.contains("--jaeger")), (listed, listed), "{help}");
+    }
+}
+
 async fn who_is_interrupted_leaves_no_server(lab: &Lab) {
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let mut command = lab.command("local run -- sh -c");
