@@ -27,7 +27,8 @@ impl Ordered {
     }
 }
 
-/// Places an order of `lines`, paid with `token`, and watches it until it is final; `changed` is told of each change.
+/// Places an order of `lines`, paid with `token`, and watches it until it is final.
+/// Calls `changed` with the first status, and then whenever the status changes.
 pub(crate) async fn place_and_watch(
     address: &str,
     lines: &[(&str, i32)],
@@ -73,11 +74,15 @@ async fn watch(
     changed: impl Fn(&mut Ordered),
 ) -> anyhow::Result<()> {
     let mut changes = client.watch_order(WatchOrderRequest { order_id }).await?.into_inner();
+    let mut reported = None;
     while let Some(change) = changes.message().await.context("failed to watch an order")? {
         let order = change.order.context("the update has no order")?;
         last.status = order.status();
         last.reason = order.cancel_reason;
-        changed(last);
+        if reported != Some(last.status) {
+            reported = Some(last.status);
+            changed(last);
+        }
     }
     Ok(())
 }
