@@ -280,7 +280,7 @@ def main():
         rules += [network, blind] if overlay == "local" else []
         found = [text for rule in rules for text in rule(objects)]
         complaints += [f"{overlay}: {text}" for text in found]
-        print(f"{overlay}: {len(objects)} objects, {len(found)} complaint(s)")
+        print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

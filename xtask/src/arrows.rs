@@ -1,4 +1,4 @@
-//! Which room may know which (ARCHITECTURE.md, "The arrows"), and what every manifest must say.
+//! Which crate may depend on which (ARCHITECTURE.md, "Crate dependencies"), and what every manifest must say.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,9 @@ fn check_package(package: &Package, ours: &BTreeSet<&str>) -> Vec<String> {
         let may =
             if service { !is_service(to) && to != "testkit" && to != "cli" } else { allowed.contains(&to) };
         if !may {
-            complaints.push(format!("{path}: `{name}` must not know `{to}` (ARCHITECTURE.md, The arrows)"));
+            complaints.push(format!(
+                "{path}: `{name}` must not depend on `{to}` (ARCHITECTURE.md, Crate dependencies)"
+            ));
         }
     }
     complaints

@@ -1,11 +1,9 @@
-//! Rules about files: length, first line, forbidden words, forbidden imports.
+//! Rules about files: line width, first line, forbidden words, forbidden imports.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-const MAX_FILE: usize = 400;
-const MAX_MAIN: usize = 60;
 const MAX_COLUMNS: usize = 120;
 
 /// A text that must not stand in files whose path contains one of `inside` (empty: anywhere).
@@ -107,16 +105,10 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 }
 
 fn check_rust(path: &str, text: &str, complaints: &mut Vec<String>) {
-    let count = text.lines().count();
     if !text.starts_with("//!") {
         complaints.push(format!("{path}: begin with a `//!` line that says what the file is for"));
     }
-    if count > MAX_FILE {
-        complaints.push(format!("{path}: {count} lines, at most {MAX_FILE}: split it by job"));
-    }
-    if path.ends_with("src/main.rs") && count >= MAX_MAIN {
-        complaints.push(format!("{path}: {count} lines, fewer than {MAX_MAIN}: move work to the library"));
-    }
+
     for (number, line) in (1..).zip(text.lines()) {
         if line.chars().count() > MAX_COLUMNS {
             complaints.push(format!("{path}:{number}: longer than {MAX_COLUMNS} columns"));

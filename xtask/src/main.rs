@@ -26,6 +26,6 @@ fn main() -> anyhow::Result<ExitCode> {
         println!("tidy: {} packages are in order", metadata.packages.len());
         return Ok(ExitCode::SUCCESS);
     }
-    println!("tidy: {} complaint(s)", complaints.len());
+    println!("tidy: {} problem(s)", complaints.len());
     Ok(ExitCode::FAILURE)
 }
