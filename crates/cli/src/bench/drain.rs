@@ -128,20 +128,21 @@ impl<'g> Drain<'g> {
 
         let until = match self.part {
             Part::ExactlyOnce => Until::Marks(&self.client),
-            _ => Until::Records(self.written),
+            // The topic may hold duplicates from earlier rounds, so count from its current end.
+            _ => Until::Records(u64::try_from(self.ends.sum().await?)? + args.events),
         };
         let ahead = until.ahead(&self.ends).await?;
         let meter = Meter::start(self.ground, Some(self.publisher.pid()?), &self.client).await?;
         self.go_on().await?;
         let samples = reach(&self.ends, until, ahead, &mut self.publisher).await?;
         tokio::time::sleep(LAST_MARKS).await;
-        let (seconds, came) = samples.last().map_or((0.0, 0), |last| (last.seconds, last.events));
+        let seconds = samples.last().map_or(0.0, |last| last.seconds);
         let span = meter.stop(args.events, seconds, &self.client).await?;
         note(format_args!("  {}: {:.0} events/s", self.part.name(), span.rate()));
         all_marked(&self.client, STALLED).await?;
         self.halt().await?;
         self.rounds.push(Round { span, insert_wal_bytes, samples });
-        Ok(u64::try_from(came)? >= args.events)
+        Ok(unmarked(&self.client).await? == 0)
     }
 
     /// Ends the publisher and reads the topic.
