@@ -221,7 +221,16 @@ services:
   postgres:
     <<: *server
     image: postgres:17-bookworm
-    command: [postgres, -c, wal_level=logical, -c, max_connections=300]
+    command:
+      - postgres
+      - --wal_level=logical
+      - --max_connections=300
+      - --max_replication_slots=100
+      - --max_wal_senders=100
+      # `brew local up --fast` turns these off for tests, and raises the memory limits of Postgres and Kafka.
+      - --fsync=${BREW_POSTGRES_DURABLE:-on}
+      - --full_page_writes=${BREW_POSTGRES_DURABLE:-on}
+      - --synchronous_commit=${BREW_POSTGRES_DURABLE:-on}
     environment:
       POSTGRES_USER: brew
       POSTGRES_PASSWORD: ${BREW_POSTGRES_PASSWORD}
@@ -245,7 +254,7 @@ services:
     read_only: true
     tmpfs: [/tmp, /var/run/postgresql]
     shm_size: 128m
-    mem_limit: 384m
+    mem_limit: ${BREW_POSTGRES_MEMORY:-384m}
 
   kafka:
     <<: *server
@@ -265,6 +274,9 @@ services:
       KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: 1
       KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: 1
       KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: 1
+      # A single broker gains nothing from the default of 50, and its first client waits while they are created.
+      KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS: 5
+      KAFKA_TRANSACTION_STATE_LOG_NUM_PARTITIONS: 5
       KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: 1
       KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR: 1
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
@@ -288,7 +300,7 @@ services:
     # The root file system stays writable: its start script writes settings beside the program. These two are volumes of the
     # image's, not used here, that `down -v` would forget once the container was made anew.
     tmpfs: [/etc/kafka/secrets, /mnt/shared/config]
-    mem_limit: 768m
+    mem_limit: ${BREW_KAFKA_MEMORY:-768m}
 
   jaeger:
     <<: *server

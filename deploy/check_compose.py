@@ -58,7 +58,7 @@ def main():
     for variable in sorted(set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))):
         if variable not in variables:
             complaints.append(f"{variable} is not in .env")
-    total = sum(megabytes(one["mem_limit"]) for one in services.values()
+    total = sum(megabytes(re.sub(r"\$\{\w+:-(\w+)\}", r"\1", one["mem_limit"])) for one in services.values()
                 if not one.get("profiles") and one.get("restart") != "no")
     if total > LIMIT_MB:
         complaints.append(f"memory limits total {total} MB, which exceeds {LIMIT_MB} MB")

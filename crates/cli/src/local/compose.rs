@@ -87,5 +87,13 @@ fn docker(profile: &Profile, arguments: &[&str]) -> tokio::process::Command {
     let mut command = tokio::process::Command::new("docker");
     let project = format!("brew-{}", profile.profile);
     command.args(["compose", "--project-name", &project]).args(arguments);
+    if profile.fast {
+        // The tests create hundreds of databases and topics, which the stack's memory limits do not allow for.
+        command.envs([
+            ("BREW_POSTGRES_DURABLE", "off"),
+            ("BREW_POSTGRES_MEMORY", "2g"),
+            ("BREW_KAFKA_MEMORY", "2g"),
+        ]);
+    }
     command
 }

@@ -192,6 +192,11 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
     // Jaeger may be missing.
     let servers = Profile { jaeger: false, ..profile.clone() };
     let end = with_servers(&servers, async |mut state| {
+        if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {
+            // The container was created for this run, and its init script added the shop's databases. The command
+            // gets an empty server, as it does without Docker.
+            crate::lab::drop_databases(url).await?;
+        }
         if profile.jaeger {
             match jaeger::start(profile, &compose::usable().await).await {
                 Ok(jaeger) => state.jaeger = Some(jaeger),

@@ -14,7 +14,7 @@ pub(crate) struct Profile {
     /// Name of the local environment. Each profile has its own Postgres and Kafka.
     #[arg(long, default_value = "lab")]
     pub(crate) profile: String,
-    /// Turn off fsync and other durability settings, for tests. Applies to a Postgres started without Docker.
+    /// Turn off fsync and other durability settings, for tests.
     #[arg(long, hide = true)]
     pub(crate) fast: bool,
     /// Also start Jaeger in Docker, or use the one at JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT.
