@@ -91,3 +91,23 @@ pub async fn connect_to(
     set(&mut config);
     Ok(config.connect(tls::connector(&tls).await?).await?)
 }
+
+/// Whether the server's session belongs to this client alone.
+///
+/// Postgres records where each setting came from. Brew sends its `application_name` in the startup packet. A pooler
+/// opens the server connection itself, so it has to drop that name or apply it with `SET`.
+async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
+    let sql =
+        "select source = 'client' and setting like 'brew%' from pg_settings where name = 'application_name'";
+    client.query_typed_one(sql, &[]).await?.try_get(0)
+}
+
+/// Runs `sql`, whose effect lasts for the session, and returns true. Behind a pooler it does nothing and returns false,
+/// because the pooler's next client would inherit the effect. Every session-level `SET` goes through here.
+pub(crate) async fn configure_session(client: &Client, sql: &str) -> Result<bool, tokio_postgres::Error> {
+    let direct = is_direct(client).await?;
+    if direct {
+        client.batch_execute(sql).await?;
+    }
+    Ok(direct)
+}

@@ -2,7 +2,7 @@
 
 use time::OffsetDateTime;
 
-use crate::{Error, SHARDS, Session, settle::widen};
+use crate::{Error, SHARDS, Session, connection::configure_session, settle::widen};
 
 /// How many lanes an outbox has. Frozen: a lane's number is part of its transactional id, and only that keeps a
 /// publisher that is presumed dead from writing.
@@ -40,7 +40,7 @@ impl Session {
         let kept = self.client.query_one(OWN, &[&lane]).await?.try_get(0)?;
         if kept {
             // A keeper that is frozen loses the lane as it loses a claim.
-            self.client.batch_execute(&self.idle).await?;
+            configure_session(&self.client, &self.idle).await?;
         }
         Ok(kept)
     }

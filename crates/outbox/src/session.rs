@@ -11,7 +11,7 @@ use tokio_postgres::{
 use crate::{
     Error, SHARDS,
     bounds::Bounds,
-    connection::{Rests, connect_resting},
+    connection::{Rests, configure_session, connect_resting},
     statements::{Query, Statements},
     take::shards_of,
 };
@@ -31,8 +31,8 @@ pub struct SessionOptions {
     /// Whether statements are prepared once and called by name. Not behind a pooler in transaction mode that does not
     /// keep them (PgBouncer before 1.21): there they are sent as text, and planned each time.
     pub prepared: bool,
-    /// Whether a pooler in transaction mode may stand between. What a claim sets then holds for its transaction only,
-    /// and is said in each.
+    /// Whether `url` is known to lead to a pooler in transaction mode. Settings are then repeated in each transaction.
+    /// The session also detects a pooler by itself.
     pub pooled: bool,
 }
 
@@ -84,12 +84,10 @@ impl Session {
         );
         let mut begin = "begin isolation level read committed;".to_owned();
         let mut begin_look = None;
-        if options.pooled {
+        // Session-level settings save ten statements per batch.
+        if options.pooled || !configure_session(&client, &settings.replace("set local", "set")).await? {
             begin_look = Some(format!("begin isolation level read committed read only;{plans}"));
             begin += &settings;
-        } else {
-            // Fourteen statements a turn fewer.
-            client.batch_execute(&settings.replace("set local", "set")).await?;
         }
         let idle = format!("set idle_session_timeout = {}", options.idle_in_transaction_timeout.as_millis());
         let bound = client

@@ -92,7 +92,11 @@ pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> 
         Ok(())
     };
     let ask = async {
-        client.batch_execute(&format!("listen {CHANNEL}")).await?;
+        if !connection::configure_session(&client, &format!("listen {CHANNEL}")).await? {
+            tracing::warn!(
+                "the database URL leads to a pooler; set `direct_url` for LISTEN and partition maintenance"
+            );
+        }
         wake.wake();
         std::future::pending().await
     };

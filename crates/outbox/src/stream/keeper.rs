@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Error, SessionOptions,
-    connection::{connection, drive},
+    connection::{configure_session, connection, drive},
 };
 
 /// The lock that makes a session the keeper; until it ends.
@@ -106,7 +106,7 @@ impl Keeper {
         let mut driving = JoinSet::new();
         driving.spawn(drive(connection, watch::channel(Duration::ZERO).1));
         let idle = options.idle_in_transaction_timeout.as_millis();
-        client.batch_execute(&format!("set idle_session_timeout = {idle}")).await?;
+        configure_session(&client, &format!("set idle_session_timeout = {idle}")).await?;
         end_with_client(&client).await;
         Ok(Self { client, _connection: driving, options: options.clone() })
     }

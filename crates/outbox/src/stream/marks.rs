@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use tokio_postgres::{Client, Statement, types::PgLsn};
 
 use super::{Change, lsn};
-use crate::{Error, SessionOptions, connect};
+use crate::{Error, SessionOptions, connect, connection::configure_session};
 
 const MARK: &str = include_str!("../../sql/mark_published.sql");
 /// Of the ids $1, those that the table shows as settled.
@@ -54,7 +54,7 @@ impl Marks {
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
         // As of a claim's marks: one that is lost costs a repeat, and the position is lost with it.
-        client.batch_execute("set synchronous_commit = off").await?;
+        configure_session(&client, "set synchronous_commit = off").await?;
         let (mark, oldest) = try_join(client.prepare(MARK), client.prepare(OLDEST)).await?;
         Ok(Self { client, mark, oldest, sent: Vec::new(), upto: None })
     }

@@ -6,7 +6,7 @@ use tokio_postgres::{
 };
 
 use super::PUBLICATION;
-use crate::Error;
+use crate::{Error, connection::configure_session};
 
 /// What stands in the server, as far as a stream needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,7 +191,7 @@ pub(super) async fn make_slot(client: &Client, found: &Found) -> Result<(bool, u
 /// A session that waits for a slot and whose client is gone would wait on, with its locks, and leave the slot to
 /// nobody. Not every system can look for it.
 pub(super) async fn end_with_client(client: &Client) {
-    if let Err(error) = client.batch_execute("set client_connection_check_interval = 1000").await {
+    if let Err(error) = configure_session(client, "set client_connection_check_interval = 1000").await {
         tracing::debug!(%error, "failed to set client_connection_check_interval");
     }
 }
@@ -242,9 +242,10 @@ pub(super) async fn by_login(
     sql: &str,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<Vec<Row>, Error> {
-    client.batch_execute("set role none").await?;
+    client.batch_execute("begin; set local role none").await?;
     let rows = client.query(sql, parameters).await;
-    client.batch_execute("reset role").await?;
+    // After an error, Postgres turns the commit into a rollback.
+    client.batch_execute("commit").await?;
     Ok(rows?)
 }
 

@@ -9,7 +9,7 @@ use time::{OffsetDateTime, UtcOffset};
 use tokio_postgres::{Client, Transaction};
 
 use super::{Kept, UNSETTLED, Upkeep, bounded, name, or_left};
-use crate::Error;
+use crate::{Error, connection::configure_session};
 
 /// An index for each day that is over: see [`unsettled`].
 pub(super) async fn seal(client: &Client, upkeep: Upkeep, kept: &mut Kept) -> Result<(), Error> {
@@ -95,16 +95,15 @@ async fn index(
     let made = async {
         if valid == Some(false) {
             // An earlier run gave up in the middle.
-            let timeout = format!("set lock_timeout = {}", upkeep.lock_timeout.as_millis());
-            client.batch_execute(&timeout).await?;
-            client.batch_execute(&format!("drop index {name}")).await?;
+            let timeout = upkeep.lock_timeout.as_millis();
+            client.batch_execute(&format!("set local lock_timeout = {timeout}; drop index {name}")).await?;
         }
         // Nobody waits for this, but it does for every query that began before, to whatever table.
-        client.batch_execute("set lock_timeout = '5min'").await?;
+        configure_session(client, "set lock_timeout = '5min'").await?;
         client.batch_execute(&format!("create index concurrently {name} on {table} {what}")).await
     };
     let made = if valid == Some(true) { Ok(()) } else { made.await };
-    client.batch_execute("reset lock_timeout").await?;
+    configure_session(client, "reset lock_timeout").await?;
     made
 }
 

@@ -32,7 +32,7 @@ impl Pooler {
         let (user, password, place) = parts(&database.url);
         let (host, port) = place.rsplit_once(':').unwrap();
         let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let folder = std::env::temp_dir().join(format!("brew-pooler-{}", std::process::id()));
+        let folder = std::env::temp_dir().join(format!("brew-pooler-{}-{listen}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let ini = folder.join("pgbouncer.ini");
         let settings = format!(
@@ -203,4 +203,37 @@ async fn ids_that_a_crash_has_lost_are_published_when_they_come_again() {
     server.kill_session().await;
     append(&database, 50).await;
     publish_again(&mut session, &database, 50, 100).await;
+}
+
+#[tokio::test]
+async fn a_relay_without_direct_url_leaves_no_setting_on_the_poolers_connections() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let pooler = Pooler::start(&database).await;
+    let pooled = TestDatabase { url: pooler.url(&database) };
+    database.number(&format!("select outbox_append('a', '{topic}', '{{}}')")).await;
+
+    let mut setup = relay_setup(&pooled.url, &kafka, relay_options(), Mode::Forever);
+    setup.source = Source { prepared: false, listen: true, ..setup.source };
+    let shutdown = CancellationToken::new();
+    let relay = tokio::spawn(relay::run(setup, shutdown.clone()));
+    let published = "select count(published_at) from outbox";
+    until("the row to be published", async || (database.number(published).await == 1).then_some(())).await;
+    shutdown.cancel();
+    relay.await.unwrap().unwrap();
+
+    // Each open transaction holds one server connection, so together they see all of them.
+    let mut clients = Vec::new();
+    for _ in 0..CONNECTIONS {
+        let client = pooled.client().await;
+        client.batch_execute("begin").await.unwrap();
+        let inherited = "
+            select array(select name from pg_settings
+                          where source = 'session' and name not in ('application_name', 'client_encoding')
+                         union all select pg_listening_channels())";
+        let inherited: Vec<String> = client.query_one(inherited, &[]).await.unwrap().get(0);
+        assert_eq!(inherited, [""; 0]);
+        clients.push(client);
+    }
 }
