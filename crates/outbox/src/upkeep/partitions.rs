@@ -135,11 +135,12 @@ async fn move_settled(client: &Client, day: Date) -> Result<u64, Error> {
 async fn attach(tx: &Transaction<'_>, days: &BTreeSet<Date>) -> Result<u64, DbError> {
     // The shards first: a claim that has read the default partition and marks in the parent, and this, would wait for
     // each other. The parent too, against writers: one that has chosen the default partition already would fail once
-    // the day has a partition of its own.
+    // the day has a partition of its own. Readers must wait at the parent too. A poll that was planned with the old
+    // partitions would miss the moved rows, and the watermark could pass them.
     tx.batch_execute(
         "set local enable_seqscan = off;
          select from outbox_shard order by shard for update;
-         lock table only outbox in share row exclusive mode;
+         lock table only outbox in access exclusive mode;
          lock table outbox_default in access exclusive mode",
     )
     .await?;

@@ -125,7 +125,7 @@ async fn a_large_default_partition_is_emptied_in_chunks_when_it_is_published() {
     }
     let first = kept(&mut client).await;
     assert!(first.made.is_empty() && first.moved == 0, "{first:?}");
-    assert!(first.left.len() == 1 && first.left[0].1.contains("21000 row(s)"), "{first:?}");
+    assert!(first.left.len() == 1 && first.left[0].1.contains("21000 unpublished row(s)"), "{first:?}");
 
     let publish =
         "update outbox set published_at = now() where id % 3 > 0 or created_at < now() - interval '1 hour'";
@@ -266,4 +266,32 @@ async fn an_insert_that_meets_a_new_partition_does_not_fail() {
     writing.await.unwrap();
     assert_eq!(database.number("select count(*) from outbox_default").await, 0);
     conserved(&database, 2).await;
+}
+
+#[tokio::test]
+async fn a_poll_that_starts_while_rows_are_moved_sees_them() {
+    let (database, mut client) = outbox().await;
+    write(&client, "0", None, 1).await;
+    let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
+    let reader = database.client().await;
+    reader.batch_execute("begin; lock table outbox_default in access share mode").await.unwrap();
+    let waiting = async |count| {
+        let sql = "select count(*) from pg_stat_activity
+                    where datname = current_database() and wait_event = 'relation'";
+        testkit::until("lock waits", async || (database.number(sql).await == count).then_some(())).await;
+    };
+
+    let (kept, shards, ()) = tokio::join!(
+        keep(&mut client, Upkeep { lock_timeout: HOUR, ..UPKEEP }),
+        async {
+            waiting(1).await;
+            session.pending_shards().await
+        },
+        async {
+            waiting(2).await;
+            reader.batch_execute("commit").await.unwrap();
+        }
+    );
+    assert_eq!(kept.unwrap().moved, 1);
+    assert_eq!(shards.unwrap().len(), 1);
 }
