@@ -74,5 +74,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0013_no_number_too_long_to_read.up.sql"),
             include_str!("../migrations/0013_no_number_too_long_to_read.down.sql"),
         ),
+        Migration::new(
+            "outbox_0014_pin_search_path",
+            include_str!("../migrations/0014_pin_search_path.up.sql"),
+            include_str!("../migrations/0014_pin_search_path.down.sql"),
+        ),
     ]
 }

@@ -149,3 +149,25 @@ async fn a_source_name_that_is_no_name_is_refused() {
     let pool = database.pool().await;
     assert!(database::migrate(&pool, migrations("It's mine")).await.is_err());
 }
+
+#[tokio::test]
+async fn functions_use_the_tables_of_their_own_schema() {
+    let database = testkit::database(migrations("shop")).await;
+    let client = database.client().await;
+    client.batch_execute("create schema app; set search_path = app").await.unwrap();
+    for migration in migrations("app") {
+        client.batch_execute(&migration.up).await.unwrap();
+    }
+    for path in ["public", "''"] {
+        let append = format!("set search_path = {path}; select app.outbox_append('a', 't', '{{}}')");
+        client.batch_execute(&append).await.unwrap();
+        let name: String = client.query_one("select app.outbox_source_name()", &[]).await.unwrap().get(0);
+        assert_eq!(name, "app");
+    }
+    assert_eq!(database.number("select count(*) from app.outbox").await, 2);
+    assert_eq!(database.number("select count(*) from public.outbox").await, 0);
+
+    client.batch_execute("set search_path = public; truncate app.outbox").await.unwrap();
+    assert_eq!(database.number("select life from app.outbox_bound").await, 1);
+    assert_eq!(database.number("select life from public.outbox_bound").await, 0);
+}
