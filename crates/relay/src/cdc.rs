@@ -40,6 +40,8 @@ const CLOSE: Duration = Duration::from_secs(5);
 
 /// How a try ended.
 enum End {
+    /// The stream did not start, and the table was polled instead.
+    Polled,
     /// Somebody else reads the log.
     Standby,
     /// As it was told to.
@@ -66,6 +68,7 @@ pub(crate) async fn work(setup: &Setup, stop: &CancellationToken) -> Report {
     while !stop.is_cancelled() {
         let pause = match stream.go(stop).await {
             Ok(End::Stopped | End::Drained) => break,
+            Ok(End::Polled) => Duration::ZERO,
             Ok(End::Standby) => {
                 waits = pauses();
                 STANDBY
@@ -151,8 +154,11 @@ impl Stream<'_> {
         }
         // It may wait for the transactions that are open in the server.
         let begun = tokio::select! {
-            begun = keeper.begin(self.begin) => begun?,
-            () = stop.cancelled() => return Ok(End::Stopped),
+                    begun = keeper.begin(self.begin) => begun,
+        () = stop.cancelled() => return Ok(End::Stopped), };
+        let begun = match begun {
+            Ok(begun) => begun,
+            Err(error) => return self.poll_instead(keeper, error.into(), stop).await,
         };
         // The new slot is as good as any.
         if self.begin == Begin::NewSlot {

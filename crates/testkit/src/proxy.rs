@@ -33,6 +33,8 @@ struct Holds {
     changes: u64,
     /// The first that is held over a connection.
     first: fn(&[u8]) -> bool,
+    /// Requests that close their connection.
+    refused: fn(&[u8]) -> bool,
 }
 
 /// A proxy on a port of the loopback; ends when dropped.
@@ -55,7 +57,7 @@ impl Proxy {
         let address = listener.local_addr().unwrap();
         let (server, to) = watch::channel(None);
         let (replies, mode) = watch::channel(Replies::Pass);
-        let (holds, held) = watch::channel(Holds { changes: 0, first: |_| true });
+        let (holds, held) = watch::channel(Holds { changes: 0, first: |_| true, refused: |_| false });
         let connections = Arc::default();
         tokio::spawn(accept(listener, Arc::clone(&connections), to, mode, held));
         Self { address, server, replies, holds, connections }
@@ -80,7 +82,12 @@ impl Proxy {
     /// Over each connection that is open now, keeps the next request that is a `first`, and all that either side says
     /// or does after it, until [`release`](Self::release). Later connections pass.
     pub fn hold(&self, first: fn(&[u8]) -> bool) {
-        self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first });
+        self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first, ..*holds });
+    }
+
+    /// Closes every connection that sends a request for which `refused` returns true.
+    pub fn refuse(&self, refused: fn(&[u8]) -> bool) {
+        self.holds.send_modify(|holds| holds.refused = refused);
     }
 
     /// What was held goes to the server now.
@@ -150,6 +157,9 @@ async fn ask(
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         let holds = *held.borrow();
+        if (holds.refused)(&buffer[..read]) {
+            return;
+        }
         if is_held(holds, began) && (holds.first)(&buffer[..read]) {
             asked.store(true, Ordering::Relaxed);
         }

@@ -42,7 +42,8 @@ async fn one(name: &str, options: &SessionOptions, check: bool, remove: bool) ->
     let found =
         if check { outbox::check_stream(&client).await? } else { outbox::setup_stream(&client).await? };
     say(&format!("{name}: {}", described(&found)));
-    found.usable()
+    found.usable()?;
+    outbox::Changes::check_connection(options).await
 }
 
 fn described(found: &Found) -> String {

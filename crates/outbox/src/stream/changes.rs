@@ -4,7 +4,7 @@ use std::{collections::HashMap, convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use pgwire_replication::{Lsn, ReplicationClient, ReplicationConfig, ReplicationEvent};
+use pgwire_replication::{Lsn, PgWireError, ReplicationClient, ReplicationConfig, ReplicationEvent};
 use time::OffsetDateTime;
 use tokio_postgres::config::Host;
 
@@ -53,6 +53,25 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// Opens a replication connection as the stream does, without creating or reading a slot.
+    ///
+    /// # Errors
+    /// [`Error::NotReadyForCdc`] with the server's reason, if the connection fails.
+    pub async fn check_connection(options: &SessionOptions) -> Result<(), Error> {
+        match Self::open(options, "brew_connection_check", 0).await {
+            Ok(changes) => changes.close().await,
+            // undefined_object: the server accepted the login and looked for the slot.
+            Err(Error::Stream(PgWireError::Server(reason))) if reason.contains("SQLSTATE 42704") => {}
+            Err(error) => {
+                return Err(Error::NotReadyForCdc {
+                    what: format!("cannot open a replication connection ({})", telemetry::chain(&error)),
+                    fix: "check pg_hba.conf and max_wal_senders, and connect without a pooler".to_owned(),
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// Reads `slot` from `from` on, up to which everything is done with.
     pub(super) async fn open(options: &SessionOptions, slot: &str, from: u64) -> Result<Self, Error> {
         let mut server = 0;

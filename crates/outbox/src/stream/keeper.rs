@@ -172,8 +172,12 @@ impl Keeper {
         Ok(Begun { changes, sweep: resumed.is_none(), swept, epochs: state.try_get(2)? })
     }
 
-    /// From here on no claim of others gets a shard; those that are under way are waited for.
-    async fn take_shards(&mut self) -> Result<(), Error> {
+    /// Assigns all shards to the stream, after the claims in progress have ended. The next stream starts by publishing
+    /// the table.
+    ///
+    /// # Errors
+    /// The database's.
+    pub async fn take_shards(&mut self) -> Result<(), Error> {
         let tx = self.client.transaction().await?;
         tx.batch_execute(
             "update outbox_stream set marked_lsn = null;

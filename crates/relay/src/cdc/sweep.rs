@@ -6,7 +6,7 @@ use outbox::Keeper;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Flow, LOOK, Stream};
+use super::{End, Flow, LOOK, Stream};
 use crate::{
     driver::{Mode, Setup, failed, part, pauses},
     turn::{Turn, TurnError},
@@ -17,7 +17,39 @@ const BEAT: Duration = Duration::from_secs(10);
 /// Between two turns of which the first found nothing that could be sent.
 const HELD: Duration = Duration::from_millis(10);
 
+/// How long to poll before the next attempt to start the stream.
+const RETRY_STREAM: Duration = Duration::from_secs(5);
+
 impl Stream<'_> {
+    /// Polls the table for [`RETRY_STREAM`], because `cause` kept the stream from starting.
+    pub(super) async fn poll_instead(
+        &mut self,
+        mut keeper: Keeper,
+        cause: TurnError,
+        stop: &CancellationToken,
+    ) -> Result<End, TurnError> {
+        let Setup { source, health, options, mode, .. } = self.setup;
+        if keeper.take_shards().await.is_err() {
+            return Err(cause);
+        }
+        crate::tell::failed(&source.name, &cause);
+        let error = telemetry::chain(&cause);
+        tracing::error!(source = source.name, error, "cannot start the replication stream; polling instead");
+        let retry_at = Instant::now() + RETRY_STREAM;
+        while Instant::now() < retry_at && !stop.is_cancelled() {
+            let turn = self.sweeper.drain_once().await?;
+            health.ready(part(&source.name));
+            match turn {
+                Turn::Moved { rows } => self.report.published += rows,
+                Turn::Idle if *mode == Mode::UntilDrained && !self.sweeper.waits().await => {
+                    return Ok(End::Drained);
+                }
+                _ => tokio::time::sleep(Duration::from_millis(options.poll_max_ms).min(LOOK)).await,
+            }
+        }
+        Ok(End::Polled)
+    }
+
     /// What the log does not say: a pause, rows that may be tried again, rows that people have decided about.
     pub(super) async fn look(
         &mut self,

@@ -6,6 +6,7 @@ mod common;
 mod crash_points;
 mod lanes;
 mod others;
+mod replication_login;
 mod stream;
 
 use std::os::unix::process::ExitStatusExt;
