@@ -1,6 +1,7 @@
 //! A service's own database: connecting, migrating with plain SQL, and telling whose fault an error is.
 
 mod decider;
+mod driver_url;
 mod failure;
 mod figure;
 mod gate;
@@ -9,9 +10,7 @@ mod migrate;
 use std::{future::Future, pin::Pin, time::Duration};
 
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
-use sea_orm::{
-    ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr, sqlx::postgres::PgConnectOptions,
-};
+use sea_orm::{ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
@@ -79,10 +78,7 @@ async fn open(
     options: &Options,
     settings: &'static [(&'static str, &'static str)],
 ) -> Result<DatabaseConnection, Error> {
-    let url = options.url.expose_secret();
-    if !url.starts_with("postgres") || url.parse::<PgConnectOptions>().is_err() {
-        return Err(Error::Url);
-    }
+    let url = driver_url::checked(options.url.expose_secret())?;
     let timeout = OPENING.max(Duration::from_millis(options.acquire_timeout_ms));
     let mut connect = ConnectOptions::new(url);
     connect

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How to reach an outbox, and what bounds a claim.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct SessionOptions {
     /// `postgres://user:password@host:port/name`, with `sslmode` (by default `prefer`), `sslrootcert`, `sslcert` and
     /// `sslkey` (PKCS#8) as in libpq.
@@ -34,6 +34,16 @@ pub struct SessionOptions {
     /// Whether `url` is known to lead to a pooler in transaction mode. Settings are then repeated in each transaction.
     /// The session also detects a pooler by itself.
     pub pooled: bool,
+}
+
+/// Leaves out the URL, which may contain a password.
+impl std::fmt::Debug for SessionOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SessionOptions")
+            .field("prepared", &self.prepared)
+            .field("pooled", &self.pooled)
+            .finish_non_exhaustive()
+    }
 }
 
 /// One connection, with its statements prepared. Ends when dropped; an open claim is then rolled back by the

@@ -17,6 +17,15 @@ use crate::Error;
 /// Reads `url`. What it says of TLS is returned apart, since tokio-postgres knows neither a file of authorities nor
 /// that a certificate need not be checked.
 pub(crate) fn read(url: &str) -> Result<(Config, TlsConfig), Error> {
+    // tokio-postgres reads any other text as `keyword=value` pairs, and its error would quote the first keyword.
+    let keyword = url.split('=').next().unwrap_or_default().trim();
+    let is_url = url.starts_with("postgres://") || url.starts_with("postgresql://");
+    if !is_url && !keyword.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_') {
+        return Err(Error::Invalid {
+            field: "the database URL",
+            rule: "start with postgres:// or postgresql://",
+        });
+    }
     let mut mode = None;
     let mut tls = TlsConfig::disabled();
     let mut others = Vec::new();

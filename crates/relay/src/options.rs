@@ -98,7 +98,7 @@ impl WantedMode {
 }
 
 /// One outbox.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Source {
     /// For logs and health; the `outbox-source` header comes from the database.
     pub name: String,
@@ -121,6 +121,17 @@ pub struct Source {
     pub delivery: Delivery,
     /// Which way the rows are read.
     pub mode: WantedMode,
+}
+
+/// Leaves out the URLs, which may contain a password.
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source")
+            .field("name", &self.name)
+            .field("delivery", &self.delivery)
+            .field("mode", &self.mode)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Source {

@@ -235,9 +235,13 @@ fn describe(part: &str, place: String, what: &str, alive: bool) -> String {
     format!("{part:<9} {place:<40} {what}{stopped}")
 }
 
+/// The server and database of `url`. Both the user part and the query can contain a password.
 fn without_password(url: &str) -> String {
-    match (url.find("://"), url.rfind('@')) {
-        (Some(scheme), Some(at)) if scheme < at => format!("{}{}", &url[..scheme + 3], &url[at + 1..]),
-        _ => url.to_owned(),
+    match reqwest::Url::parse(url) {
+        Ok(url) if url.has_authority() && !url.path().contains('@') => {
+            let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+            format!("{}://{}{port}{}", url.scheme(), url.host_str().unwrap_or_default(), url.path())
+        }
+        _ => "(connection string)".to_owned(),
     }
 }

@@ -4,6 +4,7 @@
 
 mod bench;
 mod outbox;
+mod secrets;
 mod trace;
 
 use std::{collections::BTreeSet, path::PathBuf, process::Stdio, time::Duration};
