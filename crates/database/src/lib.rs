@@ -10,7 +10,10 @@ mod migrate;
 use std::{future::Future, pin::Pin, time::Duration};
 
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
-use sea_orm::{ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr};
+use sea_orm::{
+    ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr,
+    sqlx::{self, Connection, PgConnection},
+};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
@@ -86,10 +89,26 @@ async fn open(
         .acquire_timeout(timeout)
         .connect_lazy(true)
         .map_sqlx_postgres_opts(|server| server.options(settings.iter().copied()))
+        .map_sqlx_postgres_pool_opts(|pool| {
+            pool.after_release(|connection, _| Box::pin(responds(connection)))
+        })
         .sqlx_logging(false);
     let db = Database::connect(connect).await?;
     tell(&db);
     Ok(db)
+}
+
+/// How long a connection that returns to the pool has to respond. An abandoned statement may first have to wait out
+/// `lock_timeout`.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Fails unless the server responds in time, which makes the pool close the socket.
+///
+/// sqlx pings each returned connection without a timeout. If the host has vanished, that connection would occupy the
+/// pool until TCP gives up, which takes 15 minutes on Linux.
+async fn responds(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
+    tokio::time::timeout(RELEASE_TIMEOUT, connection.ping()).await.map_err(std::io::Error::from)??;
+    Ok(true)
 }
 
 /// What is under way at a service's end has so long: a server that is gone without a word would be waited for.

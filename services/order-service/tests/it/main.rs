@@ -12,3 +12,4 @@ mod permutations;
 mod process;
 mod saga;
 mod shop;
+mod vanished_host;

@@ -1,0 +1,21 @@
+//! The pool when the database host vanishes without closing its connections.
+
+use futures::future::join_all;
+use sea_orm::{ConnectionTrait, TransactionTrait};
+use testkit::{Proxy, TestDatabase, server_of, until};
+
+#[tokio::test]
+async fn the_pool_replaces_connections_that_no_longer_respond() {
+    let database = testkit::database(Vec::new()).await;
+    let (proxy, server) = (Proxy::start().await, server_of(&database.url));
+    proxy.lead_to(server);
+    let database = TestDatabase { url: database.url.replace(server, &proxy.address.to_string()) };
+    let pool = database.pool().await;
+    let transactions = join_all((0..database.options().max_connections).map(|_| pool.begin())).await;
+    assert!(transactions.iter().all(Result::is_ok));
+
+    // Every open connection goes silent. New ones work, as after a failover.
+    proxy.hold(|_| true);
+    drop(transactions);
+    until("a working connection", async || pool.execute_unprepared("select").await.ok()).await;
+}
