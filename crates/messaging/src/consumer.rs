@@ -162,13 +162,15 @@ impl Consumer {
                     Collected::End => break,
                 };
                 let ends = Ends { source: &mut source, dead: &mut dead, shutdown: &shutdown };
-                match apply::batch(&records, (&decode, &apply, gave_up), ends).await? {
-                    Applied::All { dead_letters } => {
+                match apply::batch(&records, (&decode, &apply, gave_up), ends).await {
+                    Ok(Applied::All { dead_letters }) => {
                         total.records += records.len() as u64;
                         total.dead_letters += dead_letters;
                         source.settle(&records);
                     }
-                    Applied::Stopped => break,
+                    // Only shutdown ends the retries of a dead letter. Its offset stays uncommitted.
+                    Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
+                    Err(error) => return Err(error),
                 }
             }
             source.leave().await;

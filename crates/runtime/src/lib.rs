@@ -11,5 +11,5 @@ mod supervise;
 
 pub use health::{AdminOptions, Health, serve_admin, watch};
 pub use probe::healthcheck;
-pub use shutdown::shutdown_token;
+pub use shutdown::{shutdown_token, shutdown_within};
 pub use supervise::{Error, Supervisor};

@@ -1,5 +1,7 @@
 //! SIGTERM and SIGINT become one token, passed in to every loop.
 
+use std::time::Duration;
+
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -9,8 +11,34 @@ use tokio_util::sync::CancellationToken;
 ///
 /// # Errors
 /// When the signal handlers cannot be installed.
-#[expect(clippy::disallowed_methods, reason = "where there is nothing to drain")]
 pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
+    listen(drains, None)
+}
+
+/// Like [`shutdown_token`], and the process also exits with status 0 before `grace` has passed since the signal.
+///
+/// Draining, closing clients and flushing spans can each wait for an unreachable dependency. Abandoning them is safe:
+/// Postgres rolls back open transactions, and unmarked rows and uncommitted offsets are processed again.
+///
+/// # Errors
+/// When the signal handlers cannot be installed.
+pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<CancellationToken> {
+    listen(drains, Some(grace))
+}
+
+/// Uses a thread, because the deadline must also hold while the runtime waits for its blocking tasks.
+#[expect(clippy::disallowed_methods, reason = "ends a drain that is out of time, from outside the runtime")]
+fn exit_before(grace: Duration) {
+    std::thread::spawn(move || {
+        let time_to_exit = (grace / 5).min(Duration::from_secs(1));
+        std::thread::sleep(grace - time_to_exit);
+        tracing::warn!("`drain_grace_ms` is running out; exiting and leaving unfinished work to be retried");
+        std::process::exit(0);
+    });
+}
+
+#[expect(clippy::disallowed_methods, reason = "where there is nothing to drain")]
+fn listen(drains: bool, grace: Option<Duration>) -> std::io::Result<CancellationToken> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let token = CancellationToken::new();
@@ -24,6 +52,9 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
             std::process::exit(143);
         }
         tracing::info!("{signal}: draining");
+        if let Some(grace) = grace {
+            exit_before(grace);
+        }
         cancel.cancel();
         interrupt.recv().await;
         tracing::warn!("interrupted again: exiting without draining");

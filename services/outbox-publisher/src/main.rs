@@ -15,8 +15,9 @@ async fn main() -> anyhow::Result<()> {
     settings.relay.batch_size = args.batch_size.unwrap_or(settings.relay.batch_size);
     let telemetry = telemetry::init("outbox-publisher")?;
     runtime::fault::arm_from_env()?;
-    let shutdown =
-        runtime::shutdown_token(args.command.is_none()).context("failed to install signal handlers")?;
+    let grace = std::time::Duration::from_millis(settings.drain_grace_ms);
+    let shutdown = runtime::shutdown_within(args.command.is_none(), grace)
+        .context("failed to install signal handlers")?;
 
     let options = Options { exit_when_drained: args.exit_when_drained, print_records: args.print_records };
     let end = match args.command {

@@ -40,7 +40,8 @@ async fn main() -> anyhow::Result<()> {
     let telemetry = telemetry::init("payment-gateway")?;
     runtime::fault::arm_from_env()?;
     let command = args.command.unwrap_or(Command::Serve);
-    let shutdown = runtime::shutdown_token(matches!(command, Command::Serve))
+    let grace = std::time::Duration::from_millis(settings.drain_grace_ms);
+    let shutdown = runtime::shutdown_within(matches!(command, Command::Serve), grace)
         .context("failed to install signal handlers")?;
 
     let end = match command {

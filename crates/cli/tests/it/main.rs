@@ -5,6 +5,7 @@
 mod bench;
 mod outbox;
 mod secrets;
+mod shutdown;
 mod trace;
 
 use std::{collections::BTreeSet, path::PathBuf, process::Stdio, time::Duration};

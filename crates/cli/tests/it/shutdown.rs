@@ -1,0 +1,44 @@
+//! SIGTERM while no dependency responds.
+
+use std::{path::Path, time::Duration};
+
+use nix::sys::signal::Signal;
+use testkit::{Proxy, Service, asked, free_address, until};
+
+use crate::BREW;
+
+const GRACE: Duration = Duration::from_secs(6);
+
+/// Starts `program` with Postgres, Kafka and the trace collector all at `dependency`, then stops it.
+async fn stop(program: &str, dependency: &str) {
+    let (url, http) = (format!("postgres://brew@{dependency}/brew"), format!("http://{dependency}"));
+    let (admin, grace) = (free_address(), GRACE.as_millis().to_string());
+    let (database, kafka) = (("BREW__DATABASE__URL", url.as_str()), ("BREW__KAFKA__BROKERS", dependency));
+    let mut settings = match program {
+        "outbox-publisher" => vec![("BREW__SOURCES__SHOP__URL", url.as_str()), kafka],
+        "payment-gateway" => vec![database, ("BREW__HTTP__ADDRESS", "127.0.0.1:0")],
+        _ => vec![database, kafka, ("BREW__GRPC__ADDRESS", "127.0.0.1:0")],
+    };
+    settings.extend([
+        ("BREW__ADMIN__ADDRESS", admin.as_str()),
+        ("BREW__DRAIN_GRACE_MS", &grace),
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &http),
+    ]);
+    let service = Service::start(Path::new(BREW).with_file_name(program).to_str().unwrap(), &[], &settings);
+    until("the admin port", async || asked(&admin, "/livez").await).await;
+
+    service.signal(Signal::SIGTERM);
+    let status = tokio::time::timeout(GRACE, service.ended()).await;
+    assert!(status.as_ref().is_ok_and(|status| status.success()), "{program}: {status:?}");
+}
+
+#[tokio::test]
+async fn every_process_exits_cleanly_within_its_grace_period() {
+    // A proxy without a target accepts connections and never responds.
+    let frozen = Proxy::start().await;
+    let programs =
+        ["order-service", "inventory-service", "payment-service", "payment-gateway", "outbox-publisher"];
+    for dependency in [frozen.address.to_string(), free_address()] {
+        futures::future::join_all(programs.map(|program| stop(program, &dependency))).await;
+    }
+}
