@@ -11,6 +11,7 @@ mod interrupt;
 mod lab;
 mod load;
 mod local;
+mod money;
 mod order;
 mod outbox;
 mod output;

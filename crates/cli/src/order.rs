@@ -210,7 +210,7 @@ fn show(orders: &[Order]) {
     for order in orders {
         let lines: Vec<String> =
             order.lines.iter().map(|line| format!("{} x {}", line.quantity, line.sku)).collect();
-        let total = format!("{}.{:02} {}", order.total_minor / 100, order.total_minor % 100, order.currency);
+        let total = crate::money::format(order.total_minor, &order.currency);
         table.add_row([order.order_id.clone(), status(order), lines.join(", "), total]);
     }
     line(table);
