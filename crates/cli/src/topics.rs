@@ -23,8 +23,9 @@ pub(crate) struct Args {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: u16,
     /// Replication factor, at most the number of brokers. min.insync.replicas is set to one less, but at least 1.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..=10))]
-    replication: i32,
+    /// The default is the number of brokers, up to 3.
+    #[arg(long, value_parser = clap::value_parser!(i32).range(1..=10))]
+    replication: Option<i32>,
     /// How long to wait for Kafka to become reachable.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     wait: Duration,

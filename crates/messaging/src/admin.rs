@@ -10,6 +10,7 @@ use rdkafka::{
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
     consumer::{BaseConsumer, Consumer as _},
     error::{KafkaError, RDKafkaErrorCode},
+    metadata::Metadata,
 };
 
 use crate::{Error, KafkaOptions, client_log::Plain, dead_letter::EXTRA_BYTES};
@@ -185,17 +186,25 @@ pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -
 /// # Errors
 /// [`Error::BrokerAway`] after `timeout`.
 pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMap<String, usize>, Error> {
+    let metadata = metadata(options, timeout).await?;
+    let usable =
+        metadata.topics().iter().filter(|topic| topic.error().is_none() && !topic.partitions().is_empty());
+    Ok(usable.map(|topic| (topic.name().to_owned(), topic.partitions().len())).collect())
+}
+
+/// The number of live brokers.
+///
+/// # Errors
+/// [`Error::BrokerAway`] after `timeout`.
+pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<usize, Error> {
+    Ok(metadata(options, timeout).await?.brokers().len())
+}
+
+async fn metadata(options: &KafkaOptions, timeout: Duration) -> Result<Metadata, Error> {
     let options = options.clone();
     tokio::task::spawn_blocking(move || {
-        let consumer = metadata_client(&options)?;
-        let metadata =
-            consumer.fetch_metadata(None, timeout).map_err(|_| Error::BrokerAway(options.brokers.clone()))?;
-        Ok(metadata
-            .topics()
-            .iter()
-            .filter(|topic| topic.error().is_none() && !topic.partitions().is_empty())
-            .map(|topic| (topic.name().to_owned(), topic.partitions().len()))
-            .collect())
+        let fetched = metadata_client(&options)?.fetch_metadata(None, timeout);
+        fetched.map_err(|_| Error::BrokerAway(options.brokers))
     })
     .await?
 }

@@ -65,21 +65,25 @@ fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
 }
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {
-    Ok(make_topics(state.brokers()?, PARTITIONS, 1).await?)
+    Ok(make_topics(state.brokers()?, PARTITIONS, None).await?)
 }
 
 /// Makes the topics that are not there, and says of each what was found.
 pub(crate) async fn make_topics(
     brokers: &str,
     partitions: usize,
-    replication: i32,
+    replication: Option<i32>,
 ) -> Result<Vec<String>, messaging::Error> {
+    let replication = match replication {
+        Some(given) => given,
+        None => admin::broker_count(&options(brokers), TIMEOUT).await?.clamp(1, 3) as i32,
+    };
     let specs = all_specs(partitions, replication);
     let found = admin::create(&options(brokers), &specs, TIMEOUT).await?;
     let tell = |(spec, found): (&TopicSpec, Created)| {
         let what = match found {
-            Created::New => "created",
-            Created::Existed => "already exists",
+            Created::New => format!("created with replication factor {replication}"),
+            Created::Existed => "already exists".to_owned(),
         };
         format!("{:<42} {} partitions, {what}", spec.name, spec.partitions)
     };
