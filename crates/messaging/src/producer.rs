@@ -64,7 +64,7 @@ pub struct Record<'a> {
 
 impl Record<'_> {
     /// How large it is, without what the broker adds.
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.payload.len() + self.headers.bytes()
     }
 }

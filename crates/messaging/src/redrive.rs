@@ -12,8 +12,8 @@ use crate::{
     Error, Headers, KafkaOptions, Producer, Received, Record, SendOutcome, read_all, received::first_place,
 };
 
-/// What one more header takes; the broker's own limit for a record leaves that much.
-const EXTRA_BYTES: usize = 512;
+/// Room for the framing that the client adds to a record.
+const EXTRA_BYTES: usize = 2048;
 
 /// The headers that a dead letter has behind those of its original, in order.
 const ADDED: [&str; 4] = [header::DEAD_REASON, header::DEAD_AT, header::DEAD_ORIGIN, header::DEAD_CONSUMER];
@@ -106,10 +106,13 @@ pub async fn redrive(
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
     let mut options = options.clone();
-    options.max_message_bytes += EXTRA_BYTES;
+    let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
+    // The topic has accepted these records before, so only the broker's own size limit applies.
+    let largest = records.iter().map(Record::bytes).max().unwrap_or_default();
+    options.max_message_bytes = options.max_message_bytes.max(largest) + EXTRA_BYTES;
     let deadline = Instant::now() + timeout;
     let mut producer = Producer::connect(&options, "brew-redrive", timeout).await?;
-    let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
+
     let outcome = producer.send(records, deadline).await;
     producer.retire().await;
     Ok(outcome)

@@ -116,3 +116,24 @@ async fn a_record_without_a_key_can_be_given_up_and_put_back() {
     put_back(&letters(&topic, &BTreeSet::new()).await).await;
     assert_eq!(testkit::read(&topic).await[0].payload, b"x");
 }
+
+#[tokio::test]
+async fn a_dead_letter_above_the_default_size_limit_is_redriven() {
+    let large = messaging::KafkaOptions { max_message_bytes: 3_000_000, ..testkit::kafka() };
+    let topic = testkit::topic(&large, Some("large")).await;
+    let payload = vec![b'x'; 2_000_000];
+    let record =
+        messaging::Record { topic: &topic, key: b"a", payload: &payload, headers: Default::default() };
+    testkit::send(&large, vec![record]).await;
+    let received = testkit::read(&topic).await.remove(0);
+    let mut writer = messaging::DeadLetters::new(&large, "large");
+    let mut unwritten = vec![(&received, "unreadable".to_owned())];
+    testkit::until("the dead letter", async || writer.write(&mut unwritten).await.ok()).await;
+    let letter = testkit::read(&events::topic::dead_letter(&topic, "large")).await.remove(0);
+    let letter = messaging::Letter::read(letter).unwrap();
+
+    let timeout = std::time::Duration::from_secs(30);
+    let outcome = messaging::redrive(&testkit::kafka(), &[&letter], timeout).await.unwrap();
+    assert_eq!(outcome.why(), None);
+    assert!(testkit::read(&topic).await[1].payload == payload);
+}
