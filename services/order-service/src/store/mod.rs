@@ -6,6 +6,7 @@ pub(crate) mod orders;
 pub(crate) mod sagas;
 
 use database::Migration;
+use sea_orm::{DbBackend, Statement, Value};
 
 /// Every migration of this service's database.
 #[must_use]
@@ -28,4 +29,8 @@ pub fn migrations() -> Vec<Migration> {
         include_str!("../../migrations/0003_oldest_confirmed.down.sql"),
     ));
     all
+}
+
+fn statement(sql: &str, values: impl IntoIterator<Item = Value>) -> Statement {
+    Statement::from_sql_and_values(DbBackend::Postgres, sql, values)
 }

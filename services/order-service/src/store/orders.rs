@@ -3,19 +3,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use events::{CancelReason, OrderId, OrderLine, Sku};
-use sea_orm::{
-    ActiveValue::{NotSet, Set},
-    QueryOrder, QuerySelect,
-    entity::prelude::*,
-    sea_query::OnConflict,
-};
+use sea_orm::{QueryOrder, QuerySelect, entity::prelude::*};
 use telemetry::spans;
 use time::OffsetDateTime;
 use tracing::Instrument;
 
 use crate::domain::{Order, OrderStatus, PaymentAnswer, PricedOrder, Saga, StockAnswer};
 
-use super::order_lines;
+use super::{order_lines, statement};
 
 #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
 #[sea_orm(table_name = "orders")]
@@ -51,6 +46,14 @@ impl Related<order_lines::Entity> for Entity {
 
 impl ActiveModelBehavior for ActiveModel {}
 
+/// The deadline comes from the database's clock, which is also the clock that expires orders.
+const INSERT: &str = "
+    insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint,
+                        answer_due_at, trace)
+    values ($1, 'pending', $2, $3, 1, $4, $5, now() + make_interval(secs => $6), $7)
+        on conflict (idempotency_key) do nothing
+    returning id, created_at";
+
 /// How a new order is kept, beside what it says.
 pub(crate) struct Placing<'a> {
     pub(crate) key: &'a str,
@@ -66,30 +69,19 @@ pub(crate) async fn insert(
     order: &PricedOrder,
     placing: &Placing<'_>,
 ) -> Result<Option<(OrderId, OffsetDateTime)>, DbErr> {
-    let row = ActiveModel {
-        id: NotSet,
-        customer: Set(order.customer.clone()),
-        status: Set(OrderStatus::Pending.as_str().to_owned()),
-        total_minor: Set(order.total_minor),
-        currency: Set(order.currency.clone()),
-        version: Set(1),
-        idempotency_key: Set(placing.key.to_owned()),
-        request_fingerprint: Set(placing.fingerprint.to_owned()),
-        created_at: NotSet,
-        stock: Set(StockAnswer::None.as_str().to_owned()),
-        payment: Set(PaymentAnswer::None.as_str().to_owned()),
-        cancel_reason: Set(None),
-        answer_due_at: Set(OffsetDateTime::now_utc() + placing.answer_timeout),
-        trace: Set(serde_json::to_value(placing.trace).map_err(|error| DbErr::Json(error.to_string()))?),
-    };
-    let taken = OnConflict::column(Column::IdempotencyKey).do_nothing().to_owned();
-    // As a list: of one row the library takes "nothing returned" for an error.
-    let made = Entity::insert_many([row])
-        .on_conflict(taken)
-        .exec_with_returning(tx)
-        .instrument(spans::statement("INSERT", "orders"))
-        .await?;
-    Ok(made.first().map(|made| (OrderId(made.id), made.created_at)))
+    let trace = serde_json::to_value(placing.trace).map_err(|error| DbErr::Json(error.to_string()))?;
+    let values = [
+        order.customer.clone().into(),
+        order.total_minor.into(),
+        order.currency.clone().into(),
+        placing.key.into(),
+        placing.fingerprint.into(),
+        placing.answer_timeout.as_secs_f64().into(),
+        trace.into(),
+    ];
+    let inserted =
+        tx.query_one_raw(statement(INSERT, values)).instrument(spans::statement("INSERT", "orders")).await?;
+    inserted.map(|row| Ok((OrderId(row.try_get("", "id")?), row.try_get("", "created_at")?))).transpose()
 }
 
 /// The order that was placed under `key`, with the fingerprint of its request.

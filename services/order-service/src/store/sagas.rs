@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use events::{CancelReason, OrderId};
-use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, QueryResult, Statement, Value,
-};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use telemetry::spans;
 use tracing::Instrument;
 use uuid::Uuid;
 
+use super::statement;
 use crate::domain::{OrderStatus, PaymentAnswer, Saga, Step, StockAnswer};
 
 const LOCK: &str = "
@@ -154,8 +153,4 @@ fn locked(row: &QueryResult) -> Result<Locked, DbErr> {
     // Only this service writes it; a trace that cannot be read is worth no failure.
     let trace = serde_json::from_str(&text(8)?).unwrap_or_default();
     Ok(Locked { saga, trace, age_s: row.try_get_by_index(9)? })
-}
-
-fn statement(sql: &str, values: impl IntoIterator<Item = Value>) -> Statement {
-    Statement::from_sql_and_values(DbBackend::Postgres, sql, values)
 }

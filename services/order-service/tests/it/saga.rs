@@ -217,3 +217,12 @@ async fn the_consumer_applies_answers_and_sets_aside_what_cannot_be() {
     assert!(reasons.iter().any(|reason| reason.contains("there is no order `order-99`")), "{reasons:?}");
     shop.close().await;
 }
+
+#[tokio::test]
+async fn the_deadline_comes_from_the_databases_clock() {
+    let shop = Shop::open().await;
+    shop.place(order(&[("latte", 1)])).await.unwrap();
+    // Only one clock gives exactly this difference.
+    let exact = "select count(*) from orders where answer_due_at = created_at + interval '60 seconds'";
+    assert_eq!(shop.database.number(exact).await, 1);
+}
