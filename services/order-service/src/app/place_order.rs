@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sea_orm::{DatabaseConnection, TransactionTrait};
+use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
 
 use crate::{
     Error,
@@ -32,31 +32,45 @@ pub async fn place_order(
     answer_timeout: Duration,
     new: NewOrder,
 ) -> Result<Placed, Error> {
-    let key = new.idempotency_key().to_owned();
-    let fingerprint = new.fingerprint();
-
-    let tx = db.begin().await?;
-    if let Some(made) = store::orders::find_by_key(&tx, &key).await? {
-        return replay(made, &fingerprint);
+    // Keys are unique in the table, but belong to a customer. The first customer to use a key stores it as it is.
+    for key in [new.idempotency_key(), &new.customer_scoped_key()] {
+        let tx = db.begin().await?;
+        let mut earlier = store::orders::find_by_key(&tx, key).await?;
+        if earlier.is_none() {
+            if let Some(order) = insert(&tx, topic, answer_timeout, &new, key).await? {
+                tx.commit().await?;
+                return Ok(Placed { order, replayed: false });
+            }
+            // A concurrent call has committed an order with this key.
+            earlier = store::orders::find_by_key(&tx, key).await?;
+        }
+        if let Some((order, fingerprint)) = earlier.filter(|(order, _)| new.is_from(&order.customer)) {
+            return if new.repeats(&order, &fingerprint) {
+                Ok(Placed { order, replayed: true })
+            } else {
+                Err(Error::KeyReused)
+            };
+        }
     }
-    let menu = store::menu::find(&tx, &new.skus()).await?;
-    let priced = new.price(&menu)?;
-
-    let trace = telemetry::context::current();
-    let placing = Placing { key: &key, fingerprint: &fingerprint, answer_timeout, trace: &trace };
-    let Some((id, created_at)) = store::orders::insert(&tx, &priced, &placing).await? else {
-        // Another call with this key has committed since the look above.
-        let made = store::orders::find_by_key(&tx, &key).await?;
-        return made.map_or(Err(Error::KeyReused), |made| replay(made, &fingerprint));
-    };
-    let (order, event) = priced.place(id, created_at);
-    store::order_lines::insert(&tx, &order).await?;
-    let event = outbox::NewEvent::of(topic, &event, trace)?;
-    outbox::append(&tx, event).await?;
-    tx.commit().await?;
-    Ok(Placed { order, replayed: false })
+    Err(Error::KeyReused)
 }
 
-fn replay((order, made_of): (Order, Vec<u8>), fingerprint: &[u8]) -> Result<Placed, Error> {
-    if made_of == fingerprint { Ok(Placed { order, replayed: true }) } else { Err(Error::KeyReused) }
+/// Stores the order, its lines and its event. Returns `None` if `key` is taken.
+async fn insert(
+    tx: &DatabaseTransaction,
+    topic: &str,
+    answer_timeout: Duration,
+    new: &NewOrder,
+    key: &str,
+) -> Result<Option<Order>, Error> {
+    let menu = store::menu::find(tx, &new.skus()).await?;
+    let priced = new.clone().price(&menu)?;
+    let trace = telemetry::context::current();
+    let placing = Placing { key, fingerprint: &new.fingerprint(), answer_timeout, trace: &trace };
+    let Some((id, created_at)) = store::orders::insert(tx, &priced, &placing).await? else { return Ok(None) };
+
+    let (order, event) = priced.place(id, created_at);
+    store::order_lines::insert(tx, &order).await?;
+    outbox::append(tx, outbox::NewEvent::of(topic, &event, trace)?).await?;
+    Ok(Some(order))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use events::Sku;
 use sha2::{Digest, Sha256};
 
-use super::{Invalid, PricedOrder};
+use super::{Invalid, Order, PricedOrder};
 
 const MAX_CUSTOMER_CHARS: usize = 200;
 const MAX_TOKEN_CHARS: usize = 100;
@@ -92,6 +92,24 @@ impl NewOrder {
     #[must_use]
     pub fn idempotency_key(&self) -> &str {
         &self.idempotency_key
+    }
+
+    /// The key to store when another customer has already used the plain key. It contains a space, so no client can
+    /// send it.
+    pub(crate) fn customer_scoped_key(&self) -> String {
+        format!("{} {}", self.idempotency_key, self.customer)
+    }
+
+    pub(crate) fn is_from(&self, customer: &str) -> bool {
+        self.customer == customer
+    }
+
+    /// Whether this request repeats the one that placed `order`. Stored fingerprints depend on the line order, so the
+    /// lines are first sorted as they were then.
+    pub(crate) fn repeats(&self, order: &Order, fingerprint: &[u8]) -> bool {
+        let mut sorted = self.clone();
+        sorted.lines.sort_by_key(|line| order.lines.iter().position(|stored| stored.sku == line.sku));
+        sorted.fingerprint() == fingerprint
     }
 
     /// Tells two bodies under one idempotency key apart.

@@ -22,7 +22,7 @@ async fn the_same_key_with_another_body_is_refused() {
     let request = order(&[("latte", 2)]);
     shop.place(request.clone()).await.unwrap();
     let others = [
-        PlaceOrderRequest { customer: "bob".to_owned(), ..request.clone() },
+        PlaceOrderRequest { payment_token: "another".to_owned(), ..request.clone() },
         PlaceOrderRequest { lines: order(&[("latte", 3)]).lines, ..request.clone() },
         PlaceOrderRequest { lines: order(&[("latte", 2), ("mocha", 1)]).lines, ..request.clone() },
     ];
@@ -43,4 +43,28 @@ async fn many_at_once_with_one_key_are_one_order() {
     assert_eq!(placed.iter().filter(|placed| !placed.replayed).count(), 1);
     assert!(placed.iter().all(|one| one.order == placed[0].order));
     assert_eq!(shop.rows().await, (1, 1, 1));
+}
+
+#[tokio::test]
+async fn customers_who_share_a_key_each_get_their_own_order() {
+    let shop = Shop::open().await;
+    let request = order(&[("latte", 1)]);
+    let customers = ["ada", "bob", "cy"].repeat(4);
+    let calls = customers
+        .iter()
+        .map(|name| shop.place(PlaceOrderRequest { customer: (*name).to_owned(), ..request.clone() }));
+    for (placed, name) in futures::future::join_all(calls).await.into_iter().zip(customers) {
+        assert_eq!(placed.unwrap().order.unwrap().customer, name);
+    }
+    assert_eq!(shop.rows().await, (3, 3, 3));
+}
+
+#[tokio::test]
+async fn a_retry_may_list_the_lines_in_another_order() {
+    let shop = Shop::open().await;
+    let mut request = order(&[("mocha", 1), ("latte", 2)]);
+    let first = shop.place(request.clone()).await.unwrap();
+    request.lines.reverse();
+    let again = shop.place(request).await.unwrap();
+    assert_eq!((again.replayed, again.order), (true, first.order));
 }
