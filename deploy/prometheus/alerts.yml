@@ -136,3 +136,45 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is down or cannot be scraped'
           runbook: docs/runbook.md#serviceisaway
+  - name: stalls
+    rules:
+      - alert: RecordsFailForTopic
+        expr: sum by (source, topic, reason) (rate(brew_relay_record_failures_total[5m])) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'Records from the {{ $labels.source }} outbox to {{ $labels.topic }} are failing: {{ $labels.reason }}'
+          runbook: docs/runbook.md#recordsfailfortopic
+      - alert: NotifyQueueIsFilling
+        expr: max by (source) (brew_notify_queue_usage_ratio) > 0.1
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'The NOTIFY queue on the server of the {{ $labels.source }} outbox is filling up'
+          runbook: docs/runbook.md#notifyqueueisfilling
+      - alert: RestoreCheckIsPending
+        expr: max by (group) (brew_restore_check_pending) > 0
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: '{{ $labels.group }} is not consuming until it has compared its database with Kafka'
+          runbook: docs/runbook.md#restorecheckispending
+      - alert: DatabaseWasRestored
+        expr: max by (group) (brew_restore_findings) > 0
+        for: 3m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'The database of {{ $labels.group }} lost committed data; run brew reconcile'
+          runbook: docs/runbook.md#databasewasrestored
+      - alert: OrderTimeoutsAreSuspended
+        expr: max(brew_pipeline_stall_seconds) > 60
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: 'Events are not passing through all services, so order timeouts are suspended'
+          runbook: docs/runbook.md#ordertimeoutsaresuspended

@@ -269,3 +269,73 @@ tests:
             exp_annotations:
               summary: order-service:9464 is down or cannot be scraped
               runbook: docs/runbook.md#serviceisaway
+  - name: RecordsFailForTopic fires after its delay
+    interval: 1m
+    input_series:
+      - series: 'brew_relay_record_failures_total{source="orders",topic="audit",reason="unauthorized"}'
+        values: '0+1x20'
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RecordsFailForTopic, exp_alerts: []}
+      - eval_time: 15m
+        alertname: RecordsFailForTopic
+        exp_alerts:
+          - exp_labels: {severity: ticket, source: orders, topic: audit, reason: unauthorized}
+            exp_annotations:
+              summary: 'Records from the orders outbox to audit are failing: unauthorized'
+              runbook: docs/runbook.md#recordsfailfortopic
+  - name: NotifyQueueIsFilling fires after its delay
+    interval: 1m
+    input_series:
+      - series: 'brew_notify_queue_usage_ratio{source="orders"}'
+        values: '0.2x20'
+    alert_rule_test:
+      - {eval_time: 2m, alertname: NotifyQueueIsFilling, exp_alerts: []}
+      - eval_time: 15m
+        alertname: NotifyQueueIsFilling
+        exp_alerts:
+          - exp_labels: {severity: ticket, source: orders}
+            exp_annotations:
+              summary: 'The NOTIFY queue on the server of the orders outbox is filling up'
+              runbook: docs/runbook.md#notifyqueueisfilling
+  - name: RestoreCheckIsPending fires after its delay
+    interval: 1m
+    input_series:
+      - series: 'brew_restore_check_pending{group="order-service"}'
+        values: '1x20'
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RestoreCheckIsPending, exp_alerts: []}
+      - eval_time: 15m
+        alertname: RestoreCheckIsPending
+        exp_alerts:
+          - exp_labels: {severity: page, group: order-service}
+            exp_annotations:
+              summary: 'order-service is not consuming until it has compared its database with Kafka'
+              runbook: docs/runbook.md#restorecheckispending
+  - name: DatabaseWasRestored fires after its delay
+    interval: 1m
+    input_series:
+      - series: 'brew_restore_findings{group="order-service"}'
+        values: '2x20'
+    alert_rule_test:
+      - {eval_time: 2m, alertname: DatabaseWasRestored, exp_alerts: []}
+      - eval_time: 15m
+        alertname: DatabaseWasRestored
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: order-service}
+            exp_annotations:
+              summary: 'The database of order-service lost committed data; run brew reconcile'
+              runbook: docs/runbook.md#databasewasrestored
+  - name: OrderTimeoutsAreSuspended fires after its delay
+    interval: 1m
+    input_series:
+      - series: 'brew_pipeline_stall_seconds'
+        values: '300x20'
+    alert_rule_test:
+      - {eval_time: 2m, alertname: OrderTimeoutsAreSuspended, exp_alerts: []}
+      - eval_time: 15m
+        alertname: OrderTimeoutsAreSuspended
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations:
+              summary: 'Events are not passing through all services, so order timeouts are suspended'
+              runbook: docs/runbook.md#ordertimeoutsaresuspended

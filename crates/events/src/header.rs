@@ -12,6 +12,8 @@ pub const OUTBOX_SOURCE: &str = "outbox-source";
 pub const EVENT_ID: &str = "event-id";
 /// What happened, for example `order.created`.
 pub const EVENT_TYPE: &str = "event-type";
+/// The outbox row's `created_at`, in RFC 3339. The record's own timestamp is the time of publishing.
+pub const CREATED_AT: &str = "outbox-created-at";
 /// Always [`JSON`].
 pub const CONTENT_TYPE: &str = "content-type";
 /// W3C trace context of the span that created the event.

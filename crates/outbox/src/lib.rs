@@ -41,7 +41,7 @@ pub use stream::{
     check as check_stream, mode, remove as remove_stream, set_mode, setup as setup_stream, streams, way,
 };
 pub use upkeep::{Kept, Upkeep, keep};
-pub use wake::{Wake, WakeOptions, listen, notify};
+pub use wake::{Wake, WakeOptions, listen, notify, notify_queue_usage};
 
 /// How many shards there are. Frozen: a change would put one aggregate in two shards at once.
 pub const SHARDS: i16 = 64;

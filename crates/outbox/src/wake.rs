@@ -105,3 +105,11 @@ pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> 
         end = ask => end,
     }
 }
+
+/// The used fraction of the server's NOTIFY queue, from 0 to 1.
+///
+/// # Errors
+/// The database's.
+pub async fn notify_queue_usage(client: &tokio_postgres::Client) -> Result<f64, Error> {
+    Ok(client.query_typed_one("select pg_notification_queue_usage()", &[]).await?.try_get(0)?)
+}

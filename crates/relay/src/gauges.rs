@@ -31,12 +31,20 @@ async fn look(source: &str, session: &SessionOptions) {
     let pending = metrics::gauge(&catalogue::OUTBOX_PENDING);
     let oldest = metrics::gauge(&catalogue::OUTBOX_OLDEST);
     let parked = metrics::gauge(&catalogue::OUTBOX_PARKED);
+    let notify_queue = metrics::gauge(&catalogue::NOTIFY_QUEUE);
     let slot = metrics::gauge(&catalogue::OUTBOX_SLOT);
     loop {
         let began = Instant::now();
-        let found = async { outbox::gauges(&mut outbox::connect(session).await?).await };
+        let found = async {
+            let mut client = outbox::connect(session).await?;
+            Ok::<_, outbox::Error>((
+                outbox::gauges(&mut client).await?,
+                outbox::notify_queue_usage(&client).await?,
+            ))
+        };
         match found.await {
-            Ok(found) => {
+            Ok((found, queue_usage)) => {
+                notify_queue.record(queue_usage, &label);
                 pending.record(found.pending as f64, &label);
                 oldest.record(found.oldest_pending_age_s, &label);
                 parked.record(found.parked as f64, &label);

@@ -4,6 +4,7 @@ use events::header;
 use messaging::{Headers, Record};
 use outbox::PendingRow;
 use runtime::seeded::{Bug, seeded};
+use time::format_description::well_known::Rfc3339;
 
 /// What identifies the event comes from the row's columns alone.
 const RESERVED: [&str; 6] = [
@@ -29,6 +30,13 @@ pub(crate) fn record<'c>(row: &'c PendingRow<'c>) -> Record<'c> {
         headers.with(header::EVENT_ID, event_id)
     };
     let headers = headers.with(header::EVENT_TYPE, row.event_type).with(header::CONTENT_TYPE, header::JSON);
+    // A writer that already sends a header of this name keeps its own value.
+    let headers = match row.created_at.format(&Rfc3339) {
+        Ok(created_at) if !row.headers.contains_key(header::CREATED_AT) => {
+            headers.with(header::CREATED_AT, created_at)
+        }
+        _ => headers,
+    };
     let further = row.headers.iter().filter(|(name, _)| !RESERVED.contains(&name.as_str()));
     Record {
         topic: row.topic,

@@ -19,6 +19,7 @@ use crate::turn::{Turn, TurnError};
 static PUBLISHED: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_PUBLISHED));
 static TURNS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_TURNS));
 static FAILURES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_FAILURES));
+static UNSENT: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_UNSENT));
 static PARKED: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::RELAY_PARKED));
 static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::rows(&catalogue::RELAY_BATCH));
 static WAITS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_WAIT));
@@ -61,6 +62,7 @@ impl Teller {
     /// A batch was sent, begun at `began`.
     pub(crate) fn sent(&self, rows: &[PendingRow<'_>], outcome: &SendOutcome, began: SystemTime) {
         self.batches.record(rows.len() as f64);
+        self.count_failures(rows, outcome);
         let now = OffsetDateTime::now_utc();
         let each = rows.len().div_ceil(MEASURED).max(1);
         for (position, (row, ack)) in rows.iter().zip(&outcome.acks).enumerate() {
@@ -90,6 +92,19 @@ impl Teller {
                 error: ack.is_none().then(|| why(position, outcome)),
             };
             spans::send(&send, began);
+        }
+    }
+
+    fn count_failures(&self, rows: &[PendingRow<'_>], outcome: &SendOutcome) {
+        for (position, (row, ack)) in rows.iter().zip(&outcome.acks).enumerate() {
+            if ack.is_none() {
+                let topic = if events::topic::is_name(row.topic) { row.topic } else { "(invalid)" };
+                let (topic, reason) = (
+                    KeyValue::new("topic", topic.to_owned()),
+                    KeyValue::new("reason", why(position, outcome)),
+                );
+                UNSENT.add(1, &[self.source.clone(), topic, reason]);
+            }
         }
     }
 

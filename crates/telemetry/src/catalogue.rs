@@ -177,7 +177,43 @@ pub const BUILD_INFO: Metric = gauge(
     &["service", "version"],
 );
 
-/// All of them. Beside these there are `process_*`, of the Prometheus client, and `target_info`.
+/// Record failures by topic.
+pub const RELAY_UNSENT: Metric = counter(
+    "brew_relay_record_failures_total",
+    "Attempts to publish a record that failed, by topic and cause.",
+    &["source", "topic", "reason"],
+);
+/// NOTIFY queue usage.
+pub const NOTIFY_QUEUE: Metric = gauge(
+    "brew_notify_queue_usage_ratio",
+    "Used fraction of the Postgres NOTIFY queue. At 1, every NOTIFY on the server fails.",
+    &["source"],
+);
+/// Restore check pending.
+pub const RESTORE_CHECK: Metric = gauge(
+    "brew_restore_check_pending",
+    "1 while the service waits to compare its database with Kafka, otherwise 0.",
+    &["group"],
+);
+/// Restore findings.
+pub const RESTORE_FINDINGS: Metric = gauge(
+    "brew_restore_findings",
+    "Findings of a database restore that `brew reconcile` has not acknowledged.",
+    &["group"],
+);
+/// Pipeline stall.
+pub const PIPELINE_STALL: Metric = gauge(
+    "brew_pipeline_stall_seconds",
+    "Time since events last passed through all services. Order timeouts are suspended meanwhile.",
+    &[],
+);
+
+/// Every metric of Brew. The Prometheus client adds `process_*` and `target_info`.
+pub fn all() -> impl Iterator<Item = &'static Metric> {
+    ALL.iter().chain(&[RELAY_UNSENT, NOTIFY_QUEUE, RESTORE_CHECK, RESTORE_FINDINGS, PIPELINE_STALL])
+}
+
+/// The metrics of the first release. The length is part of the type, so later metrics appear only in [`all`].
 pub const ALL: [Metric; 28] = [
     OUTBOX_PENDING,
     OUTBOX_OLDEST,

@@ -8,7 +8,7 @@ use std::{
 
 use opentelemetry::KeyValue;
 use telemetry::{
-    catalogue::{ALL, Kind, Metric},
+    catalogue::{Kind, Metric, all},
     metrics,
 };
 
@@ -25,11 +25,11 @@ fn record(metric: &Metric) {
 #[tokio::test]
 async fn every_metric_of_the_catalogue_is_scraped_under_its_name_with_its_kind_and_labels() {
     let _guard = telemetry::init("tester").unwrap();
-    for metric in &ALL {
+    for metric in all() {
         record(metric);
     }
     let text = metrics::text().unwrap();
-    for Metric { name, kind, help, labels } in &ALL {
+    for Metric { name, kind, help, labels } in all() {
         let kind = format!("{kind:?}").to_lowercase();
         assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is not a {kind} in\n{text}");
         assert!(text.contains(&format!("# HELP {name} {help}\n")), "{name}");

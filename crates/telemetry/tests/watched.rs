@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use regex::Regex;
 use serde_json::Value;
-use telemetry::catalogue::{ALL, Kind, Metric};
+use telemetry::catalogue::{Kind, Metric, all};
 
 /// Of the Prometheus client, and of Prometheus itself.
 const OTHERS: [&str; 3] = ["process_cpu_seconds_total", "process_resident_memory_bytes", "up"];
@@ -46,7 +46,7 @@ fn judge(expression: &str) {
 
 /// The metric with the series `name`: of a histogram, its buckets, its sum and its count.
 fn metric(name: &str) -> Option<&'static Metric> {
-    ALL.iter().find(|metric| match metric.kind {
+    all().find(|metric| match metric.kind {
         Kind::Histogram => {
             ["_bucket", "_sum", "_count"].iter().any(|end| name == format!("{}{end}", metric.name))
         }
@@ -57,7 +57,7 @@ fn metric(name: &str) -> Option<&'static Metric> {
 #[test]
 fn every_metric_stands_in_the_docs_with_its_kind_and_labels() {
     let docs = read("docs/telemetry.md");
-    for Metric { name, kind, help, labels } in &ALL {
+    for Metric { name, kind, help, labels } in all() {
         let labels = labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
         let labels = if labels.is_empty() { "–" } else { &labels };
         let line = format!("| `{name}` | {} | {labels} | {help} |\n", format!("{kind:?}").to_lowercase());
@@ -65,7 +65,7 @@ fn every_metric_stands_in_the_docs_with_its_kind_and_labels() {
     }
     let listed =
         docs.lines().filter(|line| line.starts_with("| `brew_") || line.starts_with("| `rpc_")).count();
-    assert_eq!(listed, ALL.len(), "docs/telemetry.md lists an unknown metric");
+    assert_eq!(listed, all().count(), "docs/telemetry.md lists an unknown metric");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn the_dashboard_asks_for_metrics_that_there_are_and_for_all_of_them() {
             judge(target["expr"].as_str().unwrap());
         }
     }
-    for metric in &ALL {
+    for metric in all() {
         assert!(dashboard.contains(metric.name), "the dashboard has no {}", metric.name);
     }
 }
