@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use cargo_metadata::{DependencyKind, Metadata, Package};
 
 /// Left knows right. A room that is not here knows nothing of ours.
-const ARROWS: [(&str, &[&str]); 10] = [
+const ARROWS: [(&str, &[&str]); 11] = [
+    ("recovery", &["database", "events", "inbox", "messaging", "outbox", "telemetry"]),
     ("database", &["telemetry"]),
     ("events", &["proto"]),
     ("runtime", &["telemetry"]),

@@ -11,10 +11,10 @@ use rdkafka::{
     consumer::{BaseConsumer, Consumer as _},
     error::KafkaError,
 };
-use tokio::task::JoinHandle;
+use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Received, admin, client_log::Plain};
+use crate::{Error, KafkaOptions, Offsets, Received, admin, client_log::Plain};
 
 /// Longest that one look for the next record takes.
 const POLL: Duration = Duration::from_millis(20);
@@ -25,7 +25,7 @@ const READ: &str = "failed to read a partition";
 /// comes when it is committed, and is waited for as long as that is not decided.
 ///
 /// # Errors
-/// The client's, or [`Error::EndNotReached`] after `timeout`.
+/// The client's, or [`Error::EndNotReached`] after `timeout` without a record.
 pub async fn read_all(
     options: &KafkaOptions,
     topic: &str,
@@ -98,6 +98,46 @@ pub async fn read_from(
     fold_ranges((options, topic), ranges, timeout, Piece::default(), take).await
 }
 
+/// Reads the committed records of a topic between two sets of offsets, in bounded memory.
+pub struct RangeReader {
+    records: mpsc::Receiver<Received>,
+    /// Ends at its next record once the receiver is dropped.
+    task: Option<JoinHandle<Result<(), Error>>>,
+}
+
+impl RangeReader {
+    const BATCH: usize = 200;
+    /// Longer than a crashed publisher's Kafka transaction stays open.
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Starts reading. Needs a tokio runtime.
+    #[must_use]
+    pub fn new(options: &KafkaOptions, topic: &str, from: &Offsets, to: &Offsets) -> Self {
+        let (sender, records) = mpsc::channel(Self::BATCH);
+        let (options, topic, ranges) = (options.clone(), topic.to_owned(), from.ranges_to(to, topic));
+        let send =
+            move |record| sender.blocking_send(record).map_or(ControlFlow::Break(()), ControlFlow::Continue);
+        let task =
+            tokio::task::spawn_blocking(move || read_to(&options, &topic, &ranges, Self::TIMEOUT, send));
+        Self { records, task: Some(task) }
+    }
+
+    /// The next records, in offset order within each partition, or `None` at the end.
+    ///
+    /// # Errors
+    /// As [`read_all`].
+    pub async fn next_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
+        let mut batch = Vec::new();
+        if self.records.recv_many(&mut batch, Self::BATCH).await > 0 {
+            return Ok(Some(batch));
+        }
+        if let Some(task) = self.task.take() {
+            task.await??;
+        }
+        Ok(None)
+    }
+}
+
 /// Gives the records in `ranges`, one for each partition, to `take`, until that has enough; on a thread where it may
 /// block.
 async fn fold_ranges<T: Send + 'static>(
@@ -151,6 +191,13 @@ fn assigned(
     let mut config = options.client("brew-reader");
     config.set("group.id", "brew-reader").set("enable.auto.commit", "false");
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
+    // Retention may delete the first offsets before they are read.
+    config.set("auto.offset.reset", "earliest");
+    // Services read with this too, and the default queue of 64 MB would not fit their memory.
+    config
+        .set("queued.max.messages.kbytes", "2048")
+        .set("fetch.message.max.bytes", "131072")
+        .set("fetch.queue.backoff.ms", "5");
     let consumer: BaseConsumer<Plain> =
         config.create_with_context(Plain).map_err(Error::kafka("failed to create a topic reader"))?;
     let mut list = TopicPartitionList::new();
@@ -171,6 +218,9 @@ fn read_to(
     timeout: Duration,
     mut take: impl FnMut(Received) -> ControlFlow<()>,
 ) -> Result<(), Error> {
+    if ends.iter().all(Range::is_empty) {
+        return Ok(());
+    }
     let filled = |range: &Range<i64>| (!range.is_empty()).then_some(range.start);
     let consumer = assigned(options, topic, ends.iter().map(filled))?;
     let partitions = (0_i32..).zip(ends).filter(|(_, range)| !range.is_empty());
@@ -178,7 +228,7 @@ fn read_to(
     let end = |partition: i32| {
         usize::try_from(partition).ok().and_then(|at| ends.get(at)).map_or(0, |range| range.end)
     };
-    let deadline = Instant::now() + timeout;
+    let mut deadline = Instant::now() + timeout;
     let mut trouble = None;
     while !left.is_empty() {
         match consumer.poll(POLL) {
@@ -188,8 +238,11 @@ fn read_to(
                 if offset + 1 >= end(partition) {
                     left.remove(&partition);
                 }
-                if offset < end(partition) && take(Received::from_message(&message)).is_break() {
-                    return Ok(());
+                if offset < end(partition) {
+                    if take(Received::from_message(&message)).is_break() {
+                        return Ok(());
+                    }
+                    deadline = Instant::now() + timeout;
                 }
             }
             Some(Err(error)) => {

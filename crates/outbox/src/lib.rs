@@ -35,7 +35,7 @@ pub use migrations::migrations;
 pub use operate::{Action, Parked, decide, parked, pause};
 pub use session::{Session, SessionOptions};
 pub use settle::Settlement;
-pub use status::{Gauges, Status, gauges, status};
+pub use status::{Gauges, Status, gauges, has_pending_older_than, status};
 pub use stream::{
     Batch, Begin, Begun, Change, Changes, Found, Keeper, Look, Mark, Marks, Mode, PUBLICATION, SlotState,
     check as check_stream, mode, remove as remove_stream, set_mode, setup as setup_stream, streams, way,

@@ -1,5 +1,8 @@
 //! Figures about an outbox, for people and tests.
 
+use std::time::Duration;
+
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement, TransactionTrait};
 use tokio_postgres::Client;
 
 use crate::Error;
@@ -71,4 +74,19 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
         parked: row.try_get(3)?,
         discarded: row.try_get(4)?,
     })
+}
+
+/// Whether a row that is older than `age` still waits for a publisher. Parked rows do not count.
+///
+/// # Errors
+/// The database's.
+pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> Result<bool, DbErr> {
+    let tx = db.begin().await?;
+    tx.execute_unprepared(include_str!("../sql/plan_settings.sql")).await?;
+    let sql = include_str!("../sql/pending_older_than.sql");
+    let found = tx
+        .query_one_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, [age.as_secs_f64().into()]))
+        .await?;
+    tx.commit().await?;
+    Ok(found.is_some())
 }

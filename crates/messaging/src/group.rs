@@ -1,0 +1,226 @@
+//! Reads and writes the offsets of a consumer group without joining it.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+
+use rdkafka::{
+    Offset, TopicPartitionList,
+    consumer::{BaseConsumer, CommitMode, Consumer as _},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, KafkaOptions, client_log::Plain};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An offset for each partition of some topics. A partition that is not listed is at 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offsets(BTreeMap<String, BTreeMap<i32, i64>>);
+
+impl Offsets {
+    /// The offset of one partition.
+    #[must_use]
+    pub fn get(&self, topic: &str, partition: i32) -> i64 {
+        self.0.get(topic).and_then(|offsets| offsets.get(&partition)).copied().unwrap_or_default()
+    }
+
+    /// Each topic and partition with its offset.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, i32, i64)> {
+        self.0.iter().flat_map(|(topic, offsets)| {
+            offsets.iter().map(|(partition, offset)| (topic.as_str(), *partition, *offset))
+        })
+    }
+
+    /// Whether no partition is behind `target`.
+    #[must_use]
+    pub fn has_reached(&self, target: &Self) -> bool {
+        target.iter().all(|(topic, partition, offset)| self.get(topic, partition) >= offset)
+    }
+
+    /// Replaces each offset with `combine(offset, the same partition's offset in other)`.
+    #[must_use]
+    pub fn zip(&self, other: &Self, combine: impl Fn(i64, i64) -> i64) -> Self {
+        self.iter()
+            .map(|(topic, partition, own)| (topic, partition, combine(own, other.get(topic, partition))))
+            .collect()
+    }
+
+    pub(crate) fn ranges_to(&self, ends: &Self, topic: &str) -> Vec<Range<i64>> {
+        ends.0
+            .get(topic)
+            .into_iter()
+            .flatten()
+            .map(|(partition, end)| self.get(topic, *partition)..*end)
+            .collect()
+    }
+
+    fn from_list(list: &TopicPartitionList) -> KafkaResult<Self> {
+        let elements = list.elements();
+        let offsets = elements.iter().map(|element| {
+            element.error()?;
+            let offset = match element.offset() {
+                Offset::Offset(offset) => offset,
+                Offset::End => i64::MAX,
+                _ => 0,
+            };
+            Ok((element.topic(), element.partition(), offset))
+        });
+        offsets.collect()
+    }
+}
+
+impl<'a> FromIterator<(&'a str, i32, i64)> for Offsets {
+    fn from_iter<I: IntoIterator<Item = (&'a str, i32, i64)>>(entries: I) -> Self {
+        let mut offsets = Self::default();
+        for (topic, partition, offset) in entries {
+            offsets.0.entry(topic.to_owned()).or_default().insert(partition, offset);
+        }
+        offsets
+    }
+}
+
+/// What a group has committed.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Committed {
+    /// The next offset to read in each partition.
+    pub offsets: Offsets,
+    /// The metadata that was committed with the first partition's offset.
+    pub metadata: String,
+}
+
+/// A client for one group's offsets. Topics that do not exist are left out of every result.
+pub struct Group {
+    client: Arc<BaseConsumer<Plain>>,
+    /// Dropping this closes the client off the runtime's threads. It must stay the last field.
+    _alive: tokio::sync::oneshot::Sender<()>,
+}
+
+impl Group {
+    /// Creates the client, which connects in the background. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// Invalid client settings.
+    pub fn new(options: &KafkaOptions, group: &str) -> Result<Self, Error> {
+        let mut config = options.client("brew-offsets");
+        config
+            .set("group.id", group)
+            .set("enable.auto.commit", "false")
+            // A commit waits this long for the group coordinator.
+            .set("session.timeout.ms", TIMEOUT.as_millis().to_string())
+            // End offsets include open transactions.
+            .set("isolation.level", "read_uncommitted");
+        let client =
+            Arc::new(config.create_with_context(Plain).map_err(Error::kafka("create an offsets client"))?);
+        let (alive, dropped) = tokio::sync::oneshot::channel();
+        let last_owner = Arc::clone(&client);
+        tokio::spawn(async move {
+            let _dropped = dropped.await;
+            tokio::task::spawn_blocking(move || drop(last_owner)).await
+        });
+        Ok(Self { client, _alive: alive })
+    }
+
+    /// The oldest offsets that Kafka still has.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or refuses the request.
+    pub async fn starts(&self, topics: &[String]) -> Result<Offsets, Error> {
+        self.list_offsets(topics, Offset::Beginning).await
+    }
+
+    /// The offsets that the next records will get.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or refuses the request.
+    pub async fn ends(&self, topics: &[String]) -> Result<Offsets, Error> {
+        self.list_offsets(topics, Offset::End).await
+    }
+
+    /// The first offsets at or after a Unix time in milliseconds, or `i64::MAX` where all records are older.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or refuses the request.
+    pub async fn at_time(&self, topics: &[String], unix_ms: i64) -> Result<Offsets, Error> {
+        self.list_offsets(topics, Offset::Offset(unix_ms.max(0))).await
+    }
+
+    /// The group's committed offsets.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or refuses the request.
+    pub async fn committed(&self, topics: &[String]) -> Result<Committed, Error> {
+        self.request("read committed offsets", topics, |client, partitions| {
+            let list = client.committed_offsets(partitions, TIMEOUT)?;
+            let metadata = list.elements().first().map(|first| first.metadata().to_owned());
+            Ok(Committed { offsets: Offsets::from_list(&list)?, metadata: metadata.unwrap_or_default() })
+        })
+        .await
+    }
+
+    /// Commits `offsets` with `metadata`. The group must have no members.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or refuses the request.
+    pub async fn commit(&self, offsets: Offsets, metadata: String) -> Result<(), Error> {
+        let topics: Vec<String> = offsets.0.keys().cloned().collect();
+        self.request("commit offsets", &topics, move |client, partitions| {
+            for mut element in partitions.elements() {
+                element.set_offset(Offset::Offset(offsets.get(element.topic(), element.partition())))?;
+                element.set_metadata(&metadata);
+            }
+            client.commit(&partitions, CommitMode::Sync)
+        })
+        .await
+    }
+
+    async fn list_offsets(&self, topics: &[String], position: Offset) -> Result<Offsets, Error> {
+        self.request("list offsets", topics, move |client, mut partitions| {
+            partitions.set_all_offsets(position)?;
+            Offsets::from_list(&client.offsets_for_times(partitions, TIMEOUT)?)
+        })
+        .await
+    }
+
+    /// Runs a blocking request about all partitions of `topics`.
+    async fn request<T: Default + Send + 'static>(
+        &self,
+        context: &'static str,
+        topics: &[String],
+        request: impl FnOnce(&BaseConsumer<Plain>, TopicPartitionList) -> KafkaResult<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (client, topics) = (Arc::clone(&self.client), topics.to_owned());
+        tokio::task::spawn_blocking(move || {
+            // Connection errors pile up in the client's queue unless it is polled.
+            while client.poll(Duration::from_millis(1)).is_some() {}
+            let partitions = partitions(&client, &topics)?;
+            if partitions.count() == 0 {
+                return Ok(T::default());
+            }
+            request(&client, partitions).map_err(Error::kafka(context))
+        })
+        .await?
+    }
+}
+
+fn partitions(client: &BaseConsumer<Plain>, topics: &[String]) -> Result<TopicPartitionList, Error> {
+    let mut list = TopicPartitionList::new();
+    for name in topics {
+        // Requested by name, because the list of all topics silently omits those that an ACL denies.
+        let metadata =
+            client.fetch_metadata(Some(name), TIMEOUT).map_err(Error::kafka("fetch topic metadata"))?;
+        for topic in metadata.topics() {
+            match topic.error().map(RDKafkaErrorCode::from) {
+                None | Some(RDKafkaErrorCode::UnknownTopicOrPartition) => {}
+                Some(code) => {
+                    let problem = KafkaError::MetadataFetch(code).to_string();
+                    return Err(Error::Configuration { topic: name.clone(), problem });
+                }
+            }
+            for partition in (0..).take(topic.partitions().len()) {
+                list.add_partition(name, partition);
+            }
+        }
+    }
+    Ok(list)
+}

@@ -1,0 +1,92 @@
+//! Keeps the shop's services correct through database restores and pipeline outages.
+//!
+//! [`restore`] rebuilds a database that has gone back in time. [`progress`] tells order-service whether events are
+//! flowing, so that an outage does not count against an order's timeout.
+
+pub mod progress;
+pub mod restore;
+
+use database::Migration;
+use messaging::{ApplyError, ConsumerOptions, KafkaOptions};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
+
+/// A service that consumes some topics and publishes to one through its outbox.
+#[derive(Clone)]
+pub struct Service {
+    name: &'static str,
+    db: DatabaseConnection,
+    kafka: KafkaOptions,
+    consumer: ConsumerOptions,
+    output_topic: String,
+}
+
+impl Service {
+    /// `name` is the consumer's name in the inbox.
+    #[must_use]
+    pub fn new(
+        name: &'static str,
+        db: &DatabaseConnection,
+        kafka: &KafkaOptions,
+        consumer: &ConsumerOptions,
+        output_topic: &str,
+    ) -> Self {
+        Self {
+            name,
+            db: db.clone(),
+            kafka: kafka.clone(),
+            consumer: consumer.clone(),
+            output_topic: output_topic.to_owned(),
+        }
+    }
+
+    fn output(&self) -> &[String] {
+        std::slice::from_ref(&self.output_topic)
+    }
+}
+
+/// Why a check or a probe did not finish. Each can be run again.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A query failed.
+    #[error("database error")]
+    Database(#[from] DbErr),
+    /// A Kafka request failed.
+    #[error(transparent)]
+    Kafka(#[from] messaging::Error),
+    /// The inbox failed.
+    #[error(transparent)]
+    Inbox(#[from] inbox::Error),
+    /// The service could not apply an event.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// The stored checkpoint is invalid.
+    #[error("invalid restore_check.checkpoint")]
+    Checkpoint(#[from] serde_json::Error),
+    /// Another replica has finished the check, or the database has changed again.
+    #[error("the restore check was superseded")]
+    Superseded,
+    /// A stage of the pipeline is not catching up.
+    #[error("still waiting for {0}")]
+    Stalled(&'static str),
+}
+
+/// The migrations for the restore check's tables.
+#[must_use]
+pub fn migrations() -> Vec<Migration> {
+    vec![Migration::new(
+        "recovery_0001_create_restore_check",
+        include_str!("../migrations/0001_create_restore_check.up.sql"),
+        include_str!("../migrations/0001_create_restore_check.down.sql"),
+    )]
+}
+
+/// Runs one statement, with a timeout for a server that has vanished.
+async fn query<const N: usize>(
+    db: &impl ConnectionTrait,
+    sql: &str,
+    values: [Value; N],
+) -> Result<Vec<QueryResult>, DbErr> {
+    database::answered(db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)))
+        .await
+}

@@ -1,0 +1,166 @@
+//! Proves that events are flowing through the whole shop.
+//!
+//! order-service cannot tell a silent payment provider from a stalled consumer or outbox in another service. Each
+//! answering service therefore [`report`]s once a second how far it has consumed the orders topic and published the
+//! results. A report is an offset commit in the memberless group `brew.answered.<service>`, so it needs no topic and no
+//! consumer ever sees it. Random commit metadata tells a new report from an old one, so no clocks are compared.
+
+use std::time::Duration;
+
+use messaging::{Group, Offsets, RangeReader};
+use sea_orm::DbErr;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use crate::{Error, Service, restore::require_check};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a probe waits for one stage.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A consumer that seems behind is checked for unread records on every tenth poll.
+const READ_EVERY: u64 = 10;
+
+fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
+    Ok(Group::new(&service.kafka, &format!("brew.answered.{name}"))?)
+}
+
+/// Reports the progress of `service` until `shutdown`. No report is sent while `is_backlogged` returns true.
+///
+/// # Errors
+/// Invalid Kafka client settings.
+pub async fn report<F>(
+    service: Service,
+    is_backlogged: impl Fn() -> F,
+    shutdown: CancellationToken,
+) -> Result<(), Error>
+where
+    F: Future<Output = Result<bool, DbErr>>,
+{
+    let reports = report_group(&service, service.name)?;
+    let mut stages = Stages::new(service)?;
+    let reporting = async {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let round = async {
+                let consumed = stages.await_consumer().await?;
+                if !is_backlogged().await? {
+                    stages.await_outbox().await?;
+                    reports.commit(consumed, Uuid::new_v4().to_string()).await?;
+                }
+                Ok::<_, Error>(())
+            };
+            if let Err(error) = round.await {
+                tracing::warn!(error = telemetry::chain(&error), "cannot report progress; retrying");
+            }
+        }
+    };
+    shutdown.run_until_cancelled(reporting).await;
+    Ok(())
+}
+
+/// Follows a service's events through its peers and back.
+pub struct Probe {
+    stages: Stages,
+    peers: Vec<(&'static str, Group)>,
+}
+
+impl Probe {
+    /// `peers` names the services that answer the events of `service`.
+    ///
+    /// # Errors
+    /// Invalid Kafka client settings.
+    pub fn new(service: Service, peers: &[&'static str]) -> Result<Self, Error> {
+        let peers = peers
+            .iter()
+            .map(|name| Ok((*name, report_group(&service, name)?)))
+            .collect::<Result<_, Error>>()?;
+        Ok(Self { stages: Stages::new(service)?, peers })
+    }
+
+    /// Waits until all events appended so far have reached every peer, and the peers' answers so far have been applied.
+    ///
+    /// # Errors
+    /// Postgres or Kafka is unreachable, or the restore check is pending.
+    pub async fn round_trip(&mut self) -> Result<(), Error> {
+        wait_for("its own outbox", self.stages.await_outbox()).await?;
+        let output = self.stages.service.output();
+        let published = self.stages.group.ends(output).await?;
+        let mut old_reports = Vec::new();
+        for (_, peer) in &self.peers {
+            old_reports.push(peer.committed(output).await?.metadata);
+        }
+        for ((name, peer), old_report) in self.peers.iter().zip(old_reports) {
+            let answered = async {
+                loop {
+                    let report = peer.committed(output).await?;
+                    if report.metadata != old_report && report.offsets.has_reached(&published) {
+                        return Ok(());
+                    }
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            wait_for(name, answered).await?;
+        }
+        wait_for("its own consumer", self.stages.await_consumer()).await.map(drop)
+    }
+}
+
+/// Gives up after [`STAGE_TIMEOUT`], so that the next round starts from fresh offsets.
+async fn wait_for<T>(stage: &'static str, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    tokio::time::timeout(STAGE_TIMEOUT, wait).await.map_err(|_| Error::Stalled(stage))?
+}
+
+/// The two queues of one service: its consumer group and its outbox.
+struct Stages {
+    service: Service,
+    group: Group,
+    /// The result of the last [`Self::await_consumer`].
+    consumed: Offsets,
+}
+
+impl Stages {
+    fn new(service: Service) -> Result<Self, Error> {
+        let group = Group::new(&service.kafka, &service.consumer.group)?;
+        Ok(Self { service, group, consumed: Offsets::default() })
+    }
+
+    /// Waits until the consumer has processed all records that are in its topics now. Returns those end offsets.
+    async fn await_consumer(&mut self) -> Result<Offsets, Error> {
+        let topics = &self.service.consumer.topics;
+        let ends = self.group.ends(topics).await?;
+        for poll in 0_u64.. {
+            let position = self.group.committed(topics).await?.offsets.zip(&self.consumed, i64::max);
+            if position.has_reached(&ends)
+                || (poll % READ_EVERY == 2 && !self.has_records(&position, &ends).await?)
+            {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.consumed.clone_from(&ends);
+        Ok(ends)
+    }
+
+    /// Transaction markers, aborted records and expired records take up offsets that a consumer never commits.
+    async fn has_records(&self, from: &Offsets, to: &Offsets) -> Result<bool, Error> {
+        let topics = &self.service.consumer.topics;
+        let from = self.group.starts(topics).await?.zip(from, i64::max);
+        for topic in topics {
+            if RangeReader::new(&self.service.kafka, topic, &from, to).next_batch().await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Waits until all rows that are in the outbox now have been published or parked.
+    async fn await_outbox(&self) -> Result<(), Error> {
+        let (db, started) = (&self.service.db, Instant::now());
+        while database::answered(outbox::has_pending_older_than(db, started.elapsed())).await? {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(require_check(db).await?)
+    }
+}

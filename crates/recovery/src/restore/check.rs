@@ -1,0 +1,239 @@
+//! One run of the restore check.
+
+use std::collections::BTreeSet;
+
+use events::Place;
+use inbox::{Accepted, Arrival};
+use messaging::{ApplyError, Delivery, Group, Letter, Offsets, RangeReader, Received};
+use sea_orm::{DatabaseTransaction, TransactionTrait};
+
+use super::{
+    Rebuild,
+    store::{self, State, record_finding},
+};
+use crate::{Error, Service};
+
+/// A record's position and outbox id. The position alone repeats in a topic that was created again.
+type RecordId = (Place, Option<i64>);
+
+pub(super) struct Check<'a, R> {
+    pub(super) service: &'a Service,
+    pub(super) group: &'a Group,
+    pub(super) rebuild: &'a R,
+    pub(super) state: &'a State,
+    /// If false, the replay stops at the committed offsets.
+    pub(super) replay_to_end: bool,
+}
+
+impl<R: Rebuild> Check<'_, R> {
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let Service { kafka, consumer, output_topic, .. } = self.service;
+        let topics = [&consumer.topics, self.service.output()].concat();
+        let committed = self.group.committed(&consumer.topics).await?.offsets;
+        let ends = self.group.ends(&topics).await?;
+        let from = self.first_unchecked(&topics, &ends).await?;
+
+        let mut output = RangeReader::new(kafka, output_topic, &from, &ends);
+        while let Some(records) = output.next_batch().await? {
+            database::answered(self.adopt(&records)).await?;
+        }
+        database::answered(self.end_adoption()).await?;
+
+        let committed = committed.zip(&ends, i64::min);
+        let to = if self.replay_to_end { &ends } else { &committed };
+        for topic in &consumer.topics {
+            let dead_letters = self.dead_letters(topic).await?;
+            let mut input = RangeReader::new(kafka, topic, &from, to);
+            while let Some(records) = input.next_batch().await? {
+                database::answered(self.replay(records, &dead_letters, &committed)).await?;
+            }
+        }
+        let checkpoint = ends.iter().chain(committed.iter()).collect();
+        database::answered(self.pass(&checkpoint)).await
+    }
+
+    async fn begin_step(&self) -> Result<DatabaseTransaction, Error> {
+        store::begin_step(&self.service.db, &self.state.incarnation).await
+    }
+
+    /// The offsets from which the database may disagree with Kafka.
+    async fn first_unchecked(&self, topics: &[String], ends: &Offsets) -> Result<Offsets, Error> {
+        let starts = self.group.starts(topics).await?;
+        let checkpoint = match (&self.state.checkpoint, self.state.read_since_ms) {
+            (Some(checkpoint), _) => checkpoint,
+            (None, Some(since)) => return Ok(self.group.at_time(topics, since).await?),
+            (None, None) => return Ok(starts),
+        };
+        // A checkpoint beyond the end belongs to a topic that was deleted and created again.
+        let checkpoint = checkpoint.zip(ends, |offset, end| if offset > end { 0 } else { offset });
+        let expired: Vec<_> = starts
+            .iter()
+            .filter(|(topic, partition, start)| checkpoint.get(topic, *partition) < *start)
+            .collect();
+        for (topic, partition, start) in expired {
+            let first = checkpoint.get(topic, partition);
+            let finding =
+                format!("Kafka no longer has offsets {first} to {}, so they were not checked", start - 1);
+            let tx = self.begin_step().await?;
+            record_finding(&tx, &format!("{topic}/{partition}"), &finding).await?;
+            tx.commit().await?;
+        }
+        Ok(starts.zip(&checkpoint, i64::max))
+    }
+
+    async fn adopt(&self, records: &[Received]) -> Result<(), Error> {
+        let events: Vec<Delivery> =
+            records.iter().filter_map(|record| Delivery::decode(record).ok()).collect();
+        let tx = self.begin_step().await?;
+        let mut missing = store::missing_from_outbox(&tx, &events).await?;
+        for event in &events {
+            if !missing.remove(&event.envelope.event_id.0) {
+                continue;
+            }
+            let savepoint = tx.begin().await?;
+            match self.rebuild.adopt(&savepoint, event).await.map_err(Into::into) {
+                Ok(adopted) => {
+                    savepoint.commit().await?;
+                    if adopted {
+                        store::record_adopted(&tx, event).await?;
+                    }
+                }
+                Err(ApplyError::Data(reason)) => {
+                    savepoint.rollback().await?;
+                    let finding = format!("cannot restore {}: {reason}", event.envelope.event_type);
+                    record_finding(&tx, &event.envelope.aggregate_id, &finding).await?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(tx.commit().await?)
+    }
+
+    async fn end_adoption(&self) -> Result<(), Error> {
+        let tx = self.begin_step().await?;
+        let data_lost = store::data_lost(&tx).await?;
+        self.rebuild.after_adoption(&tx, data_lost).await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// The records of `topic` that this service has dead-lettered.
+    async fn dead_letters(&self, topic: &str) -> Result<BTreeSet<RecordId>, Error> {
+        let topics = [events::topic::dead_letter(topic, self.service.name)];
+        let (starts, ends) = (self.group.starts(&topics).await?, self.group.ends(&topics).await?);
+        let mut reader = RangeReader::new(&self.service.kafka, &topics[0], &starts, &ends);
+        let mut found = BTreeSet::new();
+        while let Some(records) = reader.next_batch().await? {
+            found.extend(
+                records
+                    .into_iter()
+                    .filter_map(Letter::read)
+                    .map(|letter| (letter.origin, letter.received.outbox_id())),
+            );
+        }
+        Ok(found)
+    }
+
+    async fn replay(
+        &self,
+        mut records: Vec<Received>,
+        dead_letters: &BTreeSet<RecordId>,
+        committed: &Offsets,
+    ) -> Result<(), Error> {
+        let tx = self.begin_step().await?;
+        // A dead letter is the operator's to redrive, even if it could be applied now.
+        let is_dead = |record: &Received| dead_letters.contains(&(record.place(), record.outbox_id()));
+        for record in &records {
+            if is_dead(record) {
+                self.block_aggregate(&tx, record).await?;
+            }
+        }
+        records.retain(|record| !is_dead(record));
+
+        if self.try_apply(&tx, &records, committed).await?.is_some() {
+            for record in &records {
+                let Some(reason) = self.try_apply(&tx, std::slice::from_ref(record), committed).await? else {
+                    continue;
+                };
+                self.block_aggregate(&tx, record).await?;
+                // The consumer group dead-letters the records that it has yet to read.
+                if record.offset < committed.get(&record.topic, record.partition) {
+                    let finding = format!("cannot replay the record: {}", reason.escape_debug());
+                    record_finding(&tx, &record.place().to_string(), &finding).await?;
+                }
+            }
+        }
+        Ok(tx.commit().await?)
+    }
+
+    /// Applies all of `records`. If one is invalid, applies none and returns the reason.
+    async fn try_apply(
+        &self,
+        tx: &DatabaseTransaction,
+        records: &[Received],
+        committed: &Offsets,
+    ) -> Result<Option<String>, Error> {
+        let deliveries: Vec<Delivery> = match records.iter().map(Delivery::decode).collect() {
+            Ok(deliveries) => deliveries,
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+        let waits = self.service.consumer.dead_letter_aggregates_wait;
+        let arrivals: Vec<_> =
+            deliveries.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
+        let savepoint = tx.begin().await?;
+        let accepted = inbox::accept(&savepoint, self.service.name, &arrivals).await?;
+        let (mut events, mut consumed_before) = (Vec::new(), false);
+        for (Delivery { envelope, event, place, .. }, accepted) in deliveries.iter().zip(accepted) {
+            if accepted == Accepted::New {
+                events.push((envelope, event));
+                consumed_before |= place.offset < committed.get(&place.topic, place.partition);
+            }
+        }
+        match self.rebuild.replay(&savepoint, &events).await.map_err(Into::into) {
+            Ok(()) => savepoint.commit().await?,
+            Err(ApplyError::Data(reason)) => {
+                savepoint.rollback().await?;
+                return Ok(Some(reason));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        if consumed_before {
+            store::note_data_lost(tx).await?;
+        }
+        Ok(None)
+    }
+
+    /// Makes later records of the aggregate wait for `record`, if the consumer is set up that way.
+    async fn block_aggregate(&self, tx: &DatabaseTransaction, record: &Received) -> Result<(), Error> {
+        if self.service.consumer.dead_letter_aggregates_wait
+            && !store::is_decided(tx, &record.place()).await?
+        {
+            inbox::note_dead_letter(
+                tx,
+                self.service.name,
+                record.aggregate(),
+                &record.first_place(),
+                record.outbox_id(),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn pass(&self, checkpoint: &Offsets) -> Result<(), Error> {
+        let tx = self.begin_step().await?;
+        let data_lost = store::data_lost(&tx).await?;
+        if data_lost {
+            record_finding(&tx, "database", R::UNRECOVERABLE).await?;
+        }
+        store::pass(&tx, checkpoint).await?;
+        tx.commit().await?;
+        if data_lost {
+            tracing::error!(
+                "the database had lost committed data and was rebuilt from Kafka; run `brew reconcile`"
+            );
+        } else {
+            tracing::info!("the database agrees with Kafka");
+        }
+        Ok(())
+    }
+}

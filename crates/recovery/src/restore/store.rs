@@ -1,0 +1,163 @@
+//! The restore check's queries.
+
+use std::collections::BTreeSet;
+
+use events::Place;
+use messaging::{Delivery, Offsets};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
+use uuid::Uuid;
+
+use crate::{Error, query};
+
+const FENCED: &str = "the database has restarted or been restored, and has not been compared with Kafka yet";
+
+/// The row of `restore_check`.
+pub(super) struct State {
+    /// The current incarnation.
+    pub(super) incarnation: String,
+    pub(super) passed: bool,
+    pub(super) checkpoint: Option<Offsets>,
+    pub(super) read_since_ms: Option<i64>,
+    pub(super) open_findings: i64,
+}
+
+/// The fence. Fails unless the current incarnation has passed the restore check.
+///
+/// # Errors
+/// A retryable error that [`is_fenced`] recognises, or the database's.
+pub async fn require_check(db: &impl ConnectionTrait) -> Result<(), DbErr> {
+    let passed = query(db, "select 1 where restore_check_passed()", []).await?;
+    if passed.is_empty() { Err(DbErr::Custom(FENCED.to_owned())) } else { Ok(()) }
+}
+
+/// Whether `error` came from [`require_check`].
+#[must_use]
+pub fn is_fenced(error: &DbErr) -> bool {
+    matches!(error, DbErr::Custom(message) if message == FENCED)
+}
+
+/// Records something that could not be recovered, for `brew reconcile`.
+///
+/// # Errors
+/// The database's.
+pub async fn record_finding(tx: &DatabaseTransaction, subject: &str, finding: &str) -> Result<(), DbErr> {
+    let sql = "
+        insert into restore_findings (subject, finding) values ($1, left($2, 500))
+            on conflict (subject, finding) do update set found_at = now(), acknowledged_at = null";
+    query(tx, sql, [subject.into(), finding.into()]).await.map(drop)
+}
+
+/// Reads the state, and creates it at the first start.
+pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<State, Error> {
+    let select = "
+        select database_incarnation() as incarnation, restore_check_passed() as passed, checkpoint,
+               (extract(epoch from read_since) * 1000)::bigint as read_since_ms,
+               (select count(*) from restore_findings where acknowledged_at is null) as open_findings
+          from restore_check";
+    // A database from a release without checkpoints is checked from its last activity. The extra hour allows for
+    // consumer lag and clock skew.
+    let create = "
+        insert into restore_check (read_since)
+        select max(processed_at) - interval '1 hour' from processed_outbox_ids where consumer = $1
+            on conflict do nothing";
+    loop {
+        if let Some(row) = query(db, select, []).await?.pop() {
+            let checkpoint: Option<serde_json::Value> = row.try_get("", "checkpoint")?;
+            return Ok(State {
+                incarnation: row.try_get("", "incarnation")?,
+                passed: row.try_get("", "passed")?,
+                checkpoint: checkpoint.map(serde_json::from_value).transpose()?,
+                read_since_ms: row.try_get("", "read_since_ms")?,
+                open_findings: row.try_get("", "open_findings")?,
+            });
+        }
+        query(db, create, [consumer.into()]).await?;
+    }
+}
+
+pub(super) async fn save_checkpoint(
+    db: &DatabaseConnection,
+    incarnation: &str,
+    checkpoint: &Offsets,
+) -> Result<(), Error> {
+    let sql = "
+        update restore_check set checkpoint = $2
+         where incarnation = $1 and database_incarnation() = $1 and checkpoint is distinct from $2";
+    query(db, sql, [incarnation.into(), serde_json::to_value(checkpoint)?.into()]).await?;
+    Ok(())
+}
+
+/// Begins one step of the check of `incarnation`. The row lock lets one replica take a step at a time.
+pub(super) async fn begin_step(
+    db: &DatabaseConnection,
+    incarnation: &str,
+) -> Result<DatabaseTransaction, Error> {
+    let tx = db.begin().await?;
+    let sql = "
+        select 1 from restore_check where database_incarnation() = $1 and incarnation is distinct from $1 for update";
+    if query(&tx, sql, [incarnation.into()]).await?.is_empty() { Err(Error::Superseded) } else { Ok(tx) }
+}
+
+/// Lifts the fence.
+pub(super) async fn pass(tx: &DatabaseTransaction, checkpoint: &Offsets) -> Result<(), Error> {
+    let sql = "
+        update restore_check
+           set incarnation = database_incarnation(), checkpoint = $1, read_since = null, data_lost = false";
+    query(tx, sql, [serde_json::to_value(checkpoint)?.into()]).await?;
+    Ok(())
+}
+
+pub(super) async fn note_data_lost(tx: &DatabaseTransaction) -> Result<(), DbErr> {
+    query(tx, "update restore_check set data_lost = true where not data_lost", []).await.map(drop)
+}
+
+pub(super) async fn data_lost(tx: &DatabaseTransaction) -> Result<bool, DbErr> {
+    Ok(!query(tx, "select 1 from restore_check where data_lost", []).await?.is_empty())
+}
+
+/// The events that came from this outbox and are no longer in it.
+pub(super) async fn missing_from_outbox(
+    tx: &DatabaseTransaction,
+    events: &[Delivery],
+) -> Result<BTreeSet<Uuid>, DbErr> {
+    let sql = "
+        select e.event_id
+          from unnest($1::bigint[], $2::uuid[], $3::text[]) as e(id, event_id, source)
+         where e.source = (select outbox_source_name())
+           and not exists (select from outbox o where o.id = e.id and o.event_id = e.event_id)
+           and not exists (select from recovered_events r where r.event_id = e.event_id)";
+    let ids: Vec<i64> = events.iter().map(|one| one.envelope.outbox_id.0).collect();
+    let event_ids: Vec<Uuid> = events.iter().map(|one| one.envelope.event_id.0).collect();
+    let sources: Vec<String> = events.iter().map(|one| one.envelope.source.clone()).collect();
+    let rows = query(tx, sql, [ids.into(), event_ids.into(), sources.into()]).await?;
+    rows.iter().map(|row| row.try_get("", "event_id")).collect()
+}
+
+/// Records an adopted event, and makes sure that later events of its aggregate get higher outbox ids.
+pub(super) async fn record_adopted(
+    tx: &DatabaseTransaction,
+    Delivery { envelope, place, .. }: &Delivery,
+) -> Result<(), DbErr> {
+    // The margin keeps setval ahead of writers that draw ids between the comparison and the call.
+    let sql = "
+        with recorded as (
+            insert into recovered_events (outbox_id, event_id, source, aggregate_id, topic, event_type)
+            values ($1, $2, $3, $4, $5, $6))
+        select setval('outbox_id_seq', $1 + 10000) from outbox_id_seq where last_value <= $1";
+    let values = [
+        envelope.outbox_id.0.into(),
+        envelope.event_id.0.into(),
+        envelope.source.as_str().into(),
+        envelope.aggregate_id.as_str().into(),
+        place.topic.as_str().into(),
+        envelope.event_type.as_str().into(),
+    ];
+    query(tx, sql, values).await?;
+    note_data_lost(tx).await
+}
+
+/// Whether an operator has redriven or discarded the dead letter of the record at `origin`.
+pub(super) async fn is_decided(tx: &DatabaseTransaction, origin: &Place) -> Result<bool, DbErr> {
+    let sql = "select 1 from dead_letter_decisions where origin = $1";
+    Ok(!query(tx, sql, [origin.to_string().into()]).await?.is_empty())
+}
