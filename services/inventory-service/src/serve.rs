@@ -9,12 +9,14 @@ use database::Gate;
 use messaging::{ConsumeMode, Consumer, Delivery, Tally, retention_asker, wait_for_topics};
 use outbox::Wake;
 use proto::inventory::v1::inventory_service_server::InventoryServiceServer;
+use recovery::restore::Monitor;
 use runtime::{Health, Supervisor, grpc, serve_admin};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
+    app::Rebuilder,
     consumer::{self, NAME},
     grpc::Inventory,
     settings::Settings,
@@ -43,6 +45,8 @@ pub async fn serve(
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
     let health = Health::default();
+    health.not_ready("restore check", "the database has not been compared with Kafka yet");
+
     health.not_ready("topics", "not checked yet");
     let grace = Duration::from_millis(settings.drain_grace_ms);
     // Ends the servers also when the consumer has ended by itself.
@@ -67,6 +71,14 @@ pub async fn serve(
     let pruning = inbox::keep_pruned(db.clone(), NAME, settings.inbox.clone(), ask, lawful, servers.clone());
     tasks.spawn("inbox", pruning);
     let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
+    let service =
+        recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.inventory);
+    let monitor = Monitor::new(service.clone(), mode);
+    let rebuilder = Rebuilder { topic: settings.topics.inventory.clone() };
+    tasks.spawn("restore check", monitor.clone().run(rebuilder, servers.clone()));
+    if mode == ConsumeMode::Forever {
+        tasks.spawn("progress", recovery::progress::report(service, || async { Ok(false) }, servers.clone()));
+    }
     let (pool, counts) = (db.clone(), Arc::clone(&tally));
     tasks.spawn("consumer", async move {
         let told = |why: Option<&messaging::Error>| match why {
@@ -74,6 +86,10 @@ pub async fn serve(
             None => health.ready("topics"),
         };
         wait_for_topics(&settings.kafka, &settings.consumer, told, &shutdown).await;
+        if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
+            return Ok(());
+        }
+        health.ready("restore check");
         let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, mode)?;
         let apply = |batch: Vec<Arc<Delivery>>| {
             let (db, topic, counts) = (pool.clone(), settings.topics.inventory.clone(), Arc::clone(&counts));

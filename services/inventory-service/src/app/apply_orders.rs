@@ -46,6 +46,7 @@ async fn apply_once(
     held: bool,
 ) -> Result<Option<Vec<Accepted>>, Error> {
     let tx = db.begin().await?;
+    recovery::restore::require_check(&tx).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
 
@@ -59,7 +60,7 @@ async fn apply_once(
     Ok(Some(accepted))
 }
 
-async fn apply(
+pub(super) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],

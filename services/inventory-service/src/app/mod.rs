@@ -2,8 +2,10 @@
 
 mod apply_orders;
 mod find_stock;
+mod rebuild;
 mod restock;
 
 pub use apply_orders::apply_orders;
 pub use find_stock::{get_stock, list_stock};
+pub(crate) use rebuild::Rebuilder;
 pub use restock::restock;

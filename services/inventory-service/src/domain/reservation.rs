@@ -100,6 +100,23 @@ impl Reservation {
         }
     }
 
+    /// Restores the decision that inventory-service announced in `event`. Returns the change to each sku's level, or
+    /// `None` if the reservation reflects the event already.
+    pub(crate) fn adopt(&mut self, event: &Event) -> Option<Levels> {
+        let (status, version, lines, sign) = match event {
+            Event::StockReserved(event) => (Status::Reserved, event.version, event.lines.clone(), -1),
+            Event::StockRejected(event) => (Status::Rejected, event.version, Vec::new(), 0),
+            Event::StockCommitted(event) => (Status::Committed, event.version, self.lines.clone(), 0),
+            Event::StockReleased(event) => (Status::Released, event.version, self.lines.clone(), 1),
+            _ => return None,
+        };
+        if version <= self.version {
+            return None;
+        }
+        (self.status, self.version, self.lines) = (status, version, lines);
+        Some(self.lines.iter().map(|line| (line.sku.clone(), sign * i64::from(line.quantity))).collect())
+    }
+
     fn reserve(&mut self, order: &OrderCreated, levels: &mut Levels) -> Option<Event> {
         if self.status != Status::New {
             return None;

@@ -1,5 +1,6 @@
 //! The service's tables, and the queries over them.
 
+pub(crate) mod corrections;
 pub(crate) mod reservations;
 pub(crate) mod restocks;
 pub(crate) mod stock;
@@ -26,6 +27,12 @@ pub fn migrations() -> Vec<Migration> {
         "inventory_service_0003_no_look_ups_a_line",
         include_str!("../../migrations/0003_no_look_ups_a_line.up.sql"),
         include_str!("../../migrations/0003_no_look_ups_a_line.down.sql"),
+    ));
+    all.extend(recovery::migrations());
+    all.push(Migration::new(
+        "inventory_service_0004_create_stock_corrections",
+        include_str!("../../migrations/0004_create_stock_corrections.up.sql"),
+        include_str!("../../migrations/0004_create_stock_corrections.down.sql"),
     ));
     all
 }
