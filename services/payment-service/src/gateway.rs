@@ -74,16 +74,31 @@ impl Gateway {
         Ok(Self { client, url, host: host.unwrap_or_default(), key_retention })
     }
 
-    /// Makes `call` with its key and its bytes. When the provider may have forgotten the key, looks up by our
-    /// reference first, rather than charge again.
-    pub(crate) async fn make(&self, call: &Call) -> Answer {
-        if call.attempts > 1 && call.age > self.key_retention {
-            match self.look_up(call).await {
-                Ok(Some(id)) => return Answer::Settled(Outcome::Done(id)),
-                Ok(None) => {}
-                Err(why) => return Answer::Unclear(why),
-            }
+    /// Makes `call`, unless the provider has executed it already. The idempotency key normally ensures that. After a
+    /// restore (`ask_first`), or once the key may have expired, the payment is looked up first.
+    pub(crate) async fn make(&self, call: &Call, ask_first: bool) -> Answer {
+        let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
+        if !ask_first && !key_may_have_expired {
+            return self.post(call).await;
         }
+        let held = match self.look_up(call).await {
+            Ok(Some(held)) => held,
+            Ok(None) => return self.post(call).await,
+            Err(why) => return Answer::Unclear(why),
+        };
+        let done = Answer::Settled(Outcome::Done(held.authorization_id));
+        match (call.operation, held.status.as_str()) {
+            (Operation::Authorize, _) | (Operation::Capture, "refunded") => done,
+            (operation, status) if status == reached(operation) => done,
+            (Operation::Capture, "voided") => {
+                Answer::Settled(Outcome::Refused("authorization_voided".to_owned()))
+            }
+            _ if call.authorization_id().is_some() => self.post(call).await,
+            _ => self.post(&call.with_authorization(held.authorization_id)).await,
+        }
+    }
+
+    async fn post(&self, call: &Call) -> Answer {
         if seeded(Bug::BelievesCapture) && call.operation == Operation::Capture {
             return Answer::Settled(Outcome::Done(Uuid::nil()));
         }
@@ -125,18 +140,14 @@ impl Gateway {
         sent
     }
 
-    /// The authorization under our reference that is where `call` wants it.
-    async fn look_up(&self, call: &Call) -> Result<Option<Uuid>, String> {
+    /// The authorization that `call` is about, or the newest one of its order if the call names none.
+    async fn look_up(&self, call: &Call) -> Result<Option<Held>, String> {
         let request = self.client.get(format!("{}/v1/references/{}", self.url, call.order_id));
         let answer = self.send("GET", "/v1/references/{reference}", request).await;
         let answer = answer.map_err(|error| error.without_url().to_string())?;
         let found: Found = answer.json().await.map_err(|error| error.without_url().to_string())?;
-        let wanted = reached(call.operation);
-        Ok(found
-            .authorizations
-            .into_iter()
-            .find(|held| held.status == wanted || call.operation == Operation::Authorize)
-            .map(|held| held.authorization_id))
+        let wanted = call.authorization_id();
+        Ok(found.authorizations.into_iter().rfind(|held| wanted.is_none_or(|id| id == held.authorization_id)))
     }
 }
 
@@ -161,7 +172,7 @@ fn read(call: &Call, status: StatusCode, body: Body) -> Answer {
         },
         // "It is there already": the effect that we wanted, by an earlier try whose key the provider has forgotten.
         (409, _) if body.status.as_deref() == Some(reached(call.operation)) => {
-            match call.request["authorization_id"].as_str().and_then(|id| id.parse().ok()) {
+            match call.authorization_id() {
                 Some(id) => Answer::Settled(Outcome::Done(id)),
                 None => Answer::Senseless(format!("{status}: {error}")),
             }

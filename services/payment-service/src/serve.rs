@@ -7,6 +7,7 @@ use database::Gate;
 use messaging::{ConsumeMode, Consumer, Delivery, retention_asker, wait_for_topics};
 use outbox::Wake;
 use proto::payment::v1::payment_service_server::PaymentServiceServer;
+use recovery::restore::Monitor;
 use runtime::{Health, Supervisor, grpc, serve_admin};
 use telemetry::catalogue;
 use tokio::net::TcpListener;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
+    app::Rebuilder,
     consumer::{self, NAME},
     gateway::Gateway,
     grpc::Payments,
@@ -31,6 +33,8 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
     let health = Health::default();
+    health.not_ready("restore check", "the database has not been compared with Kafka yet");
+
     health.not_ready("topics", "not checked yet");
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
@@ -59,9 +63,21 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
         looking: Arc::default(),
         wake,
     };
+    let service =
+        recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.payments);
+    let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
+    tasks.spawn("restore check", monitor.clone().run(Rebuilder, shutdown.clone()));
     for _ in 0..settings.gateway.workers.max(1) {
-        tasks.spawn("gateway worker", worker.clone().run(shutdown.clone()));
+        let (worker, monitor, shutdown) = (worker.clone(), monitor.clone(), shutdown.clone());
+        tasks.spawn("gateway worker", async move {
+            shutdown.run_until_cancelled(monitor.passed()).await;
+            worker.run(shutdown).await
+        });
     }
+    tasks.spawn(
+        "progress",
+        recovery::progress::report(service, move || worker.clone().has_backlog(), shutdown.clone()),
+    );
     let oldest = database::keep_told(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, shutdown.clone());
     tasks.spawn("oldest call", oldest);
     let pruning = inbox::keep_pruned(db.clone(), NAME, settings.inbox.clone(), ask, lawful, shutdown.clone());
@@ -74,6 +90,10 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
             None => health.ready("topics"),
         };
         wait_for_topics(&settings.kafka, &settings.consumer, told, &shutdown).await;
+        if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
+            return Ok(());
+        }
+        health.ready("restore check");
         let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, ConsumeMode::Forever)?;
         let waits = settings.consumer.dead_letter_aggregates_wait;
         let apply = |batch: Vec<Arc<Delivery>>| consumer::apply(pool.clone(), waits, batch);

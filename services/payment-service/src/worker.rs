@@ -17,10 +17,10 @@ use tracing::Instrument;
 
 use crate::{
     Error,
-    app::{give_up_call, postpone_call, settle_call, take_call},
+    app::{give_up_call, postpone_call, settle_call},
     gateway::{Answer, Gateway},
     settings,
-    store::calls::{Call, Pick},
+    store::calls::{self, Call, Leased, Pick},
 };
 
 static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::GATEWAY_CALLS));
@@ -46,6 +46,10 @@ impl Circuit {
         }
         state.1 = Some(now + open);
         Ok(Pick::Newest)
+    }
+
+    fn is_open(&self) -> bool {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).1.is_some()
     }
 
     fn answered(&self) {
@@ -83,11 +87,16 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// Whether calls wait for a worker although the provider is answering. That delay is Brew's own.
+    pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
+        Ok(!self.circuit.is_open() && database::answered(calls::is_backlogged(&self.db)).await?)
+    }
+
     /// Makes calls until `shutdown`; the one under way is ended first.
     pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), Infallible> {
         while !shutdown.is_cancelled() {
-            let Some(call) = self.next(&shutdown).await else { continue };
-            if let Err(error) = self.make(&call).await {
+            let Some(Leased { call, ask_provider }) = self.next(&shutdown).await else { continue };
+            if let Err(error) = self.make(&call, ask_provider).await {
                 let error = telemetry::chain(&error);
                 tracing::warn!(
                     error, order = %call.order_id,
@@ -101,7 +110,7 @@ impl Worker {
 
     /// The next call, or none after a pause. While there is none one worker looks, every `poll_ms`, and the others wait
     /// for their turn.
-    async fn next(&self, shutdown: &CancellationToken) -> Option<Call> {
+    async fn next(&self, shutdown: &CancellationToken) -> Option<Leased> {
         let turn = self.looking.lock().await;
         if shutdown.is_cancelled() {
             return None;
@@ -113,7 +122,7 @@ impl Worker {
                 drop(turn);
                 open
             }
-            Ok(pick) => match database::answered(take_call(&self.db, pick, lease)).await {
+            Ok(pick) => match database::answered(calls::take(&self.db, pick, lease)).await {
                 Ok(Some(call)) => return Some(call),
                 Ok(None) => Duration::from_millis(self.settings.poll_ms.get()),
                 Err(error) => {
@@ -129,12 +138,12 @@ impl Worker {
         None
     }
 
-    async fn make(&self, call: &Call) -> Result<(), Error> {
+    async fn make(&self, call: &Call, ask_provider: bool) -> Result<(), Error> {
         let span = spans::step("call provider");
         telemetry::context::set_parent(&span, &call.trace);
         let made = async {
             let began = Instant::now();
-            let answer = self.gateway.make(call).await;
+            let answer = self.gateway.make(call, ask_provider).await;
             let labels = [
                 KeyValue::new("operation", call.operation.as_str()),
                 KeyValue::new("outcome", answer.outcome()),

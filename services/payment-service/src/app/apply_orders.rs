@@ -21,6 +21,7 @@ pub async fn apply_orders(
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
     let tx = db.begin().await?;
+    recovery::restore::require_check(&tx).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
@@ -33,7 +34,7 @@ pub async fn apply_orders(
     Ok(accepted)
 }
 
-async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
+pub(super) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let mut payments = store::payments::lock(tx, orders).await?;
     for (envelope, event) in events {
@@ -56,7 +57,7 @@ async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Resu
             }
         };
         if let (Some(operation), Some(payment)) = (next.call, payments.get(&order_id)) {
-            store::calls::insert(tx, payment, operation, &envelope.trace).await?;
+            store::calls::insert(tx, payment, operation, Some(envelope.event_id.0), &envelope.trace).await?;
         }
     }
     Ok(())

@@ -2,10 +2,12 @@
 
 mod apply_orders;
 mod get_payment;
+mod rebuild;
 mod settle_call;
 mod take_call;
 
 pub use apply_orders::apply_orders;
 pub use get_payment::get_payment;
+pub(crate) use rebuild::Rebuilder;
 pub use settle_call::{give_up_call, postpone_call, settle_call};
 pub use take_call::{Call, Pick, take_call};

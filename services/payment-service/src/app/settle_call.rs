@@ -23,15 +23,16 @@ pub async fn settle_call(
     outcome: &Outcome,
 ) -> Result<bool, Error> {
     let tx = db.begin().await?;
+    recovery::restore::require_check(&tx).await?;
     let mut payments = store::payments::lock(&tx, [call.order_id].into()).await?;
     let payment = payments.get_mut(&call.order_id).ok_or(Error::NoPayment(call.order_id))?;
-    if !store::calls::done(&tx, call.id).await? {
+    if !store::calls::done(&tx, &call.idempotency_key).await? {
         return Ok(false);
     }
     let next = payment.settle(outcome)?;
     store::payments::update(&tx, payment).await?;
     if let Some(operation) = next.call {
-        store::calls::insert(&tx, payment, operation, &call.trace).await?;
+        store::calls::insert(&tx, payment, operation, None, &call.trace).await?;
     }
     if let Some(event) = next.event {
         outbox::append(&tx, NewEvent::of(topic, &event, call.trace.clone())?).await?;
@@ -50,7 +51,7 @@ pub async fn postpone_call(
     delay: Duration,
     why: &str,
 ) -> Result<(), Error> {
-    Ok(store::calls::postpone(db, call.id, delay, why).await?)
+    Ok(store::calls::postpone(db, &call.idempotency_key, delay, why).await?)
 }
 
 /// Sets `call` aside for a person: the provider's answer makes no sense, and asking again gives the same.
@@ -58,5 +59,5 @@ pub async fn postpone_call(
 /// # Errors
 /// The database's.
 pub async fn give_up_call(db: &DatabaseConnection, call: &Call, why: &str) -> Result<(), Error> {
-    Ok(store::calls::stick(db, call.id, why).await?)
+    Ok(store::calls::stick(db, &call.idempotency_key, why).await?)
 }

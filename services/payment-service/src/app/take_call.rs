@@ -14,5 +14,5 @@ pub use store::calls::{Call, Pick};
 /// # Errors
 /// The database's.
 pub async fn take_call(db: &DatabaseConnection, pick: Pick, lease: Duration) -> Result<Option<Call>, Error> {
-    Ok(store::calls::take(db, pick, lease).await?)
+    Ok(store::calls::take(db, pick, lease).await?.map(|leased| leased.call))
 }

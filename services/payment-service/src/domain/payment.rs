@@ -221,6 +221,43 @@ impl Payment {
         }
     }
 
+    /// Restores the provider's answer that payment-service announced in `event`. Returns `None` if `stored` reflects
+    /// the event already. Otherwise returns the payment and the call that has to follow.
+    pub(crate) fn adopt(stored: Option<Self>, event: &Event) -> Option<(Self, Option<Operation>)> {
+        let (status, version, amount) = match event {
+            Event::PaymentAuthorized(e) => {
+                (Status::Authorized, e.version, Some((e.amount_minor, &e.currency)))
+            }
+            Event::PaymentDeclined(e) => (Status::Declined, e.version, None),
+            Event::PaymentCaptured(e) => (Status::Captured, e.version, Some((e.amount_minor, &e.currency))),
+            Event::PaymentCaptureFailed(e) => (Status::CaptureFailed, e.version, None),
+            Event::PaymentVoided(e) => (Status::Voided, e.version, None),
+            Event::PaymentRefunded(e) => (Status::Refunded, e.version, Some((e.amount_minor, &e.currency))),
+            _ => return None,
+        };
+        let mut payment = match stored {
+            Some(stored) if stored.version >= version => return None,
+            Some(stored) => Self { status, version, ..stored },
+            None => Self {
+                order_id: event.order_id(),
+                amount_minor: amount.map_or(0, |(minor, _)| minor),
+                currency: amount.map(|(_, currency)| currency.clone()).unwrap_or_default(),
+                token: String::new(),
+                status,
+                cancel_requested: false,
+                authorization_id: None,
+                version,
+            },
+        };
+        let call = payment.cancel_if_requested();
+        Some((payment, call))
+    }
+
+    /// Acts on a cancellation that arrived while a call was in progress.
+    fn cancel_if_requested(&mut self) -> Option<Operation> {
+        if std::mem::take(&mut self.cancel_requested) { self.cancel().call } else { None }
+    }
+
     fn cancel(&mut self) -> Next {
         match self.status {
             Status::Authorizing | Status::Capturing => {
@@ -268,7 +305,9 @@ impl Payment {
                 let (version, reason) = (self.become_(Status::Declined), reason.clone());
                 Event::PaymentDeclined(PaymentDeclined { order_id, version, reason })
             }
-            (Status::Capturing, Outcome::Done(_)) => {
+            (Status::Capturing, Outcome::Done(id)) => {
+                // A restored payment learns its authorization only now.
+                self.authorization_id.get_or_insert(*id);
                 let version = self.become_(Status::Captured);
                 Event::PaymentCaptured(PaymentCaptured { order_id, version, amount_minor, currency })
             }
@@ -289,7 +328,7 @@ impl Payment {
             }
             _ => return Ok(Next::default()),
         };
-        let call = if std::mem::take(&mut self.cancel_requested) { self.cancel().call } else { None };
+        let call = self.cancel_if_requested();
         Ok(Next { call, event: Some(event) })
     }
 

@@ -50,10 +50,11 @@ insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
 /// A worker that takes the call meanwhile has noted its try before it makes it, and then it stays.
 const WITHDRAW: &str = "
 delete from gateway_calls
- where order_id = $1 and operation = $2 and state = 'pending' and first_tried_at is null";
+ where order_id = $1 and operation = $2 and state = 'pending' and first_tried_at is null
+       and not (select ask_provider from payments where order_id = $1)";
 
-const DONE: &str =
-    "update gateway_calls set state = 'done', last_error = null where id = $1 and state = 'pending'";
+/// Calls are found by key. After a restore, the id that a worker holds may belong to another call.
+const DONE: &str = "update gateway_calls set state = 'done', last_error = null where idempotency_key = $1 and state = 'pending'";
 
 const OLDEST: &str = "
 select extract(epoch from now() - first_tried_at)::float8
@@ -62,21 +63,49 @@ select extract(epoch from now() - first_tried_at)::float8
 const POSTPONE: &str = "
 update gateway_calls
    set due_at = clock_timestamp() + $2 * interval '1 millisecond', last_error = $3
- where id = $1 and state = 'pending'";
+ where idempotency_key = $1 and state = 'pending'";
 
-const STICK: &str =
-    "update gateway_calls set state = 'stuck', last_error = $2 where id = $1 and state = 'pending'";
+const STICK: &str = "update gateway_calls set state = 'stuck', last_error = $2 where idempotency_key = $1 and state = 'pending'";
 
-/// Writes the intent: one an operation and order. No key was there before, since the provider remembers them, and
-/// orders are counted from one again in a database that is made anew.
+/// The same call gets the same key in every replay. `origin` is the id of the `order.created` event for an
+/// authorization, and the authorization id for the other operations. The order number alone would repeat in a new
+/// database.
+fn idempotency_key(operation: Operation, order_id: OrderId, origin: Uuid) -> String {
+    format!("{}:{order_id}:{origin}", operation.as_str())
+}
+
+impl Call {
+    pub(crate) fn authorization_id(&self) -> Option<Uuid> {
+        self.request["authorization_id"].as_str()?.parse().ok()
+    }
+
+    /// Completes the call of a restored payment, whose authorization id only the provider knew.
+    pub(crate) fn with_authorization(&self, id: Uuid) -> Self {
+        let mut call =
+            Self { idempotency_key: idempotency_key(self.operation, self.order_id, id), ..self.clone() };
+        call.request["authorization_id"] = json!(id);
+        call
+    }
+}
+
+/// A call that a worker has taken.
+pub(crate) struct Leased {
+    pub(crate) call: Call,
+    /// The provider may have executed the call before a restore.
+    pub(crate) ask_provider: bool,
+}
+
+/// Stores a call for a worker to make. `cause` is the id of the event that asked for it.
 pub(crate) async fn insert(
     tx: &DatabaseTransaction,
     payment: &Payment,
     operation: Operation,
+    cause: Option<Uuid>,
     trace: &BTreeMap<String, String>,
 ) -> Result<(), DbErr> {
     let order_id = payment.order_id.to_string();
-    let key = format!("{}:{order_id}:{}", operation.as_str(), Uuid::new_v4());
+    let key =
+        idempotency_key(operation, payment.order_id, payment.authorization_id.or(cause).unwrap_or_default());
     let mut request = json!({
         "reference": order_id,
         "amount_minor": payment.amount_minor,
@@ -114,7 +143,7 @@ pub(crate) async fn take(
     db: &DatabaseConnection,
     pick: Pick,
     lease: Duration,
-) -> Result<Option<Call>, DbErr> {
+) -> Result<Option<Leased>, DbErr> {
     let lease = i64::try_from(lease.as_millis()).unwrap_or(i64::MAX);
     let order = match pick {
         Pick::LongestDue => "due_at",
@@ -126,16 +155,17 @@ update gateway_calls
    set attempts = attempts + 1, first_tried_at = coalesce(first_tried_at, clock_timestamp()),
        due_at = clock_timestamp() + $1 * interval '1 millisecond'
  where id = (select id from gateway_calls
-              where state = 'pending' and due_at <= clock_timestamp()
+              where state = 'pending' and due_at <= clock_timestamp() and (select restore_check_passed())
               order by {order} limit 1 for update skip locked)
 returning id, order_id, operation, idempotency_key, request, trace::text, attempts,
-          (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint"
+          (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint,
+               (select ask_provider from payments p where p.order_id = gateway_calls.order_id)"
     );
     let Some(row) = db.query_one_raw(statement(&sql, [lease.into()])).await? else { return Ok(None) };
     let operation: String = row.try_get_by_index(2)?;
     let trace: String = row.try_get_by_index(5)?;
     let age: i64 = row.try_get_by_index(7)?;
-    Ok(Some(Call {
+    let call = Call {
         id: row.try_get_by_index(0)?,
         order_id: parse_id(&row.try_get_by_index::<String>(1)?)?,
         operation: Operation::parse(&operation)
@@ -146,7 +176,8 @@ returning id, order_id, operation, idempotency_key, request, trace::text, attemp
         trace: serde_json::from_str(&trace).unwrap_or_default(),
         attempts: row.try_get_by_index(6)?,
         age: Duration::from_millis(age.unsigned_abs()),
-    }))
+    };
+    Ok(Some(Leased { call, ask_provider: row.try_get("", "ask_provider")? }))
 }
 
 /// Since the first try of the call that has waited the longest for an answer, in seconds; 0 if there is none.
@@ -156,9 +187,9 @@ pub(crate) async fn oldest_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
 }
 
 /// Notes that the call has its answer; false if it had one before.
-pub(crate) async fn done(tx: &DatabaseTransaction, id: i64) -> Result<bool, DbErr> {
+pub(crate) async fn done(tx: &DatabaseTransaction, key: &str) -> Result<bool, DbErr> {
     Ok(tx
-        .execute_raw(statement(DONE, [id.into()]))
+        .execute_raw(statement(DONE, [key.into()]))
         .instrument(spans::statement("UPDATE", "gateway_calls"))
         .await?
         .rows_affected()
@@ -168,16 +199,31 @@ pub(crate) async fn done(tx: &DatabaseTransaction, id: i64) -> Result<bool, DbEr
 /// Makes the call due again after `delay`.
 pub(crate) async fn postpone(
     db: &DatabaseConnection,
-    id: i64,
+    key: &str,
     delay: Duration,
     why: &str,
 ) -> Result<(), DbErr> {
     let delay = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
-    let values: [Value; 3] = [id.into(), delay.into(), why.into()];
+    let values: [Value; 3] = [key.into(), delay.into(), why.into()];
     db.execute_raw(statement(POSTPONE, values)).await.map(drop)
 }
 
 /// Sets the call aside for a person.
-pub(crate) async fn stick(db: &DatabaseConnection, id: i64, why: &str) -> Result<(), DbErr> {
-    db.execute_raw(statement(STICK, [id.into(), why.into()])).await.map(drop)
+pub(crate) async fn stick(db: &DatabaseConnection, key: &str, why: &str) -> Result<(), DbErr> {
+    db.execute_raw(statement(STICK, [key.into(), why.into()])).await.map(drop)
+}
+
+/// Marks the open calls of an order as answered.
+pub(crate) async fn close_all(tx: &DatabaseTransaction, order_id: OrderId) -> Result<(), DbErr> {
+    let sql =
+        "update gateway_calls set state = 'done', last_error = null where order_id = $1 and state <> 'done'";
+    tx.execute_raw(statement(sql, [order_id.to_string().into()])).await.map(drop)
+}
+
+/// Whether a call has been due for five seconds without a worker taking it.
+pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr> {
+    let sql = "
+        select 1 from gateway_calls
+         where state = 'pending' and due_at < now() - interval '5 seconds' order by due_at limit 1";
+    Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
 }

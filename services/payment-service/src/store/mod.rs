@@ -21,6 +21,12 @@ pub fn migrations() -> Vec<Migration> {
         include_str!("../../migrations/0002_calls_once.up.sql"),
         include_str!("../../migrations/0002_calls_once.down.sql"),
     ));
+    all.extend(recovery::migrations());
+    all.push(Migration::new(
+        "payment_service_0003_restored_payments",
+        include_str!("../../migrations/0003_restored_payments.up.sql"),
+        include_str!("../../migrations/0003_restored_payments.down.sql"),
+    ));
     all
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use events::OrderId;
+use events::{OrderCreated, OrderId};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult, Value};
 use telemetry::spans;
 use tracing::Instrument;
@@ -90,4 +90,27 @@ fn payment(row: &QueryResult) -> Result<Payment, DbErr> {
         authorization_id: row.try_get_by_index(6)?,
         version: row.try_get_by_index(7)?,
     })
+}
+
+/// Makes the workers ask the provider about every payment of `orders`, or with an open call if `orders` is `None`.
+pub(crate) async fn distrust(tx: &DatabaseTransaction, orders: Option<Vec<String>>) -> Result<(), DbErr> {
+    let sql = "
+        update payments set ask_provider = true
+         where not ask_provider
+           and order_id = any (coalesce($1, array(select order_id from gateway_calls where state = 'pending')))";
+    tx.execute_raw(statement(sql, [orders.into()])).await.map(drop)
+}
+
+/// Fills in what a payment that was restored from payment events lacks.
+pub(crate) async fn complete(tx: &DatabaseTransaction, order: &OrderCreated) -> Result<(), DbErr> {
+    let sql = "
+        update payments set amount_minor = $2, currency = $3, token = $4
+         where order_id = $1 and ask_provider and token = '' and amount_minor in (0, $2) and status <> 'cancelled'";
+    let values = [
+        order.order_id.to_string().into(),
+        order.total_minor.into(),
+        order.currency.as_str().into(),
+        order.payment_token.as_str().into(),
+    ];
+    tx.execute_raw(statement(sql, values)).await.map(drop)
 }

@@ -152,16 +152,17 @@ async fn the_trial_is_a_call_that_was_not_tried_before() {
     assert_eq!(desk.take(LEASE).await.unwrap().order_id, OrderId(1));
 }
 
-/// The provider remembers keys, and would answer to the new order-1 what it has answered to the old.
+/// The provider remembers keys. A replay must repeat them, and another order with the same number must not.
 #[tokio::test]
-async fn a_database_that_is_made_anew_uses_no_key_again() {
-    let (old, new) = tokio::join!(Desk::open(), Desk::open());
+async fn the_idempotency_key_follows_the_event() {
     let mut keys = Vec::new();
-    for desk in [old, new] {
-        desk.hear(1, &created(500)).await.unwrap();
+    for event_id in [1, 1, 2] {
+        let desk = Desk::open().await;
+        desk.hear(event_id, &created(500)).await.unwrap();
         keys.push(desk.take(LEASE).await.unwrap().idempotency_key);
     }
-    assert_ne!(keys[0], keys[1]);
+    assert_eq!(keys[0], keys[1]);
+    assert_ne!(keys[0], keys[2]);
 }
 
 #[tokio::test]

@@ -1,0 +1,57 @@
+//! Rebuilds payments after the database has gone back in time.
+//!
+//! The provider may have executed calls whose results never reached Kafka. An idempotency key does not cover them,
+//! because providers expire keys and the first release used random ones. Every payment that the check touches is
+//! therefore marked, and the workers look a marked payment up at the provider before each call.
+
+use events::{Envelope, Event};
+use messaging::Delivery;
+use recovery::restore::Rebuild;
+use sea_orm::{DatabaseTransaction, DbErr};
+
+use super::apply_orders::apply;
+use crate::{Error, domain::Payment, store};
+
+pub(crate) struct Rebuilder;
+
+impl Rebuild for Rebuilder {
+    type Error = Error;
+
+    const UNRECOVERABLE: &str = "the log of provider calls and operator decisions since the backup are lost";
+    const HAS_OUTSIDE_EFFECTS: bool = true;
+
+    async fn adopt(&self, tx: &DatabaseTransaction, lost: &Delivery) -> Result<bool, Error> {
+        let order_id = lost.event.order_id();
+        let stored = store::payments::lock(tx, [order_id].into()).await?.remove(&order_id);
+        let exists = stored.is_some();
+        let Some((payment, next_call)) = Payment::adopt(stored, &lost.event) else { return Ok(false) };
+        if exists {
+            store::payments::update(tx, &payment).await?;
+            // A payment has one open call at most, and this event is its answer.
+            store::calls::close_all(tx, order_id).await?;
+        } else {
+            store::payments::insert(tx, &payment).await?;
+        }
+        store::payments::distrust(tx, Some(vec![order_id.to_string()])).await?;
+        if let Some(operation) = next_call {
+            store::calls::insert(tx, &payment, operation, None, &lost.envelope.trace).await?;
+        }
+        Ok(true)
+    }
+
+    async fn after_adoption(&self, tx: &DatabaseTransaction, _data_lost: bool) -> Result<(), DbErr> {
+        store::payments::distrust(tx, None).await
+    }
+
+    async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
+        // One at a time, so that a new payment is marked before a cancellation can withdraw its call.
+        for &(envelope, event) in events {
+            apply(tx, &[(envelope, event)]).await?;
+            store::payments::distrust(tx, Some(vec![event.order_id().to_string()])).await?;
+            if let Event::OrderCreated(order) = event {
+                store::payments::complete(tx, order).await?;
+            }
+        }
+        Ok(())
+    }
+}
