@@ -109,6 +109,9 @@ impl From<Error> for ApplyError {
 
 /// The caller learns whether to try again, and nothing about the database.
 fn of_database(error: &DbErr) -> Status {
+    if recovery::restore::is_fenced(error) {
+        return restore_check_pending();
+    }
     match database::failure(error) {
         database::Failure::Conflict => Status::aborted("conflict with a concurrent request; try again"),
         database::Failure::Unavailable => {
@@ -123,4 +126,8 @@ fn of_database(error: &DbErr) -> Status {
             Status::internal("internal error")
         }
     }
+}
+
+pub(crate) fn restore_check_pending() -> Status {
+    Status::unavailable("cancellations wait until the database has been compared with Kafka; try again")
 }

@@ -20,10 +20,13 @@ use crate::{
     Error,
     app::{cancel_order, get_order, list_orders, place_order},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
+    error::restore_check_pending,
 };
 
 const DEFAULT_PAGE: i32 = 20;
 const MAX_PAGE: i32 = 100;
+/// How long a cancellation waits for the restore check of a service that has just started.
+const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// The service's gRPC face.
 pub(crate) struct Orders {
@@ -39,6 +42,8 @@ pub(crate) struct Orders {
     pub(crate) room: Semaphore,
     /// One for each open watch.
     pub(crate) watches: Arc<Semaphore>,
+    /// `None` if `orders.background` is off.
+    pub(crate) restore_check: Option<recovery::restore::Monitor>,
 }
 
 impl Orders {
@@ -121,6 +126,11 @@ impl OrderService for Orders {
         &self,
         request: Request<CancelOrderRequest>,
     ) -> Result<Response<CancelOrderResponse>, Status> {
+        if let Some(check) = &self.restore_check {
+            tokio::time::timeout(RESTORE_CHECK_WAIT, check.passed())
+                .await
+                .map_err(|_| restore_check_pending())?;
+        }
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
         let order = cancel_order(&self.db, &self.topic, id).await?;

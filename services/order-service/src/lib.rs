@@ -15,5 +15,5 @@ mod serve;
 mod sweeper;
 
 pub use error::Error;
-pub use serve::serve;
+pub use serve::{serve, serve_with};
 pub use store::migrations;

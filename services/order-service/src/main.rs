@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use order_service::{migrations, serve, settings};
+use order_service::{migrations, serve_with, settings};
 use tokio::net::TcpListener;
 
 /// Accepts orders over gRPC, and writes each order and its outbox row in one transaction.
@@ -36,7 +36,8 @@ enum Command {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let settings = settings::load(args.config.as_deref())?;
+    let all_settings = settings::load_all(args.config.as_deref())?;
+    let settings = &all_settings.base;
     let telemetry = telemetry::init("order-service")?;
     runtime::fault::arm_from_env()?;
     let command = args.command.unwrap_or(Command::Serve);
@@ -54,7 +55,7 @@ async fn main() -> anyhow::Result<()> {
             let address = settings.grpc.address;
             let listener =
                 TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))?;
-            serve(settings, listener, shutdown).await.map_err(Into::into)
+            serve_with(all_settings, listener, shutdown).await.map_err(Into::into)
         }
     };
 

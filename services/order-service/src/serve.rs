@@ -6,6 +6,7 @@ use database::Gate;
 use messaging::{ConsumeMode, Consumer, Delivery, retention_asker, wait_for_topics};
 use outbox::Wake;
 use proto::order::v1::order_service_server::OrderServiceServer;
+use recovery::restore::Monitor;
 use relay::{Mode, Setup, Source, Target};
 use runtime::{Health, Supervisor, grpc, serve_admin};
 use sea_orm::DatabaseConnection;
@@ -16,11 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
+    app::Rebuilder,
     consumer::{self, NAME},
     grpc::Orders,
-    settings::{RelaySettings, Settings},
-    store::sagas::oldest_open_age_s,
-    sweeper::sweep,
+    settings::{AllSettings, RelaySettings, Settings},
+    store::{pipeline::stall_s, sagas::oldest_open_age_s},
+    sweeper::Sweeper,
 };
 
 /// Serves until `shutdown`, then ends the calls that are under way. `listener` is bound by the caller, who so knows
@@ -33,13 +35,31 @@ pub async fn serve(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    serve_with(settings.into(), listener, shutdown).await
+}
+
+/// Like [`serve`], with every setting.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with(
+    settings: AllSettings,
+    listener: TcpListener,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
+    let (max_wait, settings) = (Duration::from_millis(settings.max_wait_ms), settings.base);
     let db = database::connect(&settings.database).await?;
     let (health, wake) = (Health::default(), Wake::default());
+    let service =
+        recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.orders);
+    let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
+    let answer_timeout = Duration::from_millis(settings.orders.answer_timeout_ms);
     let orders = OrderServiceServer::new(Orders {
+        restore_check: settings.orders.background.then(|| monitor.clone()),
         db: db.clone(),
         gate: Arc::new(Gate::new(db.clone(), &settings.database)),
         topic: settings.topics.orders.clone(),
-        answer_timeout: Duration::from_millis(settings.orders.answer_timeout_ms),
+        answer_timeout,
         watch_interval: Duration::from_millis(settings.grpc.watch_interval_ms.get()),
         shutdown: shutdown.clone(),
         wake: wake.clone(),
@@ -79,7 +99,13 @@ pub async fn serve(
         publish(&mut tasks, &settings, wake.clone(), &shutdown)?;
     }
     if settings.orders.background {
-        background(&mut tasks, &settings, &db, (health, wake), &shutdown).await?;
+        let topic = settings.topics.orders.clone();
+        let rebuilder = Rebuilder { topic: topic.clone(), answer_timeout };
+        tasks.spawn("restore check", monitor.clone().run(rebuilder, shutdown.clone()));
+        let interval = Duration::from_millis(settings.orders.sweep_interval_ms.get());
+        let sweeper = Sweeper { db: db.clone(), topic, interval, max_wait, wake: wake.clone() };
+        tasks.spawn("sweeper", sweeper.run(service, monitor.clone(), shutdown.clone()));
+        consume(&mut tasks, &settings, &db, health, wake, monitor, &shutdown).await?;
     }
     let ending = grpc::ending::<OrderServiceServer<Orders>>(reporter, shutdown.clone());
     tasks.spawn("grpc", async move {
@@ -128,12 +154,14 @@ fn publish(
     Ok(())
 }
 
-/// The consumer of answers, the pruning of what it remembers, and the sweeper of overdue orders.
-async fn background(
+/// Starts the consumer of answers, inbox pruning and the gauges.
+async fn consume(
     tasks: &mut Supervisor,
     settings: &Settings,
     db: &DatabaseConnection,
-    (health, wake): (Health, Wake),
+    health: Health,
+    wake: Wake,
+    monitor: Monitor,
     shutdown: &CancellationToken,
 ) -> Result<(), Error> {
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
@@ -141,10 +169,8 @@ async fn background(
     let remembered = settings.inbox.clone();
     let pruning = inbox::keep_pruned(db.clone(), NAME, remembered, ask, lawful, shutdown.clone());
     tasks.spawn("inbox", pruning);
-
-    let interval = Duration::from_millis(settings.orders.sweep_interval_ms.get());
-    let topic = settings.topics.orders.clone();
-    tasks.spawn("sweeper", sweep(db.clone(), topic, interval, wake.clone(), shutdown.clone()));
+    let stall = database::keep_told(&catalogue::PIPELINE_STALL, db.clone(), stall_s, shutdown.clone());
+    tasks.spawn("pipeline stall", stall);
 
     let oldest = database::keep_told(&catalogue::ORDER_OPEN, db.clone(), oldest_open_age_s, shutdown.clone());
     tasks.spawn("oldest order", oldest);
@@ -157,6 +183,9 @@ async fn background(
             Some(why) => health.not_ready("topics", why.to_string()),
         };
         wait_for_topics(&settings.kafka, &settings.consumer, told, &shutdown).await;
+        if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
+            return Ok(());
+        }
         let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, ConsumeMode::Forever)?;
         let apply = |batch: Vec<Arc<Delivery>>| {
             let topic = settings.topics.orders.clone();

@@ -92,5 +92,35 @@ pub struct Topics {
 /// # Errors
 /// All misspelt keys and misfit values at once.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    settings::load(include_str!("../config/default.toml"), file, std::env::vars())
+    Ok(load_all(file)?.base)
+}
+
+/// [`Settings`] and the keys that were added after its fields were released.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct AllSettings {
+    /// The keys of the first release.
+    pub base: Settings,
+    /// `orders.max_wait_ms`: the longest that an order stays pending while the pipeline is stalled.
+    pub max_wait_ms: u64,
+}
+
+impl From<Settings> for AllSettings {
+    fn from(base: Settings) -> Self {
+        Self { base, max_wait_ms: 3_600_000 }
+    }
+}
+
+/// Like [`load`], with every setting.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
+    let mut all: serde_json::Value =
+        settings::load(include_str!("../config/default.toml"), file, std::env::vars())?;
+    let max_wait_ms = all["orders"].as_object_mut().and_then(|orders| orders.remove("max_wait_ms")?.as_u64());
+    let max_wait_ms = max_wait_ms.ok_or_else(|| {
+        settings::Error::Invalid(vec!["`orders.max_wait_ms` must be a whole number, 0 or more".to_owned()])
+    })?;
+    Ok(AllSettings { base: serde_path_to_error::deserialize(all)?, max_wait_ms })
 }

@@ -1,40 +1,77 @@
-//! Looks for overdue orders, again and again.
+//! Cancels orders that get no answer, without counting the time that Brew's own pipeline was stalled.
+//!
+//! A probe follows events through the other services and back, again and again. A deadline expires only once a probe
+//! has succeeded after it. The first probe after a stall moves the deadlines back by the length of the stall.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use outbox::Wake;
+use recovery::{Service, progress::Probe, restore::Monitor};
 use sea_orm::DatabaseConnection;
 use tokio_util::sync::CancellationToken;
 
-use crate::app::expire_orders;
+use crate::{app::expire_unless_stalled, store::pipeline::record_flowing};
 
-/// Cancels overdue orders every `interval` until `shutdown`, each time until there is none. What goes wrong is told,
-/// and tried again in the next turn.
-pub(crate) async fn sweep(
-    db: DatabaseConnection,
-    topic: String,
-    interval: Duration,
-    wake: Wake,
-    shutdown: CancellationToken,
-) -> Result<(), Infallible> {
-    let mut wait = interval;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(wait) => {}
-            () = shutdown.cancelled() => return Ok(()),
+const PEERS: [&str; 2] = ["inventory-service", "payment-service"];
+const PROBE_RETRY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Sweeper {
+    pub(crate) db: DatabaseConnection,
+    pub(crate) topic: String,
+    pub(crate) interval: Duration,
+    pub(crate) max_wait: Duration,
+    pub(crate) wake: Wake,
+}
+
+impl Sweeper {
+    /// Runs until `shutdown`. Failures are logged and retried.
+    pub(crate) async fn run(
+        self,
+        service: Service,
+        restore_check: Monitor,
+        shutdown: CancellationToken,
+    ) -> Result<(), recovery::Error> {
+        let probe = Probe::new(service, &PEERS)?;
+        let sweeping = async {
+            restore_check.passed().await;
+            tokio::join!(self.probe_pipeline(probe), self.cancel_overdue())
+        };
+        shutdown.run_until_cancelled(sweeping).await;
+        Ok(())
+    }
+
+    /// The peers' reports pace this loop at about one round a second.
+    async fn probe_pipeline(&self, mut probe: Probe) {
+        loop {
+            let round = async {
+                probe.round_trip().await?;
+                Ok::<_, recovery::Error>(database::answered(record_flowing(&self.db, self.max_wait)).await?)
+            };
+            if let Err(error) = round.await {
+                tracing::warn!(
+                    error = telemetry::chain(&error),
+                    "the pipeline is stalled; order timeouts are suspended"
+                );
+                tokio::time::sleep(PROBE_RETRY).await;
+            }
         }
-        wait = interval;
-        match database::answered(expire_orders(&db, &topic)).await {
-            Ok(0) => {}
-            Ok(count) => {
-                wake.wake();
-                tracing::info!(count, "cancelled orders that timed out waiting for stock or payment");
-                // There may be more than one turn takes.
-                wait = Duration::ZERO;
+    }
+
+    async fn cancel_overdue(&self) {
+        loop {
+            match database::answered(expire_unless_stalled(&self.db, &self.topic, self.max_wait)).await {
+                Ok(0) => {}
+                Ok(count) => {
+                    self.wake.wake();
+                    tracing::info!(count, "cancelled orders that timed out");
+                    // There may be more than one batch.
+                    continue;
+                }
+                Err(error) => {
+                    tracing::warn!(error = telemetry::chain(&error), "failed to check for overdue orders")
+                }
             }
-            Err(error) => {
-                tracing::warn!(error = telemetry::chain(&error), "failed to cancel overdue orders");
-            }
+            tokio::time::sleep(self.interval).await;
         }
     }
 }

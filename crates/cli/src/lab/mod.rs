@@ -23,8 +23,8 @@ pub(crate) use kafka::{
 pub(crate) use orders::{MENU, run_service};
 pub(crate) use service::{Delivery, chaos_kill_publisher, run_consumer, run_publisher, service};
 pub(crate) use tables::{
-    GATEWAY, INVENTORY, ORDERS, PAYMENTS, connect, database_url, databases, db_count, db_init,
-    drop_databases, dup_count, open, outbox_count, outbox_pending,
+    GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check, connect, database_url, databases, db_count,
+    db_init, drop_databases, dup_count, open, outbox_count, outbox_pending,
 };
 
 #[derive(Subcommand)]

@@ -1,5 +1,7 @@
 //! The lab's databases: one for each service.
 
+use std::time::{Duration, Instant};
+
 use anyhow::Context;
 use tokio_postgres::Client;
 
@@ -82,6 +84,19 @@ pub(crate) async fn connect(url: &str) -> anyhow::Result<Client> {
     // Its error reaches whoever uses the client.
     tokio::spawn(connection);
     Ok(client)
+}
+
+/// Waits until the service of this database has compared it with Kafka.
+pub(crate) async fn await_restore_check(client: &Client, limit: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + limit;
+    while client.query_opt("select from restore_check where restore_check_passed()", &[]).await?.is_none() {
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            "the restore check has not passed after {limit:?}; check that the service and Kafka are running"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

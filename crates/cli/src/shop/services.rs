@@ -13,6 +13,7 @@ use crate::{
 
 /// How many publishers: more than one, so that they share the shards.
 const PUBLISHERS: usize = 2;
+const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(60);
 
 /// What it takes to start one service, again and again.
 struct Spec {
@@ -58,6 +59,9 @@ pub(crate) async fn open(state: &State, misbehave_percent: u64) -> anyhow::Resul
     }
     let mut shop = Shop { orders, inventory, running };
     shop.answers().await?;
+    for database in [lab::ORDERS, lab::INVENTORY, lab::PAYMENTS] {
+        lab::await_restore_check(&lab::open(state, database).await?, RESTORE_CHECK_WAIT).await?;
+    }
     Ok(shop)
 }
 
@@ -87,8 +91,6 @@ fn specs(
                 database(lab::GATEWAY)?,
                 ("BREW__HTTP__ADDRESS", gateway.to_owned()),
                 ("BREW__MISBEHAVE__PERCENT", misbehave_percent.to_string()),
-                ("BREW__MISBEHAVE__HANG_MS", "3000".to_owned()),
-                ("BREW__MISBEHAVE__SLOW_MS", "300".to_owned()),
             ],
         },
         Spec {
@@ -98,9 +100,6 @@ fn specs(
                 brokers(),
                 ("BREW__GRPC__ADDRESS", "127.0.0.1:0".to_owned()),
                 ("BREW__GATEWAY__URL", format!("http://{gateway}")),
-                ("BREW__GATEWAY__TIMEOUT_MS", "1000".to_owned()),
-                ("BREW__GATEWAY__RETRY_MAX_MS", "3000".to_owned()),
-                ("BREW__GATEWAY__WORKERS", "8".to_owned()),
             ],
         },
         Spec {
@@ -113,13 +112,7 @@ fn specs(
         },
         Spec {
             name: "order-service",
-            settings: vec![
-                database(lab::ORDERS)?,
-                brokers(),
-                ("BREW__GRPC__ADDRESS", orders.to_owned()),
-                // A storm on a slow machine is not to be mistaken for services that give no answer.
-                ("BREW__ORDERS__ANSWER_TIMEOUT_MS", "180000".to_owned()),
-            ],
+            settings: vec![database(lab::ORDERS)?, brokers(), ("BREW__GRPC__ADDRESS", orders.to_owned())],
         },
     ];
     for _ in 0..PUBLISHERS {

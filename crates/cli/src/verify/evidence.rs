@@ -139,7 +139,13 @@ async fn outbox(client: &Client) -> anyhow::Result<Vec<Row>> {
         select source, id, aggregate_id, topic, event_id, coalesce(event_type, payload->>'type', 'unknown'),
                published_at is not null
           from outbox order by id";
-    let rows = client.query(sql, &[]).await?;
+    let mut rows = client.query(sql, &[]).await?;
+    // These rows were lost in a restore and their effects rebuilt. The first release has no such table.
+    if client.query_one("select to_regclass('recovered_events') is not null", &[]).await?.try_get(0)? {
+        let recovered =
+            "select source, outbox_id, aggregate_id, topic, event_id, event_type, true from recovered_events";
+        rows.extend(client.query(recovered, &[]).await?);
+    }
     Ok(rows
         .iter()
         .map(|row| Row {

@@ -29,6 +29,7 @@ pub async fn apply_answers(
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
     let tx = db.begin().await?;
+    recovery::restore::require_check(&tx).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
@@ -41,7 +42,11 @@ pub async fn apply_answers(
     Ok(accepted)
 }
 
-async fn apply(tx: &DatabaseTransaction, topic: &str, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
+pub(super) async fn apply(
+    tx: &DatabaseTransaction,
+    topic: &str,
+    events: &[(&Envelope, &Event)],
+) -> Result<(), Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::sagas::lock(tx, orders).await?;
     let mut after = before.clone();

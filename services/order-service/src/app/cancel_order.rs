@@ -17,6 +17,7 @@ use crate::{
 /// [`Error::NoOrder`]; [`Error::Refused`] when it is completed; the database.
 pub async fn cancel_order(db: &DatabaseConnection, topic: &str, id: OrderId) -> Result<Order, Error> {
     let tx = db.begin().await?;
+    recovery::restore::require_check(&tx).await?;
     let before = store::sagas::lock(&tx, [id].into()).await?;
     let mut after = before.clone();
     let locked = after.get_mut(&id).ok_or_else(|| Error::NoOrder(id.to_string()))?;

@@ -1,5 +1,7 @@
 //! Cancels orders that wait too long for an answer.
 
+use std::time::Duration;
+
 use sea_orm::{DatabaseConnection, TransactionTrait};
 
 use crate::{
@@ -18,8 +20,18 @@ const BATCH: i64 = 100;
 /// # Errors
 /// The database's; nothing has changed then.
 pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize, Error> {
+    expire_unless_stalled(db, topic, Duration::ZERO).await
+}
+
+/// Like [`expire_orders`], but while the pipeline is stalled it spares orders that are younger than `max_wait`.
+pub(crate) async fn expire_unless_stalled(
+    db: &DatabaseConnection,
+    topic: &str,
+    max_wait: Duration,
+) -> Result<usize, Error> {
     let tx = db.begin().await?;
-    let before = store::sagas::lock_overdue(&tx, BATCH).await?;
+    recovery::restore::require_check(&tx).await?;
+    let before = store::sagas::lock_overdue(&tx, BATCH, max_wait).await?;
     let mut after = before.clone();
     let mut moved = Vec::new();
     for (order_id, locked) in &mut after {

@@ -6,11 +6,14 @@ mod expire_orders;
 mod get_order;
 mod list_orders;
 mod place_order;
+mod rebuild;
 mod settle;
 
 pub use apply_answers::apply_answers;
 pub use cancel_order::cancel_order;
 pub use expire_orders::expire_orders;
+pub(crate) use expire_orders::expire_unless_stalled;
 pub use get_order::get_order;
 pub use list_orders::{Page, list_orders};
 pub use place_order::{Placed, place_order};
+pub(crate) use rebuild::Rebuilder;

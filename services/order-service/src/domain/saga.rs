@@ -169,6 +169,27 @@ impl Saga {
         Ok(steps)
     }
 
+    /// Restores the step that order-service announced in `event`. Returns `None` if the order cannot take that step.
+    pub(crate) fn adopt(&mut self, event: &Event) -> Option<Step> {
+        let (to, version, stock, payment) = match (self.status, event) {
+            (OrderStatus::Pending, Event::OrderConfirmed(event)) => {
+                (OrderStatus::Confirmed, event.version, StockAnswer::Reserved, PaymentAnswer::Authorized)
+            }
+            (OrderStatus::Confirmed, Event::OrderCompleted(event)) => {
+                (OrderStatus::Completed, event.version, StockAnswer::Committed, PaymentAnswer::Captured)
+            }
+            (OrderStatus::Pending | OrderStatus::Confirmed, Event::OrderCancelled(event)) => {
+                self.cancel_reason = Some(event.reason);
+                (OrderStatus::Cancelled, event.version, StockAnswer::None, PaymentAnswer::None)
+            }
+            _ => return None,
+        };
+        self.stock = self.stock.max(stock);
+        self.payment = self.payment.max(payment);
+        self.version = self.version.max(version - 1);
+        Some(self.go(to, |_| event.clone()))
+    }
+
     /// The furthest answer counts: a repeat or a straggler takes nothing back.
     fn note(&mut self, event: &Event) {
         let (stock, payment) = match event {

@@ -3,6 +3,8 @@
 pub(crate) mod menu;
 pub(crate) mod order_lines;
 pub(crate) mod orders;
+pub(crate) mod pipeline;
+pub(crate) mod restored;
 pub(crate) mod sagas;
 
 use database::Migration;
@@ -27,6 +29,17 @@ pub fn migrations() -> Vec<Migration> {
         "order_service_0003_oldest_confirmed",
         include_str!("../../migrations/0003_oldest_confirmed.up.sql"),
         include_str!("../../migrations/0003_oldest_confirmed.down.sql"),
+    ));
+    all.extend(recovery::migrations());
+    all.push(Migration::new(
+        "order_service_0004_never_reuse_numbers",
+        include_str!("../../migrations/0004_never_reuse_numbers.up.sql"),
+        include_str!("../../migrations/0004_never_reuse_numbers.down.sql"),
+    ));
+    all.push(Migration::new(
+        "order_service_0005_create_pipeline_probe",
+        include_str!("../../migrations/0005_create_pipeline_probe.up.sql"),
+        include_str!("../../migrations/0005_create_pipeline_probe.down.sql"),
     ));
     all
 }

@@ -22,6 +22,7 @@ const LOCK_OVERDUE: &str = "
 select id, total_minor, currency, status, stock, payment, cancel_reason, version, trace::text,
        extract(epoch from clock_timestamp() - created_at)::float8
   from orders where status = 'pending' and answer_due_at < now()
+       and (answer_due_at < (select flowing_at from pipeline_probe) or created_at <= now() - make_interval(secs => $2))
  order by answer_due_at limit $1 for update skip locked";
 
 const SAVE: &str = "
@@ -80,8 +81,10 @@ pub(crate) async fn lock(
 pub(crate) async fn lock_overdue(
     tx: &DatabaseTransaction,
     limit: i64,
+    max_wait: std::time::Duration,
 ) -> Result<BTreeMap<OrderId, Locked>, DbErr> {
-    let rows = tx.query_all_raw(statement(LOCK_OVERDUE, [limit.into()])).await?;
+    let rows =
+        tx.query_all_raw(statement(LOCK_OVERDUE, [limit.into(), max_wait.as_secs_f64().into()])).await?;
     rows.iter().map(locked).map(|locked| locked.map(|one| (one.saga.order_id, one))).collect()
 }
 
