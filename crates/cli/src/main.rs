@@ -11,6 +11,7 @@ mod interrupt;
 mod lab;
 mod load;
 mod local;
+mod moment;
 mod money;
 mod order;
 mod outbox;

@@ -79,5 +79,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0014_pin_search_path.up.sql"),
             include_str!("../migrations/0014_pin_search_path.down.sql"),
         ),
+        Migration::new(
+            "outbox_0015_audit_recovery",
+            include_str!("../migrations/0015_audit_recovery.up.sql"),
+            include_str!("../migrations/0015_audit_recovery.down.sql"),
+        ),
     ]
 }

@@ -2,6 +2,7 @@
 
 mod explain;
 mod parked;
+mod republish;
 mod selftest;
 mod status;
 
@@ -44,6 +45,8 @@ pub(crate) enum Command {
     SkipHead(parked::Decision),
     /// Discard failed rows permanently and unblock their aggregates.
     Discard(parked::Decision),
+    /// Send published rows again, selected by topic, aggregate or time. Consumers skip the events they have applied.
+    Republish(republish::Args),
     /// Show a row's state, what blocks it, and what to do about it.
     Explain {
         #[command(flatten)]
@@ -153,6 +156,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision).await,
         Command::Discard(decision) => parked::decide(Action::Discard, decision).await,
         Command::Explain { which, outbox_id, json } => explain::run(&which, outbox_id, json).await,
+        Command::Republish(args) => republish::run(args).await,
         Command::Pause(why) => parked::pause(true, &why).await,
         Command::Resume(why) => parked::pause(false, &why).await,
         Command::Mode { mode, why } => parked::mode(mode, &why).await,

@@ -1,0 +1,50 @@
+//! `brew outbox republish`.
+
+use std::{process::ExitCode, time::SystemTime};
+
+use clap::ArgGroup;
+
+use super::Which;
+use crate::{because::Because, moment, output::line};
+
+#[derive(clap::Args)]
+#[command(group = ArgGroup::new("selection").required(true).multiple(true))]
+pub(crate) struct Args {
+    #[command(flatten)]
+    which: Which,
+    /// Only rows for this topic.
+    #[arg(long, group = "selection")]
+    topic: Option<String>,
+    /// Only rows of this aggregate, for example order-42.
+    #[arg(long, group = "selection")]
+    aggregate: Option<String>,
+    /// Only rows published at or after this time: 2026-03-01T12:00:00Z, or an age such as 2h.
+    #[arg(long, group = "selection", value_parser = moment::parse)]
+    since: Option<SystemTime>,
+    /// Only rows published before this time.
+    #[arg(long, group = "selection", value_parser = moment::parse)]
+    until: Option<SystemTime>,
+    /// Count the rows and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    because: Because,
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    if !args.dry_run {
+        args.because.must_be_told()?;
+    }
+    if let Some((since, until)) = args.since.zip(args.until) {
+        anyhow::ensure!(since < until, "--since must be earlier than --until");
+    }
+    let mut selection = ::outbox::Selection::default();
+    selection.topic = args.topic;
+    selection.aggregate_id = args.aggregate;
+    selection.since = args.since;
+    selection.until = args.until;
+    let mut client = args.which.open().await?;
+    let rows = ::outbox::republish(&mut client, &selection, args.because.decider(), args.dry_run).await?;
+    line(format_args!("{} {rows} row(s)", if args.dry_run { "would republish" } else { "republishing" }));
+    Ok(ExitCode::SUCCESS)
+}

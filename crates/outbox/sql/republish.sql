@@ -1,0 +1,20 @@
+-- Makes published rows pending again, and requeues them because they are below the watermark. Records the decision and
+-- returns their number. The caller holds every shard.
+-- $1: topic, $2: aggregate, $3 and $4: the range of published_at; null matches any. $5: who, $6: why.
+with pending as (
+    update outbox
+       set published_at = null
+     where published_at >= coalesce($3::timestamptz, '-infinity') and published_at < coalesce($4::timestamptz, 'infinity')
+       and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)
+    returning shard, id, created_at),
+requeued as (
+    insert into outbox_recalled (shard, id, created_at) select shard, id, created_at from pending on conflict do nothing),
+-- A CDC publisher polls the table when an epoch changes.
+announced as (
+    update outbox_shard set epoch = epoch + 1 where shard in (select shard from pending)),
+recorded as (
+    insert into outbox_decisions (action, aggregate_id, by_whom, why, detail)
+    select 'republish', $2, $5, $6,
+           jsonb_strip_nulls(jsonb_build_object('rows', count(*), 'topic', $1, 'since', $3, 'until', $4))::text
+      from pending)
+select count(*) from pending

@@ -1,0 +1,54 @@
+//! Publishes rows again that Kafka or a consumer has lost.
+
+use std::time::SystemTime;
+
+use database::Decider;
+use tokio_postgres::Client;
+
+use crate::Error;
+
+/// Which published rows to send again. A row must match every field that is set.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Selection {
+    /// The rows of this topic.
+    pub topic: Option<String>,
+    /// The rows of this aggregate.
+    pub aggregate_id: Option<String>,
+    /// The rows published at or after this time.
+    pub since: Option<SystemTime>,
+    /// The rows published before this time.
+    pub until: Option<SystemTime>,
+}
+
+const COUNT: &str = "
+    select count(*) from outbox
+     where published_at >= coalesce($3::timestamptz, '-infinity')
+       and published_at < coalesce($4::timestamptz, 'infinity')
+       and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)";
+
+/// Makes the selected rows pending again and returns their number. With `dry_run`, only counts them.
+///
+/// The rows keep their ids, so consumers skip those that they have applied. Publishers wait while this runs, and then
+/// send each aggregate's rows in id order. Writers are not blocked.
+///
+/// # Errors
+/// The database's. Nothing has changed then.
+pub async fn republish(
+    client: &mut Client,
+    selection: &Selection,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<i64, Error> {
+    let Selection { topic, aggregate_id, since, until } = selection;
+    if dry_run {
+        return Ok(client.query_one(COUNT, &[topic, aggregate_id, since, until]).await?.try_get(0)?);
+    }
+    let tx = client.transaction().await?;
+    tx.batch_execute("set local lock_timeout = '30s'; select from outbox_shard order by shard for update")
+        .await?;
+    let sql = include_str!("../sql/republish.sql");
+    let rows = tx.query_one(sql, &[topic, aggregate_id, since, until, &decider.who, &decider.why]).await?;
+    tx.commit().await?;
+    Ok(rows.try_get(0)?)
+}
