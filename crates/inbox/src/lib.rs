@@ -13,7 +13,7 @@ use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement}
 use tracing::Instrument;
 use uuid::Uuid;
 
-pub use operate::{Action, LetterAt, decide, decided, waiting};
+pub use operate::{Action, LetterAt, decide, decided, release, waited_for, waiting};
 pub use prune::{Options, check, keep_pruned, prune};
 pub use waits::{Head, note_dead_letter};
 
@@ -115,6 +115,11 @@ pub fn migrations() -> Vec<Migration> {
             "inbox_0003_create_dead_letters",
             include_str!("../migrations/0003_create_dead_letters.up.sql"),
             include_str!("../migrations/0003_create_dead_letters.down.sql"),
+        ),
+        Migration::new(
+            "inbox_0004_audit_release",
+            include_str!("../migrations/0004_audit_release.up.sql"),
+            include_str!("../migrations/0004_audit_release.down.sql"),
         ),
     ]
 }

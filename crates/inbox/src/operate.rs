@@ -118,3 +118,49 @@ pub async fn waiting(client: &Client, consumer: &str, topic: &str) -> Result<Vec
     let rows = client.query(sql, &[&consumer, &topic]).await?;
     rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
 }
+
+/// The first positions of the dead-lettered records that one aggregate of `topic` waits for.
+///
+/// # Errors
+/// The database's.
+pub async fn waited_for(
+    client: &Client,
+    consumer: &str,
+    topic: &str,
+    aggregate_id: &str,
+) -> Result<Vec<Place>, Error> {
+    let sql = "select partition, record_offset from dead_letter_waits
+                where consumer = $1 and topic = $2 and aggregate_id = $3
+                order by partition, record_offset";
+    let rows = client.query(sql, &[&consumer, &topic, &aggregate_id]).await?;
+    rows.iter()
+        .map(|row| Ok(Place { topic: topic.to_owned(), partition: row.try_get(0)?, offset: row.try_get(1)? }))
+        .collect()
+}
+
+/// Stops waiting for the record at `first_place`, whose dead letter has expired, and records the decision. The event
+/// does not count as processed, so it is still applied if it is republished.
+///
+/// # Errors
+/// The database's. Nothing has changed then.
+pub async fn release(
+    client: &Client,
+    consumer: &str,
+    first_place: &Place,
+    decider: Decider<'_>,
+) -> Result<(), Error> {
+    let sql = "
+        with released as (
+            delete from dead_letter_waits where consumer = $1 and topic = $2 and partition = $3 and record_offset = $4
+            returning topic, partition, record_offset)
+        insert into dead_letter_decisions (action, topic, partition, record_offset, origin, by_whom, why)
+        select 'release', topic, partition, record_offset, $5, $6, $7 from released";
+    let Place { topic, partition, offset } = first_place;
+    client
+        .execute(
+            sql,
+            &[&consumer, topic, partition, offset, &first_place.to_string(), &decider.who, &decider.why],
+        )
+        .await?;
+    Ok(())
+}

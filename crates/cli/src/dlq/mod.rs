@@ -2,6 +2,7 @@
 
 mod decide;
 mod look;
+mod release;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,6 +53,8 @@ pub(crate) enum Command {
     Redrive(decide::Decision),
     /// Discard dead letters permanently and unblock their aggregates.
     Discard(decide::Decision),
+    /// Unblock an aggregate that waits for a dead letter which Kafka has deleted.
+    Release(release::Args),
 }
 
 /// Whose dead letters.
@@ -70,6 +73,8 @@ pub(crate) struct Which {
 /// A dead letter topic, its consumer's database, and what there is in both.
 struct Tray {
     topic: String,
+    /// The topic that the dead letters came from.
+    events: &'static str,
     consumer: &'static str,
     client: Client,
     letters: Vec<Letter>,
@@ -100,7 +105,7 @@ impl Which {
             let settled = decided(&client, &topic).await.context("failed to read decisions")?;
             let letters = dead_letters(&kafka, &topic, &settled, TIMEOUT).await?;
             let waiting = waiting(&client, consumer, events).await?.into_iter().collect();
-            trays.push(Tray { topic, consumer, client, letters, others: BTreeSet::new(), waiting });
+            trays.push(Tray { topic, events, consumer, client, letters, others: BTreeSet::new(), waiting });
         }
         if trays.is_empty() {
             let known = lab::CONSUMERS.map(|(events, consumer)| topic::dead_letter(events, consumer));
@@ -129,6 +134,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List { which, json } => look::list(&which, json).await,
         Command::Show { profile, topic, at, json } => look::show(&profile, &topic, &at, json).await,
         Command::Redrive(decision) => decide::redrive(decision).await,
+        Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,
     }
 }
