@@ -6,8 +6,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::{
-    bench, demo, dlq, dual_write, end_offsets, interrupt::Interrupt, lab, load, local, order, outbox, shop,
-    stock, topics, trace, verify,
+    bench, demo, dlq, dual_write, end_offsets, interrupt::Interrupt, lab, load, local, order, outbox,
+    reconcile, shop, stock, topics, trace, verify,
 };
 
 /// Run, operate and test Brew, a coffee shop built on the transactional outbox.
@@ -65,6 +65,8 @@ enum Command {
     ///
     /// Exit codes: 0 if all invariants hold, 1 if any is broken, 2 if some could not be checked.
     Verify(verify::Args),
+    /// After a database restore, list what was recovered and what was lost, and acknowledge it.
+    Reconcile(reconcile::Args),
     /// Print a shell completion script.
     ///
     /// Example: brew completions bash > /etc/bash_completion.d/brew
@@ -96,6 +98,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Load(args) => load::run(args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Storm(args) => shop::storm(args).await,
+        Command::Reconcile(args) => reconcile::run(args).await,
         Command::Verify(args) => verify::run(args).await,
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Args::command(), "brew", &mut std::io::stdout());

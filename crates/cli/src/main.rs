@@ -16,6 +16,7 @@ mod money;
 mod order;
 mod outbox;
 mod output;
+mod reconcile;
 mod shop;
 mod stock;
 mod topics;
