@@ -1,0 +1,97 @@
+//! Long outages and failovers of the whole shop, on the shipped settings: `make test-faults`.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+
+#[path = "../shop/mod.rs"]
+mod shop;
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use shop::{BREW, GATEWAY, ORDERS, PAYMENTS, Shop};
+use testkit::{Broker, Server};
+
+const OUTAGE: Duration = Duration::from_secs(300);
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn open(server: &Server, broker: &Broker) -> Shop {
+    Shop::open_on(server.database(Vec::new()).await.url, broker.options().brokers).await
+}
+
+#[tokio::test]
+async fn a_five_minute_broker_outage_cancels_no_order() {
+    let (server, mut broker) = tokio::join!(Server::start(), Broker::start());
+    let shop = open(&server, &broker).await;
+    shop.customers.load(30, 10 * SECOND).await;
+    broker.freeze();
+    shop.customers.load(150, OUTAGE / 2).await;
+    broker.kill().await;
+    shop.customers.load(150, OUTAGE / 2).await;
+    broker.restart().await;
+    shop.assert_all_complete(330).await;
+}
+
+#[tokio::test]
+async fn a_five_minute_pause_cancels_no_order() {
+    let (server, broker) = tokio::join!(Server::start(), Broker::start());
+    let shop = open(&server, &broker).await;
+    shop.customers.load(30, 10 * SECOND).await;
+    shop.brew("outbox pause --why test").await;
+    shop.customers.load(300, OUTAGE).await;
+    shop.brew("outbox resume").await;
+    shop.assert_all_complete(330).await;
+}
+
+#[tokio::test]
+async fn a_silent_provider_cancels_orders_within_seventy_seconds() {
+    let (server, broker) = tokio::join!(Server::start(), Broker::start());
+    let shop = open(&server, &broker).await;
+    shop.customers.load(5, SECOND).await;
+    shop.assert_all_complete(5).await;
+    shop.signal(GATEWAY, Signal::SIGSTOP);
+    shop.customers.load(70, 70 * SECOND).await;
+    let waited = "orders join order_history on order_id = id
+                  where id between 6 and 25 and cause = 'timed_out'
+                    and at - created_at between interval '60 seconds' and interval '70 seconds'";
+    shop.await_count(ORDERS, waited, 20).await;
+}
+
+#[tokio::test]
+async fn a_lossy_failover_of_all_three_databases_loses_no_served_order() {
+    let (mut server, broker) = tokio::join!(Server::start(), Broker::start());
+    server.add_standby(false).await;
+    let mut shop = open(&server, &broker).await;
+    // The provider's database is on another server, and does not go back in time.
+    let provider = testkit::database(Vec::new()).await;
+    let provider_url = [("BREW__DATABASE__URL", provider.url.as_str())];
+    let gateway = std::path::Path::new(BREW).with_file_name(GATEWAY);
+    assert!(
+        testkit::run_to_end(gateway.to_str().unwrap(), &["migrate"], &provider_url).await.status.success()
+    );
+    shop.start(GATEWAY, &provider_url).await;
+
+    shop.customers.load(30, 8 * SECOND).await;
+    server.cut_off_standby().await;
+    shop.customers.load(30, 3 * SECOND).await;
+    shop.await_count(ORDERS, "outbox where event_type = 'order.created' and published_at is null", 0).await;
+    server.fail_over(false).await;
+    shop.customers.load(30, 3 * SECOND).await;
+
+    shop.await_count(ORDERS, "orders where status = 'completed'", 90).await;
+    shop.await_count(PAYMENTS, "payments where status = 'captured'", 90).await;
+    assert_eq!(provider.number("select count(*) from authorizations").await, 90);
+    assert_eq!(provider.number("select count(*) from authorizations where status = 'captured'").await, 90);
+}
+
+#[tokio::test]
+async fn topics_are_replicated_on_the_brokers_that_exist() {
+    let broker = Broker::start().await;
+    let _second = broker.second().await;
+    let kafka = broker.options();
+    testkit::until("both brokers", async || {
+        messaging::admin::broker_count(&kafka, SECOND).await.ok().filter(|count| *count == 2)
+    })
+    .await;
+    let output = testkit::run_to_end(BREW, &["topics", "--brokers", &kafka.brokers], &[]).await;
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(printed.matches("created with replication factor 2").count(), 10, "{printed}");
+}

@@ -1,0 +1,8 @@
+//! Restores, stalls and recovery commands on the whole shop.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+
+mod commands;
+mod restore;
+#[path = "../shop/mod.rs"]
+mod shop;
+mod stalls;

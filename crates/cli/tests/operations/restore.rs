@@ -1,0 +1,157 @@
+//! One database goes back in time, while Kafka and the provider do not.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde_json::Value;
+
+use crate::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Copies a service's database and returns the copy's name. Postgres copies only a database without sessions.
+async fn back_up(shop: &Shop, service: &str) -> String {
+    let (name, backup) = (service.replace('-', "_"), format!("backup_{}", uuid::Uuid::new_v4().simple()));
+    let admin = shop.admin.client().await;
+    admin.batch_execute(&format!("alter database {name} allow_connections false")).await.unwrap();
+    testkit::until("the copy", async || {
+        let disconnect = "select pg_terminate_backend(pid) from pg_stat_activity where datname = $1";
+        admin.execute(disconnect, &[&name]).await.unwrap();
+        admin.batch_execute(&format!("create database {backup} template {name}")).await.ok()
+    })
+    .await;
+    admin.batch_execute(&format!("alter database {name} allow_connections true")).await.unwrap();
+    backup
+}
+
+async fn restore(shop: &Shop, service: &str, backup: &str) {
+    let (name, admin) = (service.replace('-', "_"), shop.admin.client().await);
+    admin.batch_execute(&format!("drop database {name} with (force)")).await.unwrap();
+    admin.batch_execute(&format!("alter database {backup} rename to {name}")).await.unwrap();
+}
+
+/// The report of `brew reconcile` for one service.
+async fn reconcile(shop: &Shop, service: &str, flags: &str) -> Value {
+    let reports: Vec<Value> =
+        serde_json::from_str(&shop.brew(&format!("reconcile --json {flags}")).await).unwrap();
+    reports.into_iter().find(|report| report["database"] == service.replace('-', "_")).unwrap()
+}
+
+#[tokio::test]
+async fn each_database_is_restored_under_load_while_the_services_run() {
+    let shop = Shop::open().await;
+    let mut accepted = shop.customers.load(5, SECOND).await;
+    shop.await_final_orders().await;
+    for service in [PAYMENTS, INVENTORY, ORDERS] {
+        let load = async {
+            loop {
+                accepted.extend(shop.customers.load(1, SECOND / 10).await);
+            }
+        };
+        let operator = async {
+            shop.customers.load(5, SECOND).await;
+            let backup = back_up(&shop, service).await;
+            shop.customers.place("latte", "tok_declined").await;
+            shop.customers.place("latte", "tok_capture_declined").await;
+            let served = shop.customers.load(10, SECOND).await.pop().unwrap();
+            let completed = format!("orders where 'order-' || id = '{served}' and status = 'completed'");
+            shop.await_count(ORDERS, &completed, 1).await;
+            // The provider has forgotten all idempotency keys.
+            shop.execute(GATEWAY, "delete from answers; update ledger set idempotency_key = id").await;
+            restore(&shop, service, &backup).await;
+            shop.customers.load(10, 2 * SECOND).await;
+            served
+        };
+        let served = tokio::select! {
+            served = operator => served,
+            () = load => unreachable!(),
+        };
+
+        shop.brew("verify --wait 60s").await;
+        let report = reconcile(&shop, service, "--dry-run").await;
+        assert!(
+            report["recovered"].as_array().unwrap().iter().any(|item| item["subject"] == served),
+            "{report}"
+        );
+        assert_ne!(report["unrecoverable"], serde_json::json!([]));
+        assert_eq!(reconcile(&shop, service, "--why restored").await, report);
+        assert_eq!(shop.count(service, "restore_findings where acknowledged_at is null").await, 0);
+        assert_ne!(
+            shop.count(service, "outbox_decisions where action = 'reconcile' and why = 'restored'").await,
+            0
+        );
+    }
+
+    assert_eq!(accepted.iter().collect::<BTreeSet<_>>().len(), accepted.len(), "a number was issued twice");
+    assert_eq!(shop.count(GATEWAY, "ledger where operation = 'refund'").await, 0);
+    // Only the two declined orders of each round are undone.
+    assert_eq!(shop.count(ORDERS, "orders where status <> 'completed'").await, 6);
+    assert_eq!(shop.count(INVENTORY, "reservations where status <> 'committed'").await, 6);
+    assert_eq!(shop.brew("dlq list --json").await, "[]\n");
+    let again = reconcile(&shop, ORDERS, "--since 1h --why again").await;
+    assert_eq!(again["recovered"], serde_json::json!([]));
+}
+
+#[tokio::test]
+async fn provider_calls_that_never_reached_kafka_are_not_repeated_or_forgotten() {
+    let mut shop = Shop::open().await;
+    let backup = back_up(&shop, PAYMENTS).await;
+    shop.brew("outbox pause --of payment-service --why test").await;
+    let orders = shop.customers.load(10, SECOND).await;
+    shop.await_count(GATEWAY, "authorizations", 10).await;
+    shop.stop(PAYMENTS).await;
+    shop.brew(&format!("order cancel {}", orders[0])).await;
+    shop.await_count(ORDERS, "outbox where published_at is null", 0).await;
+    shop.execute(GATEWAY, "delete from answers; update ledger set idempotency_key = id").await;
+
+    restore(&shop, PAYMENTS, &backup).await;
+    // The operator also replays the topic from its start.
+    shop.start(PAYMENTS, &[("BREW__CONSUMER__GROUP", &backup)]).await;
+    shop.await_final_orders().await;
+    assert_eq!(shop.count(GATEWAY, "authorizations").await, 10);
+    shop.brew("verify --wait 60s").await;
+    assert_eq!(shop.count(GATEWAY, "authorizations where status = 'captured'").await, 9);
+    assert_eq!(shop.count(GATEWAY, "authorizations where status = 'voided'").await, 1);
+}
+
+#[tokio::test]
+async fn without_kafka_a_restored_order_database_accepts_orders_and_cancels_none() {
+    let mut shop = Shop::open().await;
+    shop.stop(PAYMENTS).await;
+    let mut served = shop.customers.load(5, SECOND).await;
+    let backup = back_up(&shop, ORDERS).await;
+    shop.start(PAYMENTS, &[]).await;
+    served.extend(shop.customers.load(5, SECOND).await);
+    shop.assert_all_complete(10).await;
+    shop.stop(ORDERS).await;
+    restore(&shop, ORDERS, &backup).await;
+    let age =
+        "update orders set created_at = now() - interval '1 day', answer_due_at = now() - interval '1 day'";
+    shop.execute(ORDERS, age).await;
+
+    shop.start(ORDERS, &[("BREW__KAFKA__BROKERS", &testkit::free_address())]).await;
+    let new = shop.customers.load(5, SECOND).await;
+    assert!(new.iter().all(|id| !served.contains(id)), "{new:?}");
+    assert!(!shop.try_brew(&format!("order cancel {}", served[0])).await.status.success());
+    assert_eq!(shop.count(ORDERS, "orders where status = 'pending'").await, 10);
+
+    shop.start(ORDERS, &[]).await;
+    shop.assert_all_complete(15).await;
+}
+
+#[tokio::test]
+async fn served_orders_keep_their_stock_when_a_restock_is_lost() {
+    let shop = Shop::open().await;
+    let backup = back_up(&shop, INVENTORY).await;
+    let restock = "update stock set available = available + 3 where sku = 'panettone';
+                   insert into restocks values ('a delivery', 'panettone', 3)";
+    shop.execute(INVENTORY, restock).await;
+    for _ in 0..9 {
+        shop.customers.place("panettone", "tok_good").await;
+    }
+    shop.brew("verify --wait 60s").await;
+
+    restore(&shop, INVENTORY, &backup).await;
+    shop.brew("verify --wait 60s").await;
+    assert_eq!(shop.count(INVENTORY, "reservations where status = 'committed'").await, 8);
+    assert!(shop.brew("reconcile --dry-run").await.contains("panettone: a restock of at least 3 was lost"));
+}

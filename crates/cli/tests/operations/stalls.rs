@@ -1,0 +1,50 @@
+//! Order timeouts while a part of the pipeline is stalled. `make test-faults` has the same on the shipped timeouts.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+use crate::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
+
+const TIMEOUT: (&str, &str) = ("BREW__ORDERS__ANSWER_TIMEOUT_MS", "6000");
+const STALL: Duration = Duration::from_secs(9);
+
+#[tokio::test]
+async fn a_stall_anywhere_in_the_pipeline_cancels_no_order() {
+    let mut shop = Shop::open().await;
+    shop.start(ORDERS, &[TIMEOUT]).await;
+    for service in [ORDERS, PAYMENTS] {
+        shop.brew(&format!("outbox pause --of {service} --why test")).await;
+        shop.customers.load(10, STALL).await;
+        shop.brew(&format!("outbox resume --of {service}")).await;
+        shop.await_final_orders().await;
+    }
+    shop.stop(INVENTORY).await;
+    shop.customers.load(10, STALL).await;
+    shop.start(INVENTORY, &[]).await;
+    shop.assert_all_complete(30).await;
+}
+
+/// Exactly-once delivery leaves transaction markers at the ends of the topics, which must not look like consumer lag.
+#[tokio::test]
+async fn a_silent_provider_still_times_an_order_out() {
+    let mut shop = Shop::open().await;
+    let exactly_once = ["BREW__SOURCES__ORDERS__DELIVERY", "BREW__SOURCES__INVENTORY__DELIVERY"];
+    shop.start(crate::shop::PUBLISHER, &exactly_once.map(|key| (key, "exactly-once"))).await;
+    shop.start(ORDERS, &[TIMEOUT]).await;
+    shop.signal(GATEWAY, Signal::SIGSTOP);
+    shop.customers.place("latte", "tok_good").await;
+    shop.await_count(ORDERS, "orders where cancel_reason = 'timed_out'", 1).await;
+}
+
+#[tokio::test]
+async fn max_wait_ends_an_order_during_a_stall() {
+    let mut shop = Shop::open().await;
+    shop.start(ORDERS, &[("BREW__ORDERS__ANSWER_TIMEOUT_MS", "2000"), ("BREW__ORDERS__MAX_WAIT_MS", "5000")])
+        .await;
+    shop.stop(PAYMENTS).await;
+    shop.customers.place("latte", "tok_good").await;
+    let capped = "orders join order_history on order_id = id
+                  where cause = 'timed_out' and at >= created_at + interval '5 seconds'";
+    shop.await_count(ORDERS, capped, 1).await;
+}

@@ -1,0 +1,214 @@
+//! The whole shop as processes on the shipped settings, for tests that operate it.
+#![allow(dead_code, reason = "each test binary uses a part")]
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    process::Output,
+    time::Duration,
+};
+
+use nix::sys::signal::Signal;
+use proto::order::v1::{OrderLine, PlaceOrderRequest, order_service_client::OrderServiceClient};
+use testkit::{Service, TestDatabase, free_address, until};
+use tokio::sync::{Mutex, MutexGuard};
+use tonic::transport::{Channel, Endpoint};
+use uuid::Uuid;
+
+pub const BREW: &str = env!("CARGO_BIN_EXE_brew");
+pub const ORDERS: &str = "order-service";
+pub const INVENTORY: &str = "inventory-service";
+pub const PAYMENTS: &str = "payment-service";
+pub const GATEWAY: &str = "payment-gateway";
+pub const PUBLISHER: &str = "outbox-publisher";
+
+/// The shop's database and topic names are fixed, so the shared servers hold one shop at a time.
+static SHARED_SERVERS: Mutex<()> = Mutex::const_new(());
+
+pub struct Shop {
+    pub admin: TestDatabase,
+    pub customers: Customers,
+    brokers: String,
+    state: PathBuf,
+    addresses: BTreeMap<&'static str, String>,
+    processes: BTreeMap<&'static str, Service>,
+    shared: Option<MutexGuard<'static, ()>>,
+}
+
+impl Shop {
+    /// Opens a shop on the servers that all tests share.
+    pub async fn open() -> Self {
+        let shared = SHARED_SERVERS.lock().await;
+        let mut shop =
+            Self::open_on(std::env::var("BREW_TEST_POSTGRES").unwrap(), testkit::kafka().brokers).await;
+        shop.shared = Some(shared);
+        shop
+    }
+
+    pub async fn open_on(url: String, brokers: String) -> Self {
+        let addresses: BTreeMap<_, _> =
+            [ORDERS, INVENTORY, PAYMENTS, GATEWAY].map(|name| (name, free_address())).into();
+        let channel = Endpoint::from_shared(format!("http://{}", addresses[ORDERS])).unwrap().connect_lazy();
+        let mut shop = Self {
+            admin: TestDatabase { url },
+            customers: Customers(OrderServiceClient::new(channel)),
+            brokers,
+            state: std::env::temp_dir().join(format!("brew-shop-{}", Uuid::new_v4())),
+            addresses,
+            processes: BTreeMap::new(),
+            shared: None,
+        };
+        for step in ["local up", "lab db-init", "lab topic-create"] {
+            shop.brew(step).await;
+        }
+        for name in [GATEWAY, PUBLISHER, PAYMENTS, INVENTORY, ORDERS] {
+            shop.start(name, &[]).await;
+        }
+        shop
+    }
+
+    pub fn database(&self, service: &str) -> TestDatabase {
+        let (server, _) = self.admin.url.rsplit_once('/').unwrap();
+        TestDatabase { url: format!("{server}/{}", service.replace('-', "_")) }
+    }
+
+    pub async fn execute(&self, service: &str, sql: &str) {
+        self.database(service).client().await.batch_execute(sql).await.unwrap();
+    }
+
+    /// Starts or restarts a process, with `overrides` on top of its addresses.
+    pub async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
+        self.stop(name).await;
+        let url = |service| self.database(service).url;
+        let mut settings = match name {
+            PUBLISHER => vec![
+                ("BREW__SOURCES__ORDERS__URL", url(ORDERS)),
+                ("BREW__SOURCES__INVENTORY__URL", url(INVENTORY)),
+                ("BREW__SOURCES__PAYMENTS__URL", url(PAYMENTS)),
+            ],
+            GATEWAY => vec![
+                ("BREW__DATABASE__URL", url(name)),
+                ("BREW__HTTP__ADDRESS", self.addresses[name].clone()),
+            ],
+            _ => vec![
+                ("BREW__DATABASE__URL", url(name)),
+                ("BREW__GRPC__ADDRESS", self.addresses[name].clone()),
+                // A group of its own does not wait for the killed members of the previous test.
+                ("BREW__CONSUMER__GROUP", format!("{name}-{}", self.addresses[name])),
+            ],
+        };
+        settings.extend((name != GATEWAY).then(|| ("BREW__KAFKA__BROKERS", self.brokers.clone())));
+        settings.extend(
+            (name == PAYMENTS).then(|| ("BREW__GATEWAY__URL", format!("http://{}", self.addresses[GATEWAY]))),
+        );
+        settings.push((
+            "RUST_LOG",
+            std::env::var("RUST_LOG").unwrap_or_else(|_| "error,librdkafka=off".to_owned()),
+        ));
+        let mut settings: Vec<_> = settings.iter().map(|(key, value)| (*key, value.as_str())).collect();
+        settings.extend(overrides);
+        let program = Path::new(BREW).with_file_name(name);
+        self.processes.insert(name, Service::start(program.to_str().unwrap(), &[], &settings));
+    }
+
+    pub async fn stop(&mut self, name: &str) {
+        if let Some(process) = self.processes.remove(name) {
+            process.signal(Signal::SIGTERM);
+            process.ended().await;
+        }
+    }
+
+    pub fn signal(&self, name: &str, signal: Signal) {
+        self.processes[name].signal(signal);
+    }
+
+    fn command(&self, arguments: &str) -> std::process::Command {
+        let mut command = std::process::Command::new(BREW);
+        command
+            .args(arguments.split(' '))
+            .env("BREW_STATE", &self.state)
+            .env("DATABASE_URL", &self.admin.url)
+            .env("KAFKA_BROKERS", &self.brokers)
+            .env("BREW_ORDER_SERVICE", format!("http://{}", self.addresses[ORDERS]))
+            .env("BREW_INVENTORY_SERVICE", format!("http://{}", self.addresses[INVENTORY]));
+        command
+    }
+
+    pub async fn try_brew(&self, arguments: &str) -> Output {
+        tokio::process::Command::from(self.command(arguments)).output().await.unwrap()
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub async fn brew(&self, arguments: &str) -> String {
+        let Output { status, stdout, stderr } = self.try_brew(arguments).await;
+        let stdout = String::from_utf8(stdout).unwrap();
+        assert!(status.success(), "brew {arguments}: {stdout}{}", String::from_utf8_lossy(&stderr));
+        stdout
+    }
+
+    /// Counts `rows`, which is the part of a query after `from`.
+    pub async fn count(&self, service: &str, rows: &str) -> i64 {
+        self.database(service).number(&format!("select count(*) from {rows}")).await
+    }
+
+    pub async fn await_count(&self, service: &str, rows: &str, expected: i64) {
+        let (client, sql) = (self.database(service).client().await, format!("select count(*) from {rows}"));
+        let reached =
+            async || (client.query_one(&sql, &[]).await.unwrap().get::<_, i64>(0) == expected).then_some(());
+        until(&format!("{expected} of {rows}"), reached).await;
+    }
+
+    pub async fn await_final_orders(&self) {
+        self.await_count(ORDERS, "orders where status in ('pending', 'confirmed')", 0).await;
+    }
+
+    /// Asserts that exactly `orders` orders exist, that all complete, and that `brew verify` passes.
+    pub async fn assert_all_complete(&self, orders: i64) {
+        self.await_final_orders().await;
+        assert_eq!(self.count(ORDERS, "orders where status = 'cancelled'").await, 0, "cancelled orders");
+        assert_eq!(self.count(ORDERS, "orders").await, orders);
+        self.brew("verify --wait 60s").await;
+    }
+}
+
+impl Drop for Shop {
+    fn drop(&mut self) {
+        self.processes.clear();
+        // A test's own server needs no reset. Its proxy also runs on the thread that this call would block.
+        if self.shared.is_some() {
+            let _best_effort = self.command("local reset").output();
+        }
+        let _best_effort = std::fs::remove_dir_all(&self.state);
+    }
+}
+
+#[derive(Clone)]
+pub struct Customers(OrderServiceClient<Channel>);
+
+impl Customers {
+    /// Places an order, retrying with the same key, and returns its id.
+    pub async fn place(&self, sku: &str, token: &str) -> String {
+        let request = PlaceOrderRequest {
+            customer: "ada".to_owned(),
+            lines: vec![OrderLine { sku: sku.to_owned(), quantity: 1 }],
+            idempotency_key: Uuid::new_v4().to_string(),
+            payment_token: token.to_owned(),
+        };
+        let placed = until("the order to be accepted", async || {
+            self.0.clone().place_order(request.clone()).await.ok()
+        });
+        placed.await.into_inner().order.unwrap().order_id
+    }
+
+    /// Places `orders` valid orders, evenly spread over `duration`.
+    pub async fn load(&self, orders: u32, duration: Duration) -> Vec<String> {
+        let mut pace = tokio::time::interval(duration / orders);
+        let mut ids = Vec::new();
+        pace.tick().await;
+        for _ in 0..orders {
+            ids.push(self.place("latte", "tok_good").await);
+            pace.tick().await;
+        }
+        ids
+    }
+}
