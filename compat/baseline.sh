@@ -1,0 +1,47 @@
+# shellcheck shell=bash
+# Exports and builds the baseline. The other scripts source this file from the repository root.
+
+BASELINE=f8d4d0e
+CARGO=${CARGO:-cargo}
+mkdir -p "${CARGO_TARGET_DIR:-target}"
+TARGET=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
+WORK=$TARGET/compat
+BASELINE_SOURCE=$WORK/$BASELINE/source
+BASELINE_TARGET=$WORK/$BASELINE/target
+BASELINE_BIN=${BREW_BASELINE_BIN:-$BASELINE_TARGET/debug}
+
+export_baseline() {
+    [[ -d $BASELINE_SOURCE ]] && return
+    if ! git cat-file -e "$BASELINE^{commit}"; then
+        echo "Commit $BASELINE is missing. In a shallow clone, run: git fetch --unshallow" >&2
+        return 1
+    fi
+    local partial=$BASELINE_SOURCE.partial
+    rm -rf "$partial"
+    mkdir -p "$partial"
+    git archive "$BASELINE" | tar -x -C "$partial"
+    # Cargo identifies a workspace crate by its name, version and relative path. Without a version of their own, the
+    # baseline's crates would share fingerprints and artifacts with the current ones.
+    sed -i.orig 's/^version = "0.0.0"$/version = "0.0.0-baseline"/' "$partial/Cargo.toml" "$partial/Cargo.lock"
+    grep -q '^version = "0.0.0-baseline"$' "$partial/Cargo.toml"
+    mv "$partial" "$BASELINE_SOURCE"
+}
+
+# Usage: cargo_in SOURCE OUTPUT ARGUMENT...
+# Binaries and documentation go to OUTPUT. Intermediate artifacts stay in the main target directory, so both trees
+# reuse its dependency builds and neither overwrites its binaries.
+cargo_in() (
+    cd "$1" || exit
+    CARGO_BUILD_BUILD_DIR=${CARGO_BUILD_BUILD_DIR:-$TARGET} CARGO_TARGET_DIR=$2 "$CARGO" "${@:3}"
+)
+
+build_baseline() {
+    if [[ -z ${BREW_BASELINE_BIN:-} ]]; then
+        export_baseline
+        cargo_in "$BASELINE_SOURCE" "$BASELINE_TARGET" build --locked --workspace --bins
+    fi
+    if [[ ! -x $BASELINE_BIN/brew ]]; then
+        echo "$BASELINE_BIN does not contain the baseline's binaries." >&2
+        return 1
+    fi
+}

@@ -1,0 +1,87 @@
+"""Prints a command line for every command, flag and enumerated value in the binaries' help.
+
+Usage: record_commands.py BINARIES
+"""
+
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, run
+
+# The baseline accepts these without listing them.
+HIDDEN = [
+    "brew local broker",
+    "brew dual-write --database postgres://127.0.0.1/shop --brokers 127.0.0.1:9092",
+]
+# Values for arguments that have no default. The lines are only ever parsed, never executed.
+SAMPLES = {
+    "AT": "0:1",
+    "BACKLOG": "2000",
+    "BATCH_SIZE": "100",
+    "CONFIG": "settings.toml",
+    "LINES": "latte=2",
+    "OF": "inventory-service",
+    "ORDER_ID": "order-1",
+    "ORDER_SERVICE": "http://127.0.0.1:50051",
+    "OUTBOX_ID": "1",
+    "PAGE": "http://127.0.0.1:16686",
+    "QUANTITY": "1",
+    "RESTOCK": "10",
+    "SEED": "1",
+    "SKU": "latte",
+    "TOPIC": "brew.orders.v1.inventory-service.dlq",
+    "URL": "postgres://127.0.0.1/shop",
+}
+
+
+def entries(help_text: str, heading: str) -> list[str]:
+    """Returns the entries under a heading of clap's short help, each joined into one line."""
+    section = re.search(rf"^{heading}:\n((?: .*\n)+)", help_text, re.MULTILINE)
+    return re.sub(r"\n {8,}", " ", section[1]).strip().split("\n") if section else []
+
+
+def values(name: str, entry: str) -> list[str]:
+    if possible := re.search(r"\[possible values: (.+?)\]", entry):
+        return possible[1].split(", ")
+    if default := re.search(r'\[default: ([^"\]]+)\]', entry):
+        return [default[1]]
+    return [SAMPLES.get(name, "example")]
+
+
+def command_lines(binaries: Path, words: list[str]) -> Iterator[str]:
+    help_text = run(binaries / words[0], *words[1:], "-h")
+    command = " ".join(words)
+    yield command
+    prefix = command
+    for entry in entries(help_text, "Arguments"):
+        name = entry.split()[0].strip("<>[].")
+        # An argument after `--` would swallow the `--help` that keeps the command from running.
+        if f"-- <{name}>" not in help_text:
+            choices = values(name, entry)
+            yield from (f"{prefix} {value}" for value in choices)
+            prefix += f" {choices[0]}"
+    for entry in entries(help_text, "Options"):
+        option = re.match(r"\s*(?:(-\w), )?(--[\w-]+)(?: <(\w+)>)?", entry)
+        if option is None:
+            raise ValueError(f"cannot parse an option of {command}: {entry}")
+        short, long, name = option.groups()
+        if long != "--help":
+            suffixes = [f" {value}" for value in values(name, entry)] if name else [""]
+            yield from (f"{command} {flag}{suffix}" for flag in (short, long) if flag for suffix in suffixes)
+    for entry in entries(help_text, "Commands"):
+        if (name := entry.split()[0]) != "help":
+            yield from command_lines(binaries, [*words, name])
+
+
+def main(binaries: Path) -> None:
+    programs = ["brew", ORDERS, INVENTORY, PAYMENTS, GATEWAY, PUBLISHER]
+    for line in [line for program in programs for line in command_lines(binaries, [program])] + HIDDEN:
+        program, *arguments = line.split()
+        run(binaries / program, *arguments, "--help")
+        print(line)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]).resolve())

@@ -1,0 +1,86 @@
+//! Every field of the baseline's `--json` output still exists and has the same type. New fields are allowed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::{Brew, fixture, serve_http};
+
+/// Maps a path such as `$[].cancel_reason` to its types, such as `null|string`.
+type Fields = BTreeMap<String, String>;
+
+/// Runs the commands in one section of `json_fields.json` and checks their output.
+pub(crate) async fn check(brew: &Brew, section: &str) {
+    let sections: BTreeMap<String, BTreeMap<String, Fields>> =
+        serde_json::from_str(&fixture("json_fields.json")).unwrap();
+    for (command, baseline) in &sections[section] {
+        let output = brew.json(command).await;
+        // Which of a benchmark's figures can be measured depends on the machine and on the servers.
+        let allow_null = command.starts_with("bench ");
+        let changes = breaking_changes(baseline, &output, allow_null);
+        assert!(changes.is_empty(), "brew {command} --json:\n{}\n{output:#}", changes.join("\n"));
+    }
+}
+
+fn breaking_changes(baseline: &Fields, output: &Value, allow_null: bool) -> Vec<String> {
+    let mut current = BTreeMap::new();
+    collect_types("$".to_owned(), output, &mut current);
+    let mut changes = Vec::new();
+    for (path, types) in baseline {
+        let Some(found) = current.get(path) else {
+            changes.push(format!("{path} is missing"));
+            continue;
+        };
+        let expected: BTreeSet<&str> = types.split('|').collect();
+        let same = *found == expected;
+        let unmeasured = allow_null && found.iter().all(|kind| *kind == "null" || expected.contains(kind));
+        // A field that was always null has no known type, so it only has to exist.
+        if !(same || unmeasured || types == "null") {
+            changes.push(format!("{path} was {types} and is now {found:?}"));
+        }
+    }
+    changes
+}
+
+fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTreeSet<&'static str>>) {
+    let kind = match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "float",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(items) => {
+            for item in items {
+                collect_types(format!("{path}[]"), item, types);
+            }
+            "array"
+        }
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                collect_types(format!("{path}.{name}"), field, types);
+            }
+            "object"
+        }
+    };
+    types.entry(path).or_default().insert(kind);
+}
+
+/// The upgrade test checks the commands that need a shop.
+#[tokio::test]
+async fn standalone_commands_keep_their_json_fields() {
+    let database = testkit::database(outbox::migrations("compat")).await;
+    let jaeger = serve_http(include_str!("../../../../compat/jaeger_response.json")).await;
+    let mut brew = Brew::new();
+    brew.env.insert("BREW_OUTBOX_URL", database.url);
+    brew.env.insert("JAEGER_URL", format!("http://{jaeger}"));
+    check(&brew, "standalone").await;
+}
+
+#[test]
+fn removed_and_retyped_fields_are_reported() {
+    let baseline = Fields::from([("$[].id".to_owned(), "integer".to_owned())]);
+    assert!(breaking_changes(&baseline, &json!([{"id": 1, "added": true}]), false).is_empty());
+    for output in [json!([{"renamed": 1}]), json!([{"id": "1"}]), json!([{"id": null}]), json!({"id": 1})] {
+        assert_eq!(breaking_changes(&baseline, &output, false).len(), 1, "{output}");
+    }
+}

@@ -1,0 +1,104 @@
+//! Checks the current binaries against fixtures that the baseline release wrote. See `compat/README.md`.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
+
+mod commands;
+mod databases;
+mod json_fields;
+mod records;
+mod upgrade;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde_json::Value;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
+    process::Command,
+};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The path of a workspace binary. `make test` builds them all next to `brew`.
+fn binary(name: &str) -> String {
+    Path::new(env!("CARGO_BIN_EXE_brew")).with_file_name(name).display().to_string()
+}
+
+fn fixture_path(name: &str) -> String {
+    format!("{}/../../compat/fixtures/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn fixture(name: &str) -> String {
+    std::fs::read_to_string(fixture_path(name)).unwrap_or_else(|error| panic!("read {name}: {error}"))
+}
+
+fn postgres_url() -> String {
+    std::env::var("BREW_TEST_POSTGRES").expect("run the tests with `make test`")
+}
+
+fn brokers() -> String {
+    std::env::var("BREW_TEST_KAFKA").expect("run the tests with `make test`")
+}
+
+/// Runs `brew` against the test servers, in a temporary working directory.
+struct Brew {
+    folder: PathBuf,
+    env: BTreeMap<&'static str, String>,
+}
+
+impl Brew {
+    fn new() -> Self {
+        let folder = std::env::temp_dir().join(format!("brew-compat-{}", uuid::Uuid::new_v4()));
+        std::fs::create_dir(&folder).unwrap();
+        let env = BTreeMap::from([
+            ("BREW_STATE", folder.join("state").display().to_string()),
+            ("DATABASE_URL", postgres_url()),
+            ("KAFKA_BROKERS", brokers()),
+        ]);
+        Self { folder, env }
+    }
+
+    /// Returns the standard output of a command that must succeed.
+    async fn run(&self, arguments: &str) -> String {
+        let mut command = Command::new(binary("brew"));
+        command.args(arguments.split(' ')).current_dir(&self.folder).kill_on_drop(true);
+        command.env_remove("BREW_OUTBOX_URL").envs(&self.env);
+        let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await;
+        let output = output.unwrap_or_else(|_| panic!("brew {arguments} timed out")).unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "brew {arguments}: {stdout}{stderr}");
+        stdout
+    }
+
+    async fn json(&self, arguments: &str) -> Value {
+        let stdout = self.run(&format!("{arguments} --json")).await;
+        serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("brew {arguments}: {error}: {stdout}"))
+    }
+}
+
+impl Drop for Brew {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// Answers every HTTP GET with `body` until the test ends. Returns the server's address.
+async fn serve_http(body: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let response =
+        format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (reader, mut writer) = stream.into_split();
+            let mut request = BufReader::new(reader).lines();
+            while request.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+            writer.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    address
+}

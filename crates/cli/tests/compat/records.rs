@@ -1,0 +1,92 @@
+//! Restores the baseline's Kafka records and its consumer groups' offsets.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    future::ready,
+    num::NonZeroUsize,
+    sync::Arc,
+    time::Duration,
+};
+
+use messaging::{ConsumeMode, Consumer, ConsumerOptions, Producer, Received, Record};
+use serde::Deserialize;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::fixture;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Deserialize)]
+struct StoredRecord {
+    topic: String,
+    partition: i32,
+    offset: i64,
+    /// The groups that had committed an offset past this record.
+    consumed_by: Vec<String>,
+    key: String,
+    headers: Vec<(String, String)>,
+    payload: String,
+}
+
+/// Fills the shop's topics, which must exist and be empty.
+///
+/// Without the committed offsets, inventory-service would read the dead letter's original again and apply it, and the
+/// test would pass even if a redrive did nothing.
+pub(crate) async fn load() {
+    let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) = fixture("records.jsonl")
+        .lines()
+        .map(|line| serde_json::from_str::<StoredRecord>(line).unwrap())
+        .partition(|record| !record.consumed_by.is_empty());
+    let mut groups: BTreeMap<&str, Vec<&StoredRecord>> = BTreeMap::new();
+    for record in &consumed {
+        for group in &record.consumed_by {
+            groups.entry(group.as_str()).or_default().push(record);
+        }
+    }
+    produce(&consumed).await;
+    for (group, records) in groups {
+        commit_offsets(group, &records).await;
+    }
+    produce(&unread).await;
+}
+
+/// Each record must land at its original position, because dead letters and their decisions refer to it.
+async fn produce(records: &[StoredRecord]) {
+    let mut producer = Producer::connect(&testkit::kafka(), "compat", TIMEOUT).await.unwrap();
+    for stored in records {
+        let record = Record {
+            topic: &stored.topic,
+            key: stored.key.as_bytes(),
+            payload: stored.payload.as_bytes(),
+            headers: stored.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect(),
+        };
+        let sent = producer.send(vec![record], Instant::now() + TIMEOUT).await;
+        let position = sent.acks[0].as_ref().map(|ack| (ack.partition, ack.offset));
+        assert_eq!(position, Some((stored.partition, stored.offset)), "{}: {sent:?}", stored.topic);
+    }
+    producer.retire().await;
+}
+
+/// Reads the records as a member of `group`, without applying them.
+async fn commit_offsets(group: &str, records: &[&StoredRecord]) {
+    let topics: BTreeSet<String> = records.iter().map(|record| record.topic.clone()).collect();
+    let options = ConsumerOptions {
+        group: group.to_owned(),
+        topics: topics.into_iter().collect(),
+        members: NonZeroUsize::MIN,
+        batch_max_records: 500,
+        batch_wait_ms: 5,
+        dead_letter_aggregates_wait: false,
+    };
+    let consumer = Consumer::new(&testkit::kafka(), &options, group, ConsumeMode::UntilIdle).unwrap();
+    let reading = consumer.run(
+        |_: &Received| Ok::<(), Infallible>(()),
+        |_: Vec<Arc<()>>| ready(Ok(Vec::new())),
+        |_| ready(Ok(())),
+        CancellationToken::new(),
+    );
+    let read = tokio::time::timeout(TIMEOUT, reading).await.unwrap().unwrap();
+    assert_eq!(read.records, records.len() as u64, "records read by {group}");
+}

@@ -1,0 +1,179 @@
+//! The current binaries take over a shop that the baseline left with unfinished work.
+
+use std::panic::{AssertUnwindSafe, resume_unwind};
+
+use futures::FutureExt;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use testkit::{Service, asked, free_address, until};
+
+use crate::{
+    Brew, binary, brokers,
+    databases::{self, GATEWAY, INVENTORY, ORDERS, PAYMENTS, column, database},
+    fixture_path, json_fields, records,
+};
+
+/// For each order: its status, its reservation, its payment, and the operations in the provider's ledger.
+const FINAL_STATES: [&str; 12] = [
+    "order-1 | cancelled timed_out | released | voided | authorize void",
+    "order-2 | completed | committed | captured | authorize capture",
+    "order-3 | cancelled out_of_stock | rejected | voided | authorize void",
+    "order-4 | cancelled payment_declined | released | declined | ",
+    "order-5 | cancelled capture_failed | released | voided | authorize void",
+    "order-6 | cancelled requested | released | refunded | authorize capture refund",
+    "order-7 | completed | committed | captured | authorize capture",
+    "order-8 | cancelled requested | released | voided | authorize void",
+    "order-9 | completed | committed | captured | authorize capture",
+    "order-10 | completed | committed | captured | authorize capture",
+    "order-11 | completed | committed | captured | authorize capture",
+    "order-12 | completed | committed | captured | authorize capture",
+];
+
+/// The redrive publishes order-8's creation and cancellation together. If the cancellation arrives before the provider
+/// is called, there is nothing to void.
+const ORDER_8_NEVER_AUTHORIZED: &str = "order-8 | cancelled requested | released | cancelled | ";
+
+/// No other test in this binary may use the shop's fixed database and topic names.
+#[tokio::test]
+async fn baseline_data_migrates_and_every_order_finishes() {
+    let mut brew = Brew::new();
+    // This refuses servers that already hold a shop, so `local reset` deletes only what the test created.
+    brew.run("local up").await;
+    let result = AssertUnwindSafe(upgrade(&mut brew)).catch_unwind().await;
+    brew.run("local reset").await;
+    if let Err(panic) = result {
+        resume_unwind(panic);
+    }
+}
+
+async fn upgrade(brew: &mut Brew) {
+    databases::load().await;
+    brew.run("topics").await;
+    records::load().await;
+
+    let tables = databases::snapshot().await;
+    // Runs each service's `migrate`.
+    brew.run("lab db-init").await;
+    for table in &tables {
+        table.assert_preserved().await;
+    }
+    json_fields::check(brew, "stopped").await;
+
+    let services = start_shop(brew).await;
+    until("orders 9 to 12 finish without an operator", async || {
+        let open = "select count(*) from orders where id >= 9 and status in ('pending', 'confirmed')";
+        (database(ORDERS).number(open).await == 0).then_some(())
+    })
+    .await;
+    redrive_parked_row(brew).await;
+    redrive_dead_letter(brew).await;
+    brew.run("verify --wait 60s").await;
+    assert_final_states().await;
+
+    let retry = brew.json("order place latte=2 croissant --key compatibility-key-2").await;
+    assert_eq!(retry["order_id"], "order-2", "the baseline's idempotency key returns the same order");
+    // One of these commands is `brew load`, which places two new orders and waits for them.
+    json_fields::check(brew, "running").await;
+    assert_eq!(column(ORDERS, "select status from orders where id > 12").await, ["completed"; 2]);
+    assert_eq!(brew.json("dlq list").await, json!([]));
+    assert_eq!(brew.json("outbox parked").await, json!([]));
+
+    for service in services {
+        service.signal(Signal::SIGTERM);
+        assert!(service.ended().await.success());
+    }
+}
+
+async fn redrive_parked_row(brew: &Brew) {
+    let parked = brew.json("outbox parked").await;
+    assert_eq!(parked.as_array().unwrap().len(), 1, "{parked}");
+    assert_eq!(parked[0]["aggregate_id"], "order-8");
+    assert_eq!(parked[0]["behind"], 1, "the cancellation is still blocked");
+    brew.run(&format!("outbox redrive {}", parked[0]["outbox_id"])).await;
+}
+
+async fn redrive_dead_letter(brew: &Brew) {
+    // The topic also holds two dead letters of order-6, which the baseline has already redriven.
+    let open = brew.json("dlq list").await;
+    assert_eq!(open.as_array().unwrap().len(), 1, "{open}");
+    assert_eq!(open[0]["key"], "order-7");
+    assert_eq!(brew.json("order get order-7").await["status"], "confirmed");
+    brew.run("dlq redrive --key order-7").await;
+}
+
+async fn assert_final_states() {
+    for expected in FINAL_STATES {
+        let (order, _) = expected.split_once(' ').unwrap();
+        let status = "concat_ws(' ', status, cancel_reason)";
+        let queries = [
+            (ORDERS, format!("select {status} from orders where 'order-' || id = '{order}'")),
+            (INVENTORY, format!("select status from reservations where order_id = '{order}'")),
+            (PAYMENTS, format!("select status from payments where order_id = '{order}'")),
+            (GATEWAY, format!("select operation from ledger where reference = '{order}' order by id")),
+        ];
+        let mut parts = vec![order.to_owned()];
+        for (name, query) in queries {
+            parts.push(column(name, &query).await.join(" "));
+        }
+        let state = parts.join(" | ");
+        if state != ORDER_8_NEVER_AUTHORIZED {
+            assert_eq!(state, expected);
+        }
+    }
+    assert_eq!(database(INVENTORY).number("select count(*) from dead_letter_waits").await, 0);
+    assert_eq!(database(ORDERS).number("select count(*) from outbox_blocked").await, 0);
+}
+
+/// Starts the five services and points `brew` at them. Pruning is off, because the fixtures' rows outlive any retention
+/// period and `brew verify` needs them.
+async fn start_shop(brew: &mut Brew) -> Vec<Service> {
+    let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
+    brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));
+    brew.env.insert("BREW_INVENTORY_SERVICE", format!("http://{inventory}"));
+    let consumer = |name: &str, address: String| {
+        vec![
+            ("BREW__DATABASE__URL", database(name).url),
+            ("BREW__GRPC__ADDRESS", address),
+            ("BREW__KAFKA__BROKERS", brokers()),
+            ("BREW__INBOX__RETENTION_MS", "0".to_owned()),
+        ]
+    };
+    let mut inventory_settings = consumer(INVENTORY, inventory);
+    inventory_settings.push(("BREW__CONSUMER__DEAD_LETTER_AGGREGATES_WAIT", "true".to_owned()));
+    let mut payment_settings = consumer(PAYMENTS, free_address());
+    payment_settings.push(("BREW__GATEWAY__URL", format!("http://{gateway}")));
+    let gateway_settings = [
+        ("BREW__DATABASE__URL", database(GATEWAY).url),
+        ("BREW__HTTP__ADDRESS", gateway),
+        // The token of order-10 makes its first capture hang.
+        ("BREW__MISBEHAVE__HANG_MS", "100".to_owned()),
+    ];
+    let publisher_settings = [
+        ("BREW__KAFKA__BROKERS", brokers()),
+        ("BREW__SOURCES__ORDERS__URL", database(ORDERS).url),
+        ("BREW__SOURCES__INVENTORY__URL", database(INVENTORY).url),
+        ("BREW__SOURCES__PAYMENTS__URL", database(PAYMENTS).url),
+        ("BREW__UPKEEP__RETENTION_HOURS", "0".to_owned()),
+    ];
+    vec![
+        start("payment-gateway", &gateway_settings).await,
+        start("outbox-publisher", &publisher_settings).await,
+        start("inventory-service", &inventory_settings).await,
+        start("payment-service", &payment_settings).await,
+        start("order-service", &consumer(ORDERS, orders)).await,
+    ]
+}
+
+/// Starts a service with the baseline's settings file and waits until it is ready.
+async fn start(name: &str, overrides: &[(&str, String)]) -> Service {
+    let file = fixture_path(&format!("settings/{name}.toml"));
+    let admin = free_address();
+    let mut env = vec![("BREW__ADMIN__ADDRESS", admin.as_str()), ("RUST_LOG", "warn")];
+    env.extend(overrides.iter().map(|(key, value)| (*key, value.as_str())));
+    let service = Service::start(&binary(name), &["--config", file.as_str()], &env);
+    until(&format!("{name} is ready"), async || {
+        asked(&admin, "/readyz").await.filter(|response| response.starts_with("HTTP/1.1 200"))
+    })
+    .await;
+    service
+}
