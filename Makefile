@@ -1,7 +1,7 @@
 # The front door. `make` lists what there is.
 .DEFAULT_GOAL := help
 .PHONY: help build up down reset status db-init topic-create run-service db-count outbox-count outbox-pending \
-        chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-faults writers pooler debezium failover fmt fmt-check lint tidy deny
+        chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny
 MAKEFLAGS += --no-print-directory
 
 CARGO ?= cargo
@@ -55,6 +55,10 @@ test: ## Run the main test suite on a temporary Postgres and Kafka
 test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2
+
+compat: build ## Check the library APIs, a rolling upgrade and a rollback against the first release
+	@CARGO=$(CARGO) compat/semver.sh
+	@CARGO=$(CARGO) compat/rolling.sh
 
 pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
 	@$(CARGO) build $(TESTED) --bins
