@@ -36,7 +36,7 @@ fn check_package(package: &Package, ours: &BTreeSet<&str>) -> Vec<String> {
     let allowed = ARROWS.iter().find(|(from, _)| *from == name).map_or(&[][..], |(_, to)| to);
     for dependency in &package.dependencies {
         let to = dependency.name.as_str();
-        if ["rdkafka", "confluent-kafka"].contains(&to) && name != "messaging" {
+        if to == "rdkafka" && name != "messaging" {
             complaints.push(format!("{path}: only `messaging` may name {to}"));
         }
         if !ours.contains(to) || dependency.kind == DependencyKind::Development {

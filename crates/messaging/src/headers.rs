@@ -1,6 +1,6 @@
 //! A record's headers, as the client takes them.
 
-use rdkafka::message::{Header, Headers as _, OwnedHeaders};
+use rdkafka::message::{Header, OwnedHeaders};
 
 /// As many as a relay sends; more find room, too.
 const USUAL: usize = 8;
@@ -27,12 +27,6 @@ impl Headers {
     /// How long names and values are together.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Names and values, in order.
-    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let headers = self.list.iter().flat_map(|list| list.iter());
-        headers.map(|header| (header.key, header.value.unwrap_or_default()))
     }
 
     pub(crate) fn into_list(self) -> Option<OwnedHeaders> {

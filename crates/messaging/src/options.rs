@@ -1,6 +1,6 @@
 //! How to reach Kafka.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use rdkafka::ClientConfig;
 use secrecy::{ExposeSecret, SecretString};
@@ -66,30 +66,6 @@ impl KafkaOptions {
             .set("socket.nagle.disable", "true")
             .set("reconnect.backoff.max.ms", "2000");
         config
-    }
-
-    /// What the client for small batches is made with, by the names of the Java client; none if there is a login, which
-    /// it would want in other words.
-    pub(crate) fn together(&self, client_id: &str) -> Option<HashMap<String, String>> {
-        let settings = [
-            ("bootstrap.servers", self.brokers.as_str()),
-            ("client.id", client_id),
-            ("acks", "all"),
-            ("enable.idempotence", "true"),
-            ("max.in.flight.requests.per.connection", "1"),
-            ("partitioner.type", "Murmur2RandomPartitioner"),
-            ("compression.type", "lz4"),
-            // What is sent is sent when the batch is complete.
-            ("linger.ms", "60000"),
-            // Each partition has its buffer made anew for a batch; a record that is larger has one of its own.
-            ("batch.size", "16384"),
-            ("buffer.memory", "8000000"),
-            ("max.block.ms", "10000"),
-            // Without it the name is looked up where the client is made, and the runtime's thread waits.
-            ("bootstrap.resolve.timeout.ms", "10000"),
-        ];
-        let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-        self.client.is_empty().then(|| settings.collect())
     }
 
     /// The producer's settings of `docs/decisions/0003`: all of them are needed for "nothing overtakes a failed

@@ -3,13 +3,12 @@
 //! librdkafka gives neither by default. What it takes (measured, `docs/decisions/0003`): the settings in
 //! [`crate::KafkaOptions`], and here: the first record of each partition goes alone and is acknowledged before the
 //! next, one batch at a time, own deadlines, and after any error this producer is [retired](Producer::retire) and a
-//! new one made. Small batches go by another client, which needs less (`together`).
+//! new one made.
 
 mod acks;
 mod failure;
 mod phase;
 mod silent;
-mod together;
 mod topics;
 mod transaction;
 
@@ -32,7 +31,6 @@ use acks::Acks;
 pub use failure::{ProducerFailure, RefusedReason};
 pub use silent::Avoided;
 use silent::{SLOWER, Silence};
-use together::Together;
 use topics::{Place, Topics};
 
 /// How often it is looked for acks: at each step of the runtime's clock, which is a millisecond. A thread of the
@@ -96,7 +94,6 @@ pub struct Producer {
     /// Lives as long as this producer; see [`reaped`].
     _alive: oneshot::Sender<()>,
     ended: JoinHandle<()>,
-    together: Together,
     acks: Acks,
     options: KafkaOptions,
     topics: Topics,
@@ -113,7 +110,6 @@ impl Producer {
     /// The broker is away, or the settings make no producer.
     pub async fn connect(options: &KafkaOptions, client_id: &str, timeout: Duration) -> Result<Self, Error> {
         let mut producer = Self::made(options, &options.producer(client_id))?;
-        producer.together = Together::new(options.together(client_id));
         let ready = producer.refresh_topics(timeout).await;
         producer.if_ready(ready).await
     }
@@ -128,7 +124,6 @@ impl Producer {
             ended: tokio::spawn(reaped(client.clone(), gone)),
             client,
             _alive: alive,
-            together: Together::default(),
             acks,
             options: options.clone(),
             topics: Topics::default(),
@@ -194,13 +189,6 @@ impl Producer {
         deadline: Instant,
     ) -> SendOutcome {
         let places = self.topics.places(records.iter().map(|record| (record.topic, record.key)));
-        if faults.is_empty()
-            && let Some(client) = self.in_one_request(&records, &places)
-        {
-            let outcome = client.send(records, &places, deadline).await;
-            self.together.sent(outcome.failure.is_none());
-            return outcome;
-        }
         self.pass_leaderless(&places).await;
         let (began, known) = (Instant::now(), faults.len());
         let acks = vec![None; records.len()];
@@ -297,8 +285,8 @@ impl Producer {
 
     /// Ends this producer, dropping what is not sent. Takes up to a quarter of a second, off the runtime's threads.
     pub async fn retire(self) {
-        let Self { together, client, _alive: alive, ended, .. } = self;
-        drop((together, client, alive));
+        let Self { client, _alive: alive, ended, .. } = self;
+        drop((client, alive));
         // Joining cannot fail but by a panic in the client's destructor, of which the hook tells.
         let _ended = ended.await;
     }

@@ -74,8 +74,7 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
     let provider = provider(resource)?;
     let wanted = match env::var("RUST_LOG") {
         Ok(text) => EnvFilter::try_new(text)?,
-        // The second Kafka client tells of each connection that fails; what comes of it the relay tells.
-        Err(_) => EnvFilter::new("info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,confluent_kafka=error"),
+        Err(_) => EnvFilter::new("info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn"),
     };
     subscribe(wanted, &provider)?;
     Ok(Guard(provider))

@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
-use super::{Place, Producer, together::Rest};
+use super::{Place, Producer};
 
 /// So long after others have answered, a partition's first record counts as not answered. Twice as long the next time,
 /// so that one that is merely slow gets through.
@@ -28,7 +28,6 @@ const LEADERLESS: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub struct Avoided {
     silent: Vec<Silence>,
-    together: Rest,
 }
 
 /// A partition that took no writes.
@@ -42,16 +41,15 @@ pub(super) struct Silence {
 }
 
 impl Producer {
-    /// What was of no use lately: partitions that took no writes, the client for small batches.
+    /// The partitions that have recently refused writes.
     #[must_use]
     pub fn avoided(&self) -> Avoided {
-        Avoided { silent: self.silent.clone(), together: self.together.rest }
+        Avoided { silent: self.silent.clone() }
     }
 
     /// Leaves alone for a while what the producer that found it would have.
     pub fn avoid(&mut self, avoided: Avoided) {
         self.silent = avoided.silent;
-        self.together.rest = avoided.together;
     }
 
     /// Leaves those of `places` alone for longer whose time is over and that have no leader: to try one costs the whole
