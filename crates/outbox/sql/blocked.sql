@@ -1,6 +1,7 @@
--- $1: locked shards, $2: aggregates that a claim has rows of. The rows of those shards that may be tried again now, the longest
--- overdue first; then who of the aggregates waits. There may be very many that wait: neither reads them all.
-(select aggregate_id, outbox_id, attempts, (extract(epoch from clock_timestamp() - since) * 1000)::bigint, true, reason
+-- The blocks of the locked shards $1 that are due for a retry, and then the blocks of the aggregates $2.
+-- The table can be large, so neither part reads all of it.
+(select aggregate_id, outbox_id, attempts, (extract(epoch from clock_timestamp() - since) * 1000)::bigint as age_ms,
+        true as due, reason
    from outbox_blocked
   where shard = any ($1::smallint[]) and retry_at <= statement_timestamp()
   order by retry_at

@@ -1,4 +1,4 @@
--- $1: aggregates that may be tried again. The rows that block them; as fetch_pending.sql.
+-- The rows that block the aggregates $1. The columns are those of fetch_pending.sql.
 select o.id, o.created_at, o.aggregate_id, o.topic, o.payload::text as payload, o.event_id,
        coalesce(o.event_type, o.payload ->> 'type', 'unknown') as event_type, o.source,
        nullif(o.headers, '{}')::text as headers, o.shard

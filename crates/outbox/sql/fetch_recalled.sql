@@ -1,4 +1,4 @@
--- $1: locked shards, $2: at most how many rows of each. As fetch_pending.sql.
+-- Up to $2 requeued rows of each locked shard in $1. The columns are those of fetch_pending.sql.
 select x.*
   from unnest($1::smallint[]) as s(shard)
  cross join lateral (

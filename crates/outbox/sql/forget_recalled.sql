@@ -1,2 +1,3 @@
--- $1: locked shards, $2: ids of theirs that are settled; null: all. One that waits is recalled again when it is set free.
+-- Removes the ids $2 of the locked shards $1 from the requeue table, or all their entries if $2 is null.
+-- A row that is held meanwhile is requeued again when its aggregate is unblocked.
 delete from outbox_recalled where shard = any ($1::smallint[]) and ($2::bigint[] is null or id = any ($2::bigint[]))

@@ -1,22 +1,30 @@
--- How many rows wait; how old the oldest is, in seconds; how many are parked; how many bytes of log a replication slot of
--- this database keeps; the first row that could be sent; whether the outbox is paused. Reads what waits, up to a limit, and the published rows behind the bound: all ids behind the ten
--- thousandth row that waits are taken for waiting.
-with first as materialized (
+-- The backlog's size and age in seconds, the number of parked rows, the WAL bytes that a replication slot retains, the
+-- first pending id, and whether the outbox is paused. Beyond 10,000 rows, the size is estimated from the ids.
+with watermark as materialized (
+    -- The stored watermark is void once the sequence has been set back below it (see observe_ids.sql).
+    select case when (select last_value from outbox_id_seq) < bound.low
+                  or exists (select from outbox o
+                              where o.id = (select low from outbox_bound)
+                                and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held
+                                and not exists (select from outbox_recalled r where r.shard = o.shard and r.id = o.id))
+                then 0 else bound.low end as low
+      from outbox_bound bound),
+first as materialized (
     select o.id, o.created_at
       from outbox o
-     where o.id > (select low from outbox_bound)
+     where o.id > (select low from watermark)
        and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held
      order by o.id, o.created_at
      limit 1)
 select (select case when count(*) < 10000 then count(*) else 10000 + (select last_value from outbox_id_seq) - max(id) end
           from (select o.id
                   from outbox o
-                 where o.id > (select low from outbox_bound)
+                 where o.id > (select low from watermark)
                    and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held
                  order by o.id, o.created_at
                  limit 10000) ready)
      + (select count(*) from (select from outbox where held limit 100000) waiting)
-     + (select count(*) from (select from outbox_recalled where id <= (select low from outbox_bound) limit 100000) recalled),
+     + (select count(*) from (select from outbox_recalled where id <= (select low from watermark) limit 100000) recalled),
        coalesce(extract(epoch from clock_timestamp() - least(
            (select created_at from first),
            (select min(b.created_at) from outbox_blocked b where b.retry_at is not null))), 0)::float8,

@@ -1,4 +1,4 @@
--- $1: ids of rows behind a row that cannot be sent, $2 and $3: the first and last created_at among them.
+-- Holds the rows $1 of blocked aggregates, so that fetches skip them. $2 and $3: the range of their created_at.
 update outbox
    set held = true
  where id = any ($1::bigint[])

@@ -1,7 +1,7 @@
--- The oldest transaction that may have written to the outbox and has not ended; this one, if there is none. Whoever inserts
--- holds this lock before it draws an id, and until its end; a publisher marks under it, but has shards locked besides.
--- Transaction ids are told there without their epoch.
-select coalesce(min(this.id - own.before) filter (where own.before < 2147483648), this.id)
+-- The oldest open transaction that may have inserted into the outbox, or this transaction if there is none.
+-- A writer holds RowExclusiveLock from before it draws an id. A publisher holds that lock too, and is recognised by its
+-- lock on outbox_shard. pg_locks shows transaction ids without their epoch, so they are compared as distances.
+select coalesce(min(this.id - own.before) filter (where own.before < 2147483648), this.id) as oldest_xid
   from (select pg_current_xact_id()::text::bigint as id) this
   left join (pg_locks written
              cross join lateral (

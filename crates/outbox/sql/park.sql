@@ -1,4 +1,4 @@
--- $1, $2: a row that can never be sent as things are, $3: why, $4: whether its aggregate waits behind it.
+-- Parks row ($1, $2) for the reason $3. If $4 is true, its aggregate is blocked until an operator decides.
 with head as (
     update outbox
        set held = false, parked_at = clock_timestamp(), attempts = least(attempts + 1, 32767)::smallint,

@@ -1,4 +1,4 @@
--- $1: aggregates that need not wait any more. The caller holds their shards.
+-- Unblocks the aggregates $1, whose shards the caller holds. A trigger on outbox_blocked requeues their held rows.
 with gone as (
     delete from outbox_blocked where aggregate_id = any ($1::text[]) returning aggregate_id, shard),
 risen as (

@@ -1,4 +1,4 @@
--- $1, $2: a row that cannot be sent now, $3: why, $4: for how long, in milliseconds.
+-- Blocks the aggregate of row ($1, $2) for the reason $3, and schedules a retry in $4 milliseconds.
 with head as (
     update outbox
        set held = true, attempts = least(attempts + 1, 32767)::smallint, last_error = $3

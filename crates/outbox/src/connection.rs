@@ -1,61 +1,24 @@
 //! Connections to an outbox's database.
 
-use std::{pin::pin, time::Duration};
-
 use postgres_native_tls::TlsStream;
-use tokio::sync::watch;
 use tokio_postgres::{Client, Config, Connection, Socket};
 
 use crate::{Error, SessionOptions, tls};
-
-/// Has a connection rest: what comes meanwhile is read in one go. The server sends 8 KB at a time, and who reads each
-/// piece as it comes is woken a hundred times for a large batch, on a core that the server needs, too.
-pub(crate) struct Rests(watch::Sender<Duration>);
-
-impl Rests {
-    /// From now on, for so long.
-    pub(crate) fn rest(&self, pause: Duration) {
-        self.0.send_replace(pause);
-    }
-}
 
 /// A connection as a relay has it, for [`keep`](crate::keep) and what people decide. Ends when dropped.
 ///
 /// # Errors
 /// A URL that cannot be read, a server that is away or refuses.
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
-    Ok(connect_resting(options).await?.0)
-}
-
-/// The same, and what has it rest.
-pub(crate) async fn connect_resting(options: &SessionOptions) -> Result<(Client, Rests), Error> {
     let (client, connection) = connection(options).await?;
-    let (rests, told) = watch::channel(Duration::ZERO);
-    tokio::spawn(drive(connection, told));
-    Ok((client, Rests(rests)))
+    tokio::spawn(drive(connection));
+    Ok(client)
 }
 
-/// Moves bytes, until the client is dropped or the connection lost.
-pub(crate) async fn drive(
-    connection: Connection<Socket, TlsStream<Socket>>,
-    mut rests: watch::Receiver<Duration>,
-) {
-    let mut connection = pin!(connection);
-    loop {
-        tokio::select! {
-            biased;
-            Ok(()) = rests.changed() => {
-                let pause = *rests.borrow_and_update();
-                tokio::time::sleep(pause).await;
-            }
-            ended = &mut connection => {
-                // The error reaches whoever uses the client.
-                if let Err(error) = ended {
-                    tracing::debug!(%error, "outbox session ended");
-                }
-                return;
-            }
-        }
+/// Runs the connection until its client is dropped. The client sees any error too.
+pub(crate) async fn drive(connection: Connection<Socket, TlsStream<Socket>>) {
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "outbox session ended");
     }
 }
 

@@ -1,8 +1,9 @@
 //! Lanes: what exactly-once delivery keeps in the database, which is an offset for each.
 
 use time::OffsetDateTime;
+use tokio_postgres::{Client, types::Type};
 
-use crate::{Error, SHARDS, Session, connection::configure_session, settle::widen};
+use crate::{Error, SHARDS, Session, connection::configure_session};
 
 /// How many lanes an outbox has. Frozen: a lane's number is part of its transactional id, and only that keeps a
 /// publisher that is presumed dead from writing.
@@ -36,11 +37,15 @@ impl Session {
     /// # Errors
     /// The session is of no more use.
     pub async fn keep_lane(&mut self, lane: i16) -> Result<bool, Error> {
-        self.abandon().await?;
+        self.roll_back_claim().await?;
         let kept = self.client.query_one(OWN, &[&lane]).await?.try_get(0)?;
         if kept {
             // A keeper that is frozen loses the lane as it loses a claim.
-            configure_session(&self.client, &self.idle).await?;
+            configure_session(
+                &self.client,
+                &format!("set idle_session_timeout = {}", self.idle_timeout.as_millis()),
+            )
+            .await?;
         }
         Ok(kept)
     }
@@ -50,7 +55,7 @@ impl Session {
     /// # Errors
     /// The session is of no more use.
     pub async fn lane(&mut self, lane: i16) -> Result<(String, i64), Error> {
-        self.abandon().await?;
+        self.roll_back_claim().await?;
         let row = self.client.query_one(STATE, &[&lane]).await?;
         Ok((row.try_get(0)?, row.try_get(1)?))
     }
@@ -61,14 +66,14 @@ impl Session {
     /// # Errors
     /// The session is of no more use, and what was marked unknown; to be done again.
     pub async fn catch_up(&mut self, lane: i16, sent: &[Sent], offset: i64) -> Result<u64, Error> {
-        self.abandon().await?;
+        self.roll_back_claim().await?;
         let transaction = self.client.transaction().await?;
         let mut marked = 0;
         for one in sent {
             let mark = &self.statements.mark_published;
             marked += mark.execute(transaction.client(), &[&one.ids, &one.first, &one.last]).await?;
         }
-        self.statements.advance_lane.execute(transaction.client(), &[&lane, &offset]).await?;
+        advance(transaction.client(), lane, offset).await?;
         transaction.commit().await?;
         Ok(marked)
     }
@@ -80,11 +85,23 @@ impl crate::Claim<'_> {
     /// # Errors
     /// Only if the table is not the one of this crate's migrations.
     pub fn sent(&self, positions: &[usize]) -> Result<Option<Sent>, Error> {
-        let (mut ids, mut span) = (Vec::with_capacity(positions.len()), None);
-        for row in positions.iter().filter_map(|position| self.rows.get(*position)) {
-            ids.push(row.try_get(0)?);
-            span = Some(widen(span, row.try_get(1)?));
-        }
-        Ok(span.map(|(first, last)| Sent { ids, first, last }))
+        let created = || self.rows_at(positions).map(|row| row.key.created_at);
+        let ids = self.rows_at(positions).map(|row| row.key.id).collect();
+        Ok(created().min().zip(created().max()).map(|(first, last)| Sent { ids, first, last }))
     }
+
+    /// Stores the offset after the lane's newest progress record, in the claim's transaction.
+    ///
+    /// # Errors
+    /// The database's. The session must be dropped.
+    pub async fn record_progress(&self, lane: i16, offset: i64) -> Result<(), Error> {
+        advance(&self.session.client, lane, offset).await
+    }
+}
+
+async fn advance(client: &Client, lane: i16, offset: i64) -> Result<(), Error> {
+    client
+        .execute_typed(include_str!("../sql/advance_lane.sql"), &[(&lane, Type::INT2), (&offset, Type::INT8)])
+        .await?;
+    Ok(())
 }

@@ -1,13 +1,13 @@
 //! The outbox: events written in the transaction that makes them true, and handed to a relay shard by shard. Knows
 //! no broker.
 //!
-//! A service calls [`append`] inside its own transaction. A relay opens a [`Session`], asks which shards have
-//! [pending rows](Session::pending_shards), [claims](Session::claim) some and [settles](Claim::settle) what was
-//! acknowledged. [`migrations`] makes the tables.
+//! A service calls [`append`] inside its own transaction. A relay opens a [`Session`], [polls](Session::poll) for
+//! work, [locks shards](Session::lock_shards), [fetches](Claim::fetch) their rows and [settles](Claim::settle) them.
+//! [`migrations`] makes the tables.
 
 mod append;
-mod bounds;
 mod claim;
+mod compat;
 mod connection;
 mod explain;
 mod lane;
@@ -16,17 +16,16 @@ mod migrations;
 mod operate;
 mod republish;
 mod session;
-mod settle;
 mod statements;
 mod status;
 mod stream;
-mod take;
 mod tls;
 mod upkeep;
 mod wake;
 
 pub use append::{NewEvent, append, append_all};
-pub use claim::{Blocked, Claim, ClaimLimits, PendingRow};
+pub use claim::{Blocked, Claim, PendingRow, Settlement};
+pub use compat::ClaimLimits;
 pub use connection::{connect, connect_to};
 pub use database::Decider;
 pub use explain::{Explanation, explain};
@@ -35,8 +34,7 @@ pub use late::recall_late;
 pub use migrations::migrations;
 pub use operate::{Action, Parked, decide, parked, pause};
 pub use republish::{Selection, republish};
-pub use session::{Session, SessionOptions};
-pub use settle::Settlement;
+pub use session::{Pending, Session, SessionOptions};
 pub use status::{Gauges, Status, gauges, has_pending_older_than, status};
 pub use stream::{
     Batch, Begin, Begun, Change, Changes, Found, Keeper, Look, Mark, Marks, Mode, PUBLICATION, SlotState,

@@ -1,19 +1,15 @@
-//! A relay's own connection to an outbox.
+//! A publisher's connection to an outbox, and the poll that finds work.
 
 use std::time::Duration;
 
-use futures::future::try_join3;
-use tokio_postgres::{
-    Client, Error as DbError, Row,
-    types::{ToSql, Type},
-};
+use futures::future::{try_join, try_join3};
+use tokio_postgres::{Client, Error as DbError, Row};
 
 use crate::{
-    Error, SHARDS,
-    bounds::Bounds,
-    connection::{Rests, configure_session, connect_resting},
-    statements::{Query, Statements},
-    take::shards_of,
+    Error,
+    claim::{Fairness, Observation, Watermarks},
+    connection::{configure_session, connect},
+    statements::Statements,
 };
 
 /// How to reach an outbox, and what bounds a claim.
@@ -24,9 +20,9 @@ pub struct SessionOptions {
     pub url: String,
     /// How long connecting may take.
     pub connect_timeout: Duration,
-    /// Postgres ends a claim whose publisher is silent for so long; must be longer than any send.
+    /// Postgres ends a claim that is idle for this long. See [`Claim::keep_alive`](crate::Claim::keep_alive).
     pub idle_in_transaction_timeout: Duration,
-    /// A peer that is gone without a word is noticed after about this long.
+    /// TCP keepalive detects a vanished server after about this long.
     pub keepalive: Duration,
     /// Whether statements are prepared once and called by name. Not behind a pooler in transaction mode that does not
     /// keep them (PgBouncer before 1.21): there they are sent as text, and planned each time.
@@ -46,149 +42,128 @@ impl std::fmt::Debug for SessionOptions {
     }
 }
 
-/// One connection, with its statements prepared. Ends when dropped; an open claim is then rolled back by the
-/// server.
+/// The result of a [poll](Session::poll).
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Pending {
+    /// The shards that may have work. Empty while the outbox is paused.
+    pub shards: Vec<i16>,
+    /// The id of the oldest pending row above the watermark.
+    pub oldest_id: Option<i64>,
+    /// The number of pending rows, estimated from their ids. It is 0 if fewer than 100 are pending.
+    pub backlog: i64,
+}
+
+/// One connection with its prepared statements. Dropping it rolls back an open claim.
 pub struct Session {
     pub(crate) client: Client,
-    pub(crate) rests: Rests,
-    /// Begins a claim's transaction.
-    pub(crate) begin: String,
-    /// Begins that of a look at what is pending; without a pooler it needs none.
-    begin_look: Option<String>,
-    /// Has the server end a session that is silent for as long as a claim may be.
-    pub(crate) idle: String,
-    /// In a box, as the bounds: a relay hands its session on and back each turn.
     pub(crate) statements: Box<Statements>,
-    /// A claim was begun and not settled.
+    /// The settings that each transaction repeats behind a pooler. Empty on a direct connection.
+    local_settings: String,
+    /// Postgres ends a claim that is idle for this long.
+    pub(crate) idle_timeout: Duration,
+    /// A claim's transaction is open.
     pub(crate) in_claim: bool,
-    /// Which ids need not be looked at any more.
-    pub(crate) bounds: Box<Bounds>,
-    /// Of the shards that a stream publishes, not of the others.
+    /// The session claims only shards whose `streamed` column has this value. It is false for polling.
     pub(crate) streamed: bool,
-    /// How many rows are known to have no more bytes than a claim takes.
-    pub(crate) fit: i64,
-    /// Shards that would fill claims alone.
-    pub(crate) crowded: Vec<i16>,
-    /// The last claim had recalled rows.
-    pub(crate) recalled: bool,
-    /// How many rows the last claim had.
-    pub(crate) taken: u32,
+    pub(crate) watermarks: Box<Watermarks>,
+    pub(crate) fairness: Fairness,
+    /// Estimates how many rows fit into the size limit of a batch.
+    pub(crate) rows_that_fit: i64,
+    /// Used only by [`Self::oldest_pending`].
+    pub(crate) last_polled_id: Option<i64>,
 }
 
 impl Session {
-    /// Connects and prepares.
+    /// Connects and prepares the statements.
     ///
     /// # Errors
-    /// A URL that cannot be read, a server that is away or refuses, an outbox that is not migrated.
+    /// The URL is invalid, the server is unreachable, or the outbox has not been migrated.
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
-        let (client, rests) = connect_resting(options).await?;
+        let client = connect(options).await?;
         let statements = Box::new(Statements::new(&client, options.prepared).await?);
-        let plans = include_str!("../sql/plan_settings.sql");
-        // Losing a mark to a crash of Postgres costs a repeat, never an event: the commit need not wait for the disk.
-        // A publisher that is frozen or gone while the server sends it rows is noticed by the last of these alone.
-        let settings = format!(
-            "{plans}set local synchronous_commit = off;set local idle_in_transaction_session_timeout = {};
-             set local tcp_user_timeout = {};",
-            options.idle_in_transaction_timeout.as_millis(),
-            options.keepalive.as_millis()
+        // A mark that a Postgres crash loses causes a duplicate and no loss, so commits need not wait for the disk.
+        // tcp_user_timeout ends the claim of a publisher that freezes while the server is sending it rows.
+        let mut local_settings = format!(
+            "{}set local synchronous_commit = off;
+             set local idle_in_transaction_session_timeout = {timeout}; set local tcp_user_timeout = {timeout};",
+            include_str!("../sql/plan_settings.sql"),
+            timeout = options.idle_in_transaction_timeout.as_millis(),
         );
-        let mut begin = "begin isolation level read committed;".to_owned();
-        let mut begin_look = None;
-        // Session-level settings save ten statements per batch.
-        if options.pooled || !configure_session(&client, &settings.replace("set local", "set")).await? {
-            begin_look = Some(format!("begin isolation level read committed read only;{plans}"));
-            begin += &settings;
+        if !options.pooled && configure_session(&client, &local_settings.replace("set local", "set")).await? {
+            local_settings.clear();
         }
-        let idle = format!("set idle_session_timeout = {}", options.idle_in_transaction_timeout.as_millis());
-        let bound = client
-            .query_typed_one(concat!(include_str!("../sql/bound.sql"), "select low, life from bound"), &[])
-            .await?;
-        let (in_claim, bounds) = (false, Box::new(Bounds::new(bound.try_get(0)?, bound.try_get(1)?)));
-        let (streamed, fit, crowded, recalled) = (false, i64::MAX, Vec::new(), false);
-        Ok(Self {
+        let mut session = Self {
             client,
-            rests,
-            begin,
-            begin_look,
-            idle,
             statements,
-            in_claim,
-            bounds,
-            streamed,
-            fit,
-            crowded,
-            recalled,
-            taken: 0,
-        })
+            local_settings,
+            idle_timeout: options.idle_in_transaction_timeout,
+            in_claim: false,
+            streamed: false,
+            watermarks: Box::default(),
+            fairness: Fairness::default(),
+            rows_that_fit: i64::MAX,
+            last_polled_id: None,
+        };
+        let ids = session.read(session.observe_ids()).await?;
+        session.update_watermarks(&ids).await?;
+        Ok(session)
     }
 
-    /// The same, of the shards that a stream publishes: for the [keeper](crate::Keeper) of the stream alone.
-    #[must_use]
-    pub fn of_stream(self) -> Self {
-        Self { streamed: true, ..self }
-    }
-
-    /// The shards that may have something to send: those that have, or all where many rows wait. Locks nothing and
-    /// writes nothing.
+    /// Finds the shards that have work, without locking them.
     ///
     /// # Errors
-    /// The session is of no more use.
-    pub async fn pending_shards(&mut self) -> Result<Vec<i16>, Error> {
-        let low = self.bounds.all();
-        self.abandon().await?;
-        let parameters: [&(dyn ToSql + Sync); 2] = [&low, &self.streamed];
-        let row = self.see(&self.statements.pending_shards, &parameters).await?;
-        let shards = shards_of(row.try_get(0)?, 0);
-        if self.bounds.lives(row.try_get(2)?) {
-            return Ok((0..SHARDS).collect());
+    /// The database's. The session must be dropped.
+    pub async fn poll(&mut self) -> Result<Pending, Error> {
+        self.roll_back_claim().await?;
+        loop {
+            self.check_open_writers().await?;
+            let poll = async {
+                self.statements.poll.row(&self.client, &[&self.watermarks.of_all(), &self.streamed]).await
+            };
+            let (ids, found) = self.read(try_join(self.observe_ids(), poll)).await?;
+            if !self.update_watermarks(&ids).await? {
+                continue;
+            }
+            let oldest_id: Option<i64> = found.try_get("oldest_id")?;
+            self.watermarks.polled(oldest_id, found.try_get("oldest_shard")?);
+            let backlog = match (found.try_get("many")?, oldest_id, self.watermarks.newest) {
+                (true, Some(oldest), Some(newest)) => newest.id.saturating_sub(oldest).max(0),
+                _ => 0,
+            };
+            return Ok(Pending { shards: found.try_get("shards")?, oldest_id, backlog });
         }
-        self.bounds.watched(row.try_get(3)?, row.try_get(4)?);
-        self.bounds.looked(row.try_get(1)?);
-        Ok(shards)
     }
 
-    /// The one row of a `query` that only looks.
-    async fn see(&self, query: &Query, parameters: &[&(dyn ToSql + Sync)]) -> Result<Row, DbError> {
-        let look = query.row(&self.client, parameters);
-        let Some(begin) = &self.begin_look else { return look.await };
-        // Sent together, run one after the other: one round trip.
-        let (begin, end) = (self.client.batch_execute(begin), self.client.batch_execute("commit"));
-        Ok(try_join3(begin, look, end).await?.1)
-    }
-
-    /// The oldest pending row, by its id, of those from the id `first` on. Passes what was published there.
+    /// Stores the watermark of all shards, so that other sessions can start from it.
     ///
     /// # Errors
-    /// The session is of no more use.
-    pub async fn oldest_from(&mut self, first: i64) -> Result<Option<i64>, Error> {
-        self.abandon().await?;
-        Ok(self.see(&self.statements.oldest, &[&first]).await?.try_get(0)?)
-    }
-
-    /// From which id on the last look has found rows that wait for their first try; none if a claim has come since.
-    #[must_use]
-    pub fn oldest_pending(&self) -> Option<i64> {
-        self.bounds.pending
-    }
-
-    /// Writes down, for sessions that begin later, up to which id nothing is to be sent, as far as this one knows.
-    ///
-    /// # Errors
-    /// The session is of no more use.
-    pub async fn note_bound(&mut self) -> Result<(), Error> {
-        self.abandon().await?;
-        // Of the row that is changed, since the outbox may be emptied meanwhile.
-        let raise = concat!(
-            include_str!("../sql/bound.sql"),
-            "update outbox_bound now set low = $1 from bound where now.low < $1 and now.life + begun = $2"
-        );
-        let known = [(&self.bounds.all() as _, Type::INT8), (&self.bounds.life as _, Type::INT8)];
-        self.client.execute_typed(raise, &known).await?;
+    /// The database's. The session must be dropped.
+    pub async fn save_watermark(&mut self) -> Result<(), Error> {
+        self.roll_back_claim().await?;
+        self.statements
+            .save_watermark
+            .execute(&self.client, &[&self.watermarks.of_all(), &self.watermarks.generation])
+            .await?;
         Ok(())
     }
 
-    /// Ends a claim that was dropped without being settled, if there is one.
-    pub(crate) async fn abandon(&mut self) -> Result<(), Error> {
+    /// Whether a rejected row has a retry scheduled. A poll reports its shard only once the retry is due.
+    ///
+    /// # Errors
+    /// The database's. The session must be dropped.
+    pub async fn has_scheduled_retries(&self) -> Result<bool, Error> {
+        Ok(self.statements.waits.row(&self.client, &[]).await?.try_get("exists")?)
+    }
+
+    pub(crate) async fn begin(&self) -> Result<(), DbError> {
+        self.client
+            .batch_execute(&format!("begin isolation level read committed;{}", self.local_settings))
+            .await
+    }
+
+    /// Ends a claim that was dropped without being settled.
+    pub(crate) async fn roll_back_claim(&mut self) -> Result<(), Error> {
         if self.in_claim {
             self.client.batch_execute("rollback").await?;
             self.in_claim = false;
@@ -196,18 +171,49 @@ impl Session {
         Ok(())
     }
 
-    /// Up to which id a shard is known to have nothing to send.
-    #[must_use]
-    pub fn low_bound(&self, shard: i16) -> i64 {
-        self.bounds.low(shard)
+    /// Runs queries outside a claim. Behind a pooler they need a transaction to carry the settings.
+    ///
+    /// tokio-postgres pipelines joined futures: they take one round trip, and run in the order of the arguments.
+    pub(crate) async fn read<T>(
+        &self,
+        queries: impl Future<Output = Result<T, DbError>>,
+    ) -> Result<T, DbError> {
+        if self.local_settings.is_empty() {
+            return queries.await;
+        }
+        Ok(try_join3(self.begin(), queries, self.client.batch_execute("commit")).await?.1)
     }
 
-    /// Whether some aggregate waits for another try of a row that could not be sent. Such rows are pending, although
-    /// no shard is until their time has come.
-    ///
-    /// # Errors
-    /// The session is of no more use.
-    pub async fn waits(&self) -> Result<bool, Error> {
-        Ok(self.statements.waits.row(&self.client, &[]).await?.try_get(0)?)
+    pub(crate) async fn observe_ids(&self) -> Result<Row, DbError> {
+        let (id, created_at) = self.watermarks.newest.map(|row| (row.id, row.created_at)).unzip();
+        self.statements.observe_ids.row(&self.client, &[&id, &created_at]).await
+    }
+
+    /// Applies the result of [`Self::observe_ids`]. Returns false if the watermarks were void. An open claim has then
+    /// been rolled back, and the caller must start again.
+    pub(crate) async fn update_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
+        let observation = Observation::from_row(ids)?;
+        if self.watermarks.ids_were_reused(&observation) {
+            tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
+            self.roll_back_claim().await?;
+            // The new generation makes every session discard its watermarks.
+            self.client.batch_execute("update outbox_bound set low = 0, life = life + 1").await?;
+            return Ok(false);
+        }
+        let same_generation = self.watermarks.generation == observation.generation;
+        if !same_generation {
+            self.roll_back_claim().await?;
+        }
+        self.watermarks.observe(&observation);
+        Ok(same_generation)
+    }
+
+    /// Lets the horizon pass long transactions that have not written to the outbox.
+    pub(crate) async fn check_open_writers(&mut self) -> Result<(), Error> {
+        if self.watermarks.is_held_up() {
+            let oldest = self.read(self.statements.oldest_writer.row(&self.client, &[])).await?;
+            self.watermarks.writers_ended_before(oldest.try_get("oldest_xid")?);
+        }
+        Ok(())
     }
 }

@@ -12,25 +12,9 @@ use tokio_postgres::{
 pub(crate) struct Query {
     sql: &'static str,
     types: &'static [Type],
-    /// None: it is sent as text each time, and planned anew.
+    /// `None` if the statement is sent as text and planned each time.
     named: Option<Statement>,
 }
-
-const PENDING_SHARDS: &str = concat!(
-    include_str!("../sql/bound.sql"),
-    include_str!("../sql/look.sql"),
-    include_str!("../sql/pending_shards.sql")
-);
-const CLAIM_PENDING: &str = concat!(
-    include_str!("../sql/bound.sql"),
-    include_str!("../sql/look.sql"),
-    include_str!("../sql/claim_shards.sql")
-);
-const FETCH_FIRST: &str = concat!(
-    include_str!("../sql/bound.sql"),
-    include_str!("../sql/horizon.sql"),
-    include_str!("../sql/fetch_pending.sql")
-);
 
 /// Ids, and the span of their `created_at`.
 const IDS: &[Type] = &[Type::INT8_ARRAY, Type::TIMESTAMPTZ, Type::TIMESTAMPTZ];
@@ -55,13 +39,12 @@ impl Query {
         }
     }
 
-    /// The first rows, as long as they have no more than `max_bytes` together, but `least` in any case; and whether
-    /// that was all. The server sends the others too, and they are thrown away as they come.
+    /// Reads rows up to `max_bytes`, but at least one, and returns whether they all fitted. The rest is discarded.
     pub(crate) async fn rows_within(
         &self,
         client: &Client,
         parameters: Parameters<'_>,
-        (least, max_bytes): (usize, usize),
+        max_bytes: usize,
     ) -> Result<(Vec<Row>, bool), Error> {
         let stream = match &self.named {
             Some(named) => client.query_raw(named, parameters.iter().copied()).await?,
@@ -71,7 +54,7 @@ impl Query {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some(row) = stream.try_next().await? {
             bytes += row.raw_size_bytes();
-            if bytes > max_bytes && rows.len() >= least {
+            if bytes > max_bytes && !rows.is_empty() {
                 return Ok((rows, false));
             }
             rows.push(row);
@@ -99,11 +82,14 @@ impl Query {
     }
 }
 
+/// Each field is the file of the same name in `sql/`.
 pub(crate) struct Statements {
-    pub(crate) pending_shards: Query,
-    pub(crate) oldest: Query,
-    pub(crate) claim_pending: Query,
-    pub(crate) claim_shards: Query,
+    pub(crate) observe_ids: Query,
+    pub(crate) oldest_writer: Query,
+    pub(crate) save_watermark: Query,
+    pub(crate) poll: Query,
+    pub(crate) lock_shards: Query,
+    pub(crate) claim_state: Query,
     pub(crate) fetch_pending: Query,
     pub(crate) fetch_recalled: Query,
     pub(crate) forget_recalled: Query,
@@ -115,26 +101,26 @@ pub(crate) struct Statements {
     pub(crate) park: Query,
     pub(crate) unblock: Query,
     pub(crate) waits: Query,
-    pub(crate) fetch_first: Query,
-    pub(crate) oldest_writer: Query,
-    pub(crate) advance_lane: Query,
 }
 
 impl Statements {
-    /// All of them; known to the server by name if `prepared`.
     pub(crate) async fn new(client: &Client, prepared: bool) -> Result<Self, Error> {
         let query = async |sql, types| Query::new(client, prepared, sql, types).await;
         Ok(Self {
-            pending_shards: query(PENDING_SHARDS, &[Type::INT8, Type::BOOL]).await?,
-            oldest: query(include_str!("../sql/oldest.sql"), &[Type::INT8]).await?,
-            claim_pending: query(CLAIM_PENDING, &[Type::INT8, Type::BOOL, Type::INT2, Type::INT8]).await?,
-            claim_shards: query(
-                concat!(include_str!("../sql/given.sql"), include_str!("../sql/claim_shards.sql")),
-                &[Type::INT8, Type::BOOL, Type::INT2, Type::INT8],
+            observe_ids: query(include_str!("../sql/observe_ids.sql"), &[Type::INT8, Type::TIMESTAMPTZ])
+                .await?,
+            oldest_writer: query(include_str!("../sql/oldest_writer.sql"), &[]).await?,
+            save_watermark: query(include_str!("../sql/save_watermark.sql"), &[Type::INT8, Type::INT8])
+                .await?,
+            poll: query(include_str!("../sql/poll.sql"), &[Type::INT8, Type::BOOL]).await?,
+            lock_shards: query(
+                include_str!("../sql/lock_shards.sql"),
+                &[Type::INT2_ARRAY, Type::BOOL, Type::INT2, Type::INT8],
             )
             .await?,
+            claim_state: query(include_str!("../sql/claim_state.sql"), &[]).await?,
             fetch_pending: query(
-                concat!(include_str!("../sql/fetch_given.sql"), include_str!("../sql/fetch_pending.sql")),
+                include_str!("../sql/fetch_pending.sql"),
                 &[Type::INT8, Type::INT8, Type::INT8],
             )
             .await?,
@@ -161,21 +147,6 @@ impl Statements {
             .await?,
             unblock: query(include_str!("../sql/unblock.sql"), &[Type::TEXT_ARRAY]).await?,
             waits: query(include_str!("../sql/waits.sql"), &[]).await?,
-            fetch_first: query(
-                FETCH_FIRST,
-                &[
-                    Type::INT8,
-                    Type::INT8_ARRAY,
-                    Type::INT8_ARRAY,
-                    Type::INT8_ARRAY,
-                    Type::INT8,
-                    Type::INT8,
-                    Type::INT8,
-                ],
-            )
-            .await?,
-            oldest_writer: query(include_str!("../sql/oldest_writer.sql"), &[]).await?,
-            advance_lane: query(include_str!("../sql/advance_lane.sql"), &[Type::INT2, Type::INT8]).await?,
         })
     }
 }

@@ -1,8 +1,8 @@
 //! Who publishes from the log: one session, with a lock of its own.
 
-use std::{collections::HashSet, time::Duration};
+use std::collections::HashSet;
 
-use tokio::{sync::watch, task::JoinSet};
+use tokio::task::JoinSet;
 use tokio_postgres::{Client, error::SqlState, types::PgLsn};
 
 use super::{
@@ -104,7 +104,7 @@ impl Keeper {
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let (client, connection) = connection(options).await?;
         let mut driving = JoinSet::new();
-        driving.spawn(drive(connection, watch::channel(Duration::ZERO).1));
+        driving.spawn(drive(connection));
         let idle = options.idle_in_transaction_timeout.as_millis();
         configure_session(&client, &format!("set idle_session_timeout = {idle}")).await?;
         end_with_client(&client).await;

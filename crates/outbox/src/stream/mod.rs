@@ -117,3 +117,12 @@ fn at(micros: i64) -> OffsetDateTime {
 fn lsn(position: u64) -> PgLsn {
     PgLsn::from(position)
 }
+
+impl crate::Session {
+    /// Makes the session claim only the shards that belong to the stream. Only the [`Keeper`] may use it.
+    #[must_use]
+    pub fn of_stream(mut self) -> Self {
+        self.streamed = true;
+        self
+    }
+}

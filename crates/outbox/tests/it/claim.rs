@@ -88,7 +88,6 @@ async fn large_rows_come_in_small_claims() {
     assert!((3..=6).contains(&claims), "83 rows fit, {claims} claims");
 }
 
-/// After a large claim the connection rests, so that the rows of the next are read in one go.
 #[tokio::test]
 async fn large_claims_one_after_the_other_have_every_row_once() {
     let rows = "select 'a-' || n % 500, 't', to_jsonb(repeat('x', 300)) from generate_series(1, 5000) n";
@@ -377,4 +376,21 @@ async fn a_bound_does_not_hide_what_is_pending_again() {
         assert_eq!(claim.rows().unwrap()[0].id, 1);
         claim.settle(Settlement::default()).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn heartbeats_keep_a_claim_beyond_the_idle_timeout() {
+    let database = filled().await;
+    let mut options = session_options(&database.url);
+    options.idle_in_transaction_timeout = Duration::from_secs(2);
+    let mut session = Session::connect(&options).await.unwrap();
+    let claim = session.claim_pending(0, ALL).await.unwrap();
+    let outlived = "select count(*) from pg_stat_activity
+                     where datname = current_database() and xact_start < now() - interval '3 seconds'";
+    claim
+        .keep_alive(testkit::until("an old claim", async || {
+            (database.number(outlived).await == 1).then_some(())
+        }))
+        .await;
+    assert_eq!(settle_all(claim).await, 200);
 }

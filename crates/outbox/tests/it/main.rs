@@ -7,6 +7,7 @@ mod claim;
 mod marks;
 mod plan;
 mod schema;
+mod sequence;
 mod slot;
 mod tls;
 mod upkeep;

@@ -5,18 +5,9 @@ use outbox::{Session, migrations};
 use testkit::session_options;
 use tokio_postgres::Client;
 
-const FETCH: &str =
-    concat!(include_str!("../../sql/fetch_given.sql"), include_str!("../../sql/fetch_pending.sql"));
-const FIRST: &str = concat!(
-    include_str!("../../sql/bound.sql"),
-    include_str!("../../sql/horizon.sql"),
-    include_str!("../../sql/fetch_pending.sql")
-);
-const PENDING: &str = concat!(
-    include_str!("../../sql/bound.sql"),
-    include_str!("../../sql/look.sql"),
-    include_str!("../../sql/pending_shards.sql")
-);
+const FETCH: &str = include_str!("../../sql/fetch_pending.sql");
+const PENDING: &str = include_str!("../../sql/poll.sql");
+const OBSERVE: &str = include_str!("../../sql/observe_ids.sql");
 const OLDEST: &str = include_str!("../../sql/oldest.sql");
 const MARK: &str = include_str!("../../sql/mark_published.sql");
 const SETTINGS: &str = include_str!("../../sql/plan_settings.sql");
@@ -43,7 +34,10 @@ async fn check(client: &Client, state: &str) {
     let pending = pages(client, &format!("execute look ({}, false)", low(client).await)).await;
     client.batch_execute(&format!("prepare oldest (bigint) as {OLDEST}")).await.unwrap();
     let oldest = pages(client, &format!("execute oldest ({})", low(client).await)).await;
-    client.batch_execute("deallocate look; deallocate oldest; rollback").await.unwrap();
+    client.batch_execute(&format!("prepare observe (bigint, timestamptz) as {OBSERVE}")).await.unwrap();
+    let observe = pages(client, "execute observe (1, now())").await;
+    assert!(observe <= PENDING_PAGES, "observing the ids touches {observe} pages when {state}");
+    client.batch_execute("deallocate observe; deallocate look; deallocate oldest; rollback").await.unwrap();
     assert!(pending <= PENDING_PAGES, "the look for pending shards touches {pending} pages when {state}");
     assert!(oldest <= PENDING_PAGES, "the look for the oldest row touches {oldest} pages when {state}");
     let fetch = fetch_pages(client).await;
@@ -61,26 +55,12 @@ async fn fetch_pages(client: &Client) -> i64 {
     fetch_pages_above(client, low).await
 }
 
-/// Of a claim's first look or a further one, whichever touches more.
 async fn fetch_pages_above(client: &Client, low: i64) -> i64 {
-    let shards = 0xffff;
-    let begin = format!(
-        "begin; {SETTINGS} select set_config('outbox.locked', '{shards}', true);
-         prepare fetch_rows (bigint, bigint, bigint) as {FETCH};
-         prepare fetch_first (bigint, bigint[], bigint[], bigint[], bigint, bigint, bigint) as {FIRST}"
-    );
+    let begin = format!("begin; {SETTINGS} prepare fetch_rows (bigint, bigint, bigint) as {FETCH}");
     client.batch_execute(&begin).await.unwrap();
-    let further = pages(client, &format!("execute fetch_rows (2000, {shards}, {low})")).await;
-    let known = format!("array[{shards}], array[{low}], array[{low}], 0, {}", life(client).await);
-    let first = pages(client, &format!("execute fetch_first (2000, {known}, 0)")).await;
-    client.batch_execute("deallocate fetch_rows; deallocate fetch_first; rollback").await.unwrap();
-    further.max(first)
-}
-
-/// Which life of the outbox this is: what was known in another does not count.
-async fn life(client: &Client) -> i64 {
-    let life = concat!(include_str!("../../sql/bound.sql"), "select life from bound");
-    client.query_one(life, &[]).await.unwrap().get(0)
+    let pages = pages(client, &format!("execute fetch_rows (2000, {}, {low})", 0xffff)).await;
+    client.batch_execute("deallocate fetch_rows; rollback").await.unwrap();
+    pages
 }
 
 async fn fill(client: &Client, rows: u32) {
@@ -282,35 +262,20 @@ const ROWS_READ: &str = "select sum(read)::bigint
                                  select idx_tup_read, relid from pg_stat_user_indexes) counted
                           where relid in (select relid from pg_partition_tree('outbox'))";
 
-/// Shard 1 has a long backlog and is read apart, 2 has recalled rows: what the others have is not looked for behind the
-/// low bounds of these.
+/// The watermarks of the other shards pass a hot shard's backlog, so their fetches do not read it again.
 #[tokio::test]
 async fn a_backlog_of_one_shard_is_not_read_for_the_others() {
     let database = testkit::database(migrations("shop")).await;
-    let client = database.client().await;
-    // Of each of the shards 1 to 4, locked here, a row below 300 and one above.
-    let rows = "begin; select set_config('outbox.locked', '30', true);
-                insert into outbox_recalled values (2, 7, now());
-                insert into outbox (id, aggregate_id, topic, payload)
-                select id + shard, aggregate, 't', '{}'
-                  from (select distinct on (shard) 'a' || n as aggregate, shard
-                          from generate_series(1, 2000) n, lateral (select hashtextextended('a' || n, 0) & 63) h (shard)
-                         where shard between 1 and 4
-                         order by shard, n) one, (values (250), (350)) ids (id)";
-    client.batch_execute(rows).await.unwrap();
-    let groups: [i64; 4] = [1 << 1, 1 << 2, 1 << 3, 1 << 4];
-    let lows: [i64; 4] = [10, 20, 400, 300];
-    let life = life(&client).await;
-    let limit = 100_i64;
-    let first = client
-        .query(
-            FIRST,
-            &[&limit, &groups.as_slice(), &lows.as_slice(), &lows.as_slice(), &0_i64, &life, &(1_i64 << 1)],
-        )
-        .await
-        .unwrap();
-    let read: Vec<i64> = first.iter().skip(1).map(|row| row.get(0)).collect();
-    assert_eq!(read, [353, 354], "of shards 3 and 4, above 300");
-    let told: Vec<Option<i64>> = first[0].get(10);
-    assert_eq!((told[5], told[6], told[7]), (Some(1 << 2), Some(0), Some(0)), "recalled, paused, waiting");
+    let backlog = "insert into outbox (aggregate_id, topic, payload)
+                   select 'hot', 't', '{}' from generate_series(1, 20000)";
+    database.client().await.batch_execute(backlog).await.unwrap();
+    let hot = i16::try_from(database.number("select min(shard)::bigint from outbox").await).unwrap();
+    let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
+    let limits = outbox::ClaimLimits { max_shards: 64, max_rows: 200 };
+    testkit::until("the other watermarks to pass", async || {
+        testkit::settle_all(session.claim_pending(0, limits).await.unwrap()).await;
+        (session.low_bound((hot + 1) % 64) == 20_000).then_some(())
+    })
+    .await;
+    assert!(session.low_bound(hot) < 10_000);
 }

@@ -1,0 +1,8 @@
+-- Runs after lock_shards.sql with a new snapshot, so it sees what the shards' previous holders committed.
+select (select paused_at is not null from outbox_control) as paused,
+       exists (select from outbox_blocked) as any_blocked,
+       case when exists (select from outbox_recalled)
+            then array(select s.shard
+                         from outbox_shard s, lateral (select from outbox_recalled r where r.shard = s.shard limit 1) any_row)
+            else '{}'
+       end as requeued_shards

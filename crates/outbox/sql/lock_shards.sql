@@ -1,0 +1,10 @@
+-- Locks up to $4 of the shards $1, from shard $3 onwards, and skips those that another publisher holds.
+-- $2: the value of `streamed` that this session may claim. Postgres checks it again on the locked row.
+select shard
+  from outbox_shard
+ where shard = any ($1::smallint[])
+   and streamed = $2::boolean
+   and (select paused_at is null from outbox_control)
+ order by (shard - $3::smallint + 64) % 64
+   for update skip locked
+ limit $4::bigint

@@ -1,0 +1,36 @@
+-- What the watermarks rest on (src/claim/watermark.rs). It must run before its transaction has an id, because age() would
+-- then count from that id instead of the next one.
+-- $1 and $2: the id and created_at of the newest row that this session has seen, or null.
+with sequence as materialized (
+    select case when is_called then last_value else last_value - 1 end as drawn from outbox_id_seq)
+select bound.low as stored_watermark,
+       -- Changes with TRUNCATE, a restart, a failover and crash recovery, all of which a pooler can hide.
+       bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
+                     * 1000000)::bigint as generation,
+       newest.id as newest_id,
+       newest.created_at as newest_created_at,
+       pg_snapshot_xmin(snapshot)::text::bigint as oldest_xid,
+       pg_snapshot_xmax(snapshot)::text::bigint + age(pg_snapshot_xmax(snapshot)::xid) as next_xid,
+       -- The sequence is below an id that was used, or it has reached that id a second time.
+       sequence.drawn < $1::bigint
+           or exists (select from outbox o where o.id = $1::bigint and o.created_at > $2::timestamptz)
+           as newest_id_reused,
+       (sequence.drawn < bound.low and bound.low > 0)
+           or exists (select from outbox o
+                       where o.id = bound.low and o.id > 0
+                         and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held
+                         and not exists (select from outbox_recalled r where r.shard = o.shard and r.id = o.id))
+           as stored_id_reused,
+       exists (select from pg_sequence where seqrelid = 'outbox_id_seq'::regclass and seqcache = 1 and seqincrement > 0)
+           and exists (select from pg_attrdef
+                        where adrelid = 'outbox'::regclass and adnum = 1
+                          and pg_get_expr(adbin, 0) like '%pg_current_xact_id%outbox_id_seq%')
+           as ids_ascend
+  from outbox_bound bound
+ cross join sequence
+ cross join pg_current_snapshot() as snapshot
+  left join lateral (select o.id, o.created_at
+                       from outbox o
+                      where o.id <= sequence.drawn
+                      order by o.id desc, o.created_at desc
+                      limit 1) newest on true

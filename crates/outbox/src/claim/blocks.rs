@@ -1,0 +1,124 @@
+//! Aggregates whose next row was rejected.
+//!
+//! A rejected row **blocks** its aggregate through an entry in `outbox_blocked`. The row is either retried after a delay,
+//! or **parked** for an operator. A claim that meets later rows of the aggregate flags them as **held**, so that fetches
+//! and the watermark pass them. Unblocking the aggregate requeues them.
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+
+use futures::future::try_join_all;
+use tokio_postgres::{Client, Error as DbError};
+
+use super::{Blocked, Claim, FetchedRow, MAX_BYTES, RowKey, Settlement, update_rows};
+use crate::{Session, statements::Statements};
+
+/// The changes to blocks that a fetch has found necessary.
+#[derive(Default)]
+pub(super) struct Blocks {
+    rows_to_hold: Vec<RowKey>,
+    /// Aggregates whose blocking row is no longer pending.
+    obsolete: Vec<String>,
+}
+
+impl Blocks {
+    /// Removes the rows of blocked aggregates from `rows`, and puts the due retries of `retry_shards` first.
+    ///
+    /// Shards with requeued rows get no retries. Each successful retry requeues more rows, so a mass recovery would
+    /// otherwise starve new events.
+    pub(super) async fn apply(
+        &mut self,
+        client: &Client,
+        statements: &Statements,
+        retry_shards: &[i16],
+        rows: &mut Vec<FetchedRow>,
+    ) -> Result<(), DbError> {
+        let aggregates: Vec<&str> = rows.iter().map(FetchedRow::aggregate_id).collect::<Result<_, _>>()?;
+        let entries = statements.blocked.rows(client, &[&retry_shards, &aggregates]).await?;
+        let (mut blocked, mut due) = (HashSet::new(), HashMap::new());
+        for entry in &entries {
+            let aggregate: &str = entry.try_get("aggregate_id")?;
+            blocked.insert(aggregate);
+            if entry.try_get("due")? {
+                let age =
+                    Duration::from_millis(entry.try_get::<_, i64>("age_ms")?.try_into().unwrap_or_default());
+                due.insert(
+                    aggregate,
+                    Blocked { attempts: entry.try_get("attempts")?, reason: entry.try_get("reason")?, age },
+                );
+            }
+        }
+
+        let fetched = std::mem::take(rows);
+        if !due.is_empty() {
+            let aggregates: Vec<&str> = due.keys().copied().collect();
+            let (retries, all_fitted) =
+                statements.fetch_heads.rows_within(client, &[&aggregates], MAX_BYTES).await?;
+            for mut retry in FetchedRow::all(retries)? {
+                retry.blocked = due.remove(retry.aggregate_id()?);
+                rows.push(retry);
+            }
+            if all_fitted {
+                self.obsolete = due.into_keys().map(str::to_owned).collect();
+            }
+        }
+        for row in fetched {
+            if blocked.contains(row.aggregate_id()?) {
+                self.rows_to_hold.push(row.key);
+            } else {
+                rows.push(row);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_updates(&self) -> bool {
+        !self.rows_to_hold.is_empty() || !self.obsolete.is_empty()
+    }
+
+    /// Schedules retries, parks rows and holds the rows behind them. Returns the aggregates to [`unblock`].
+    pub(super) async fn record_rejections(
+        self,
+        claim: &Claim<'_>,
+        settlement: Settlement<'_>,
+    ) -> Result<Vec<String>, DbError> {
+        let Session { client, statements, .. } = &*claim.session;
+        // Pipelined, because a partition without a leader can reject thousands of rows.
+        let retries = settlement.waiting.iter().map(|(position, reason, delay)| async move {
+            let Some(FetchedRow { key, .. }) = claim.rows.get(*position) else { return Ok(0) };
+            let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
+            statements.wait.execute(client, &[&key.id, &key.created_at, reason, &delay_ms]).await
+        });
+        try_join_all(retries).await?;
+        update_rows(client, &statements.hold, &self.rows_to_hold).await?;
+
+        let mut to_unblock = self.obsolete;
+        for (position, reason) in settlement.parked {
+            let Some(row) = claim.rows.get(*position) else { continue };
+            statements
+                .park
+                .execute(client, &[&row.key.id, &row.key.created_at, reason, &!settlement.pass_parked])
+                .await?;
+            if settlement.pass_parked {
+                to_unblock.push(row.aggregate_id()?.to_owned());
+            }
+        }
+        for retried in claim.rows_at(settlement.acknowledged).filter(|row| row.blocked.is_some()) {
+            to_unblock.push(retried.aggregate_id()?.to_owned());
+        }
+        Ok(to_unblock)
+    }
+}
+
+pub(super) async fn unblock(
+    client: &Client,
+    statements: &Statements,
+    aggregates: &[String],
+) -> Result<(), DbError> {
+    if !aggregates.is_empty() {
+        statements.unblock.execute(client, &[&aggregates]).await?;
+    }
+    Ok(())
+}

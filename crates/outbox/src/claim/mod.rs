@@ -1,0 +1,293 @@
+//! A claim is one transaction: [lock shards](Session::lock_shards), [fetch](Claim::fetch) their oldest pending rows, and
+//! [settle](Claim::settle) them once the broker has answered.
+//!
+//! * A **shard** is one of 64 groups of aggregates. Its row in `outbox_shard` is the lock that keeps their events in order.
+//! * A **requeued** row has become pending again, possibly below the watermark. `outbox_recalled` lists those rows.
+//! * [`watermark`] decides where a fetch starts, [`fairness`] divides it among the shards, and [`blocks`] handles
+//!   aggregates with a rejected row.
+
+mod blocks;
+mod fairness;
+mod row;
+mod watermark;
+
+use std::time::Duration;
+
+use futures::future::{try_join3, try_join4};
+use tokio_postgres::Client;
+
+use crate::{Error, Session};
+use blocks::Blocks;
+pub(crate) use fairness::Fairness;
+use row::update_rows;
+pub use row::{Blocked, PendingRow};
+pub(crate) use row::{FetchedRow, RowKey, headers};
+pub(crate) use watermark::{Observation, Watermarks};
+
+/// The size limit of a batch. A single row may exceed it. The producer holds a second copy of the batch.
+const MAX_BYTES: usize = 8 << 20;
+
+/// Locked shards and their fetched rows. If a claim is dropped, nothing is marked, and the locks are released when the
+/// session is next used or dropped.
+pub struct Claim<'s> {
+    pub(crate) session: &'s mut Session,
+    shards: Vec<i16>,
+    /// Those of `shards` that have requeued rows. Those rows are older, so this claim fetches no others from them.
+    requeued_shards: Vec<i16>,
+    pub(crate) rows: Vec<FetchedRow>,
+    scans: Vec<Scan>,
+    /// `None` if no aggregate in the outbox is blocked.
+    blocks: Option<Blocks>,
+    truncated: bool,
+    /// The outbox is paused, or no shard was requested.
+    pub(crate) idle: bool,
+}
+
+/// One fetch has returned every pending row of `shards` up to the id `through`.
+struct Scan {
+    shards: Vec<i16>,
+    through: i64,
+}
+
+/// The outcome for a claim's rows, by their positions in [`Claim::rows`]. Rows that are not listed stay pending.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Settlement<'a> {
+    /// Rows that the broker has acknowledged.
+    pub acknowledged: &'a [usize],
+    /// Rows to retry, with the reason and the delay. They block their aggregates.
+    pub waiting: &'a [(usize, String, Duration)],
+    /// Rows to park for an operator, with the reason.
+    pub parked: &'a [(usize, String)],
+    /// Whether later rows may overtake a parked row of their aggregate.
+    pub pass_parked: bool,
+    /// Arguments for [`Claim::record_progress`]. The relay leaves this `None`.
+    pub progress: Option<(i16, i64)>,
+}
+
+impl Session {
+    /// Begins a claim. Locks up to `max_shards` of `candidates`, from shard `start` onwards and wrapping around. Skips
+    /// the shards that another publisher holds.
+    ///
+    /// # Errors
+    /// The database's. The session must be dropped.
+    pub async fn lock_shards(
+        &mut self,
+        candidates: &[i16],
+        start: i16,
+        max_shards: i64,
+    ) -> Result<Claim<'_>, Error> {
+        self.roll_back_claim().await?;
+        self.check_open_writers().await?;
+        let (locked, state) = loop {
+            self.in_claim = true;
+            let Self { client, statements, streamed, .. } = &*self;
+            // Joined queries take one round trip and run in this order.
+            let ((), ids, locked, state) = try_join4(
+                self.begin(),
+                self.observe_ids(),
+                statements.lock_shards.rows(client, &[&candidates, streamed, &start, &max_shards]),
+                statements.claim_state.row(client, &[]),
+            )
+            .await?;
+            if self.update_watermarks(&ids).await? {
+                break (locked, state);
+            }
+        };
+        let shards: Vec<i16> = locked.iter().map(|row| row.try_get("shard")).collect::<Result<_, _>>()?;
+        let mut requeued_shards: Vec<i16> = state.try_get("requeued_shards")?;
+        requeued_shards.retain(|shard| shards.contains(shard));
+        Ok(Claim {
+            session: self,
+            shards,
+            requeued_shards,
+            rows: Vec::new(),
+            scans: Vec::new(),
+            blocks: state.try_get::<_, bool>("any_blocked")?.then(Blocks::default),
+            truncated: false,
+            idle: candidates.is_empty() || state.try_get("paused")?,
+        })
+    }
+}
+
+impl Claim<'_> {
+    /// Reads about `max_rows` of the oldest pending rows, plus the rejected rows whose retry is due. Call it once.
+    ///
+    /// This is a statement of its own, because a snapshot from before the lock could show rows that another publisher has
+    /// just marked.
+    ///
+    /// # Errors
+    /// The database's. The session must be dropped.
+    pub async fn fetch(&mut self, max_rows: i64) -> Result<(), Error> {
+        if self.shards.is_empty() || max_rows <= 0 {
+            return Ok(());
+        }
+        let Session { client, statements, watermarks, fairness, rows_that_fit, idle_timeout, .. } =
+            &mut *self.session;
+        let max_rows = max_rows.min(*rows_that_fit);
+        let ordinary: Vec<i16> =
+            self.shards.iter().copied().filter(|shard| !self.requeued_shards.contains(shard)).collect();
+        let groups = fairness.split(&ordinary);
+        let queries = groups.len() + usize::from(!self.requeued_shards.is_empty());
+        let max_bytes = MAX_BYTES / queries;
+
+        let fetch = async {
+            let mut all_fitted = true;
+            for (done, shards) in groups.into_iter().enumerate() {
+                let limit = ((max_rows - self.rows.len() as i64) / (queries - done) as i64).max(1);
+                let bits = shards.iter().fold(0_i64, |bits, shard| bits | 1 << shard);
+                let (rows, fitted) = statements
+                    .fetch_pending
+                    .rows_within(client, &[&limit, &bits, &watermarks.of(&shards)], max_bytes)
+                    .await?;
+                let rows = FetchedRow::all(rows)?;
+                let mut through = i64::MAX;
+                if let Some(last) = rows.last().filter(|_| !fitted || rows.len() as i64 == limit) {
+                    through = last.key.id;
+                    self.truncated = true;
+                    fairness.record(&rows, self.shards.len());
+                }
+                all_fitted &= fitted;
+                self.scans.push(Scan { shards, through });
+                self.rows.extend(rows);
+            }
+            if !self.requeued_shards.is_empty() {
+                let per_shard =
+                    ((max_rows - self.rows.len() as i64) / self.requeued_shards.len() as i64).max(1);
+                let (rows, fitted) = statements
+                    .fetch_recalled
+                    .rows_within(client, &[&self.requeued_shards, &per_shard], max_bytes)
+                    .await?;
+                if rows.is_empty() {
+                    // The entries that are left refer to rows that are no longer pending.
+                    statements
+                        .forget_recalled
+                        .execute(client, &[&self.requeued_shards, &None::<Vec<i64>>])
+                        .await?;
+                }
+                all_fitted &= fitted;
+                self.truncated = true;
+                self.rows.extend(FetchedRow::all(rows)?);
+            }
+            // The server also sends the rows beyond the size limit, so ask for fewer next time and grow slowly.
+            *rows_that_fit = if all_fitted {
+                rows_that_fit.saturating_add(*rows_that_fit / 4 + 1)
+            } else {
+                self.rows.len() as i64
+            };
+
+            if let Some(blocks) = &mut self.blocks {
+                blocks.apply(client, statements, &ordinary, &mut self.rows).await?;
+            }
+            Ok(())
+        };
+        with_heartbeat(client, *idle_timeout, fetch).await
+    }
+
+    /// The fetched rows. Those of one aggregate are in id order.
+    ///
+    /// # Errors
+    /// The table does not match this crate's migrations.
+    pub fn rows(&self) -> Result<Vec<PendingRow<'_>>, Error> {
+        Ok(self.rows.iter().map(FetchedRow::decode).collect::<Result<_, _>>()?)
+    }
+
+    /// Runs `work` while sending heartbeats. The idle timeout then ends only the claims of frozen publishers.
+    pub async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
+        with_heartbeat(&self.session.client, self.session.idle_timeout, work).await
+    }
+
+    /// Marks the acknowledged rows, records the rejected ones, and commits, which releases the shards. Returns the
+    /// number of rows marked.
+    ///
+    /// # Errors
+    /// The database's. After an error or a cancellation, it is unknown whether the commit happened.
+    pub async fn settle(mut self, settlement: Settlement<'_>) -> Result<u64, Error> {
+        let blocks = self.blocks.take().unwrap_or_default();
+        let Session { client, statements, .. } = &*self.session;
+        let acknowledged: Vec<RowKey> = self.rows_at(settlement.acknowledged).map(|row| row.key).collect();
+        if !self.requeued_shards.is_empty() {
+            let ids: Vec<i64> = acknowledged.iter().map(|key| key.id).collect();
+            statements.forget_recalled.execute(client, &[&self.requeued_shards, &ids]).await?;
+        }
+        if let Some((lane, offset)) = settlement.progress {
+            self.record_progress(lane, offset).await?;
+        }
+        let to_unblock = blocks.record_rejections(&self, settlement).await?;
+
+        // Unblocking follows the mark, or it would requeue the row that was just sent. If either fails, Postgres turns
+        // the commit into a rollback.
+        let (marked, (), ()) = try_join3(
+            update_rows(client, &statements.mark_published, &acknowledged),
+            blocks::unblock(client, statements, &to_unblock),
+            client.batch_execute("commit"),
+        )
+        .await?;
+        self.session.in_claim = false;
+
+        // If any row was not marked, the next fetch reads this range again.
+        if marked == self.rows.len() as u64 {
+            for Scan { shards, through } in self.scans {
+                self.session.watermarks.advance(shards, through);
+            }
+        }
+        Ok(marked)
+    }
+
+    /// The last locked shard. Starting the next claim after it serves every shard in turn.
+    #[must_use]
+    pub fn last_shard(&self) -> Option<i16> {
+        self.shards.last().copied()
+    }
+
+    /// The number of fetched rows.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Whether no row was fetched.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// Whether the locked shards may have more pending rows than were fetched.
+    #[must_use]
+    pub fn is_truncated(&self) -> bool {
+        self.truncated
+    }
+
+    /// Whether the outbox is paused, or no shard was requested.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.idle
+    }
+
+    /// Whether other publishers hold all the requested shards.
+    #[must_use]
+    pub fn is_shut_out(&self) -> bool {
+        !self.idle && self.shards.is_empty()
+    }
+
+    /// Whether settling holds or releases rows of blocked aggregates, which is progress even if nothing is sent.
+    #[must_use]
+    pub fn updates_blocks(&self) -> bool {
+        self.blocks.as_ref().is_some_and(Blocks::has_updates)
+    }
+
+    pub(crate) fn rows_at(&self, positions: &[usize]) -> impl Iterator<Item = &FetchedRow> {
+        positions.iter().filter_map(|position| self.rows.get(*position))
+    }
+}
+
+async fn with_heartbeat<T>(client: &Client, idle_timeout: Duration, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        if let Ok(done) = tokio::time::timeout(idle_timeout / 5, &mut work).await {
+            return done;
+        }
+        // The first poll queues the statement. Its reply may be behind a large fetch, and is not needed: a lost claim
+        // fails when it is settled.
+        let _reply = futures::FutureExt::now_or_never(client.batch_execute("select"));
+    }
+}

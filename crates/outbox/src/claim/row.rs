@@ -1,0 +1,120 @@
+//! The rows of a claim.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde_json::Value as Json;
+use time::OffsetDateTime;
+use tokio_postgres::{Client, Error as DbError, Row};
+use uuid::Uuid;
+
+use crate::statements::Query;
+
+/// The earlier failures of a row that is being retried.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocked {
+    /// The number of attempts so far.
+    pub attempts: i32,
+    /// Why the last attempt failed.
+    pub reason: String,
+    /// How long attempts have failed for that reason.
+    pub age: Duration,
+}
+
+/// One row that waits to be published, borrowed from its claim.
+#[derive(Debug, Clone)]
+pub struct PendingRow<'c> {
+    /// The row's id.
+    pub id: i64,
+    /// When its transaction began.
+    pub created_at: OffsetDateTime,
+    /// Record key.
+    pub aggregate_id: &'c str,
+    /// Where it goes.
+    pub topic: &'c str,
+    /// JSON, as Postgres writes it.
+    pub payload: &'c str,
+    /// The event's UUID.
+    pub event_id: Uuid,
+    /// The row's type, else the payload's, else `unknown`.
+    pub event_type: &'c str,
+    /// Which outbox.
+    pub source: &'c str,
+    /// Further headers.
+    pub headers: BTreeMap<String, String>,
+    /// Set when this is another try.
+    pub blocked: Option<&'c Blocked>,
+}
+
+/// A row's primary key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RowKey {
+    pub(crate) id: i64,
+    pub(crate) created_at: OffsetDateTime,
+}
+
+/// A result row of `fetch_pending.sql`.
+pub(crate) struct FetchedRow {
+    pub(crate) key: RowKey,
+    pub(super) shard: i16,
+    /// Set if this row blocks its aggregate and is being retried.
+    pub(super) blocked: Option<Blocked>,
+    columns: Row,
+}
+
+impl FetchedRow {
+    pub(super) fn all(rows: Vec<Row>) -> Result<Vec<Self>, DbError> {
+        rows.into_iter().map(Self::new).collect()
+    }
+
+    fn new(columns: Row) -> Result<Self, DbError> {
+        let key = RowKey { id: columns.try_get("id")?, created_at: columns.try_get("created_at")? };
+        Ok(Self { key, shard: columns.try_get("shard")?, blocked: None, columns })
+    }
+
+    pub(super) fn aggregate_id(&self) -> Result<&str, DbError> {
+        self.columns.try_get("aggregate_id")
+    }
+
+    pub(super) fn decode(&self) -> Result<PendingRow<'_>, DbError> {
+        Ok(PendingRow {
+            id: self.key.id,
+            created_at: self.key.created_at,
+            aggregate_id: self.aggregate_id()?,
+            topic: self.columns.try_get("topic")?,
+            payload: self.columns.try_get("payload")?,
+            event_id: self.columns.try_get("event_id")?,
+            event_type: self.columns.try_get("event_type")?,
+            source: self.columns.try_get("source")?,
+            headers: headers(self.columns.try_get("headers")?),
+            blocked: self.blocked.as_ref(),
+        })
+    }
+}
+
+/// Runs an update that takes ids and the range of their `created_at`, which lets Postgres skip the other partitions.
+pub(super) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]) -> Result<u64, DbError> {
+    if keys.is_empty() {
+        return Ok(0);
+    }
+    let ids: Vec<i64> = keys.iter().map(|key| key.id).collect();
+    let created = || keys.iter().map(|key| key.created_at);
+    update.execute(client, &[&ids, &created().min(), &created().max()]).await
+}
+
+/// Reads the `headers` column. It never fails, because an unreadable row would hold up its whole shard. A value that is
+/// not a string becomes its JSON text.
+pub(crate) fn headers(column: Option<&str>) -> BTreeMap<String, String> {
+    let Some(column) = column else { return BTreeMap::new() };
+    // The common case: every value is a string.
+    if let Ok(texts) = serde_json::from_str(column) {
+        return texts;
+    }
+    let parsed: BTreeMap<String, Json> = serde_json::from_str(column).unwrap_or_default();
+    parsed
+        .into_iter()
+        .map(|(name, value)| match value {
+            Json::String(text) => (name, text),
+            other => (name, other.to_string()),
+        })
+        .collect()
+}
