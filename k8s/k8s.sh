@@ -199,6 +199,8 @@ scale() {
     publishers "$replicas"
     restarts
     kills
+    say "share of each publisher (replicas divide the work only under a backlog)"
+    brew outbox status
     publishers 1
     touch "$WORK/enough"
     wait "$LOADING" || true

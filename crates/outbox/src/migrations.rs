@@ -84,5 +84,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0015_audit_recovery.up.sql"),
             include_str!("../migrations/0015_audit_recovery.down.sql"),
         ),
+        Migration::new(
+            "outbox_0016_create_replicas",
+            include_str!("../migrations/0016_create_replicas.up.sql"),
+            include_str!("../migrations/0016_create_replicas.down.sql"),
+        ),
     ]
 }

@@ -1,32 +1,33 @@
 //! The relay: moves outbox rows to Kafka, at least once and in order per aggregate, with any number of replicas.
-//! The only library room where outbox and messaging meet.
 //!
-//! [`run`] follows the outbox's mode: the polling driver turns [`Worker::drain_once`], the CDC driver reads the
-//! database's log and leaves to the same core whatever the log is not enough for.
+//! Start reading at `publish/mod.rs`, which has the loop: lock shards, fetch, produce, mark, commit. Three modes build
+//! on it and do not know each other: `polling/` (the default), `cdc/` and `exactly_once/`. [`run`] picks one of them.
 
-mod aside;
 mod cdc;
+mod compat;
 mod driver;
-mod ears;
+mod exactly_once;
 mod gauges;
-mod lane;
-mod marker;
-mod next;
+mod metrics;
+mod notify_listener;
 mod options;
 mod polling;
+mod publish;
 mod records;
-mod tell;
+mod seeded_bugs;
+mod setup;
+mod tracker;
 mod turn;
 mod upkeep;
-mod worker;
 
 pub use outbox::Wake;
 
-pub use driver::{Mode, Report, Setup, run};
+pub use compat::Worker;
+pub use driver::run;
 pub use options::{Delivery, Options, Source, Target, WantedMode};
+pub use setup::{Mode, Report, Setup};
 pub use turn::{Observer, Published, Turn, TurnError};
 pub use upkeep::{UpkeepOptions, upkeep};
-pub use worker::Worker;
 
 /// What went wrong with the relay as a whole. What goes wrong in one turn is a [`TurnError`], and tried again.
 #[derive(Debug, thiserror::Error)]

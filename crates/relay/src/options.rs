@@ -17,8 +17,7 @@ const MARGIN_MS: u64 = 5_000;
 pub struct Options {
     /// At most so many rows a claim.
     pub batch_size: usize,
-    /// At most so many shards a claim. With all 64 one replica works and the others stand by; with fewer they share the
-    /// work.
+    /// The most shards in one batch. Below 64, replicas never stand by, even at low load.
     pub max_shards: usize,
     /// After a batch that took all there was, the next begins no sooner than so long after it began, so that it has
     /// several rows too; 0 for the least delay.
@@ -31,7 +30,7 @@ pub struct Options {
     pub send_deadline_ms: u64,
     /// Longest that `send_deadline_ms` grows to.
     pub send_deadline_cap_ms: u64,
-    /// Postgres ends a claim whose publisher is silent for so long.
+    /// How long a frozen publisher keeps its locks. At-least-once polling uses a third of this.
     pub idle_in_transaction_timeout_ms: u64,
     /// A database or publisher that is gone without a word is noticed after about this long.
     pub keepalive_ms: u64,
@@ -48,7 +47,7 @@ impl Default for Options {
         Self {
             batch_size: 4000,
             max_shards: 64,
-            gather_ms: 10,
+            gather_ms: 3,
             poll_min_ms: 2,
             poll_max_ms: 50,
             send_deadline_ms: 5_000,
@@ -114,8 +113,7 @@ pub struct Source {
     pub stands_by: bool,
     /// Whether statements are prepared; see [`SessionOptions`].
     pub prepared: bool,
-    /// At most so many workers, each with a connection and a producer of its own. The first is always at work, the
-    /// others while a claim of a thousand rows or more cannot take all there is.
+    /// The number of workers, each with its own connection and producer. All but the first run only under a backlog.
     pub workers: usize,
     /// What a reader meets. With [`Delivery::ExactlyOnce`] there is a worker for each lane, whatever `workers` says.
     pub delivery: Delivery,

@@ -3,7 +3,6 @@
 use events::header;
 use messaging::{Headers, Record};
 use outbox::PendingRow;
-use runtime::seeded::{Bug, seeded};
 use time::format_description::well_known::Rfc3339;
 
 /// What identifies the event comes from the row's columns alone.
@@ -23,13 +22,10 @@ pub(crate) fn record<'c>(row: &'c PendingRow<'c>) -> Record<'c> {
     let headers = Headers::default()
         .with(header::OUTBOX_ID, row.id.to_string())
         .with(header::AGGREGATE_ID, row.aggregate_id)
-        .with(header::OUTBOX_SOURCE, row.source);
-    let headers = if seeded(Bug::ForgesEventId) {
-        headers.with(header::EVENT_ID, format!("{:08x}{}", std::process::id(), &event_id[8..]))
-    } else {
-        headers.with(header::EVENT_ID, event_id)
-    };
-    let headers = headers.with(header::EVENT_TYPE, row.event_type).with(header::CONTENT_TYPE, header::JSON);
+        .with(header::OUTBOX_SOURCE, row.source)
+        .with(header::EVENT_ID, event_id)
+        .with(header::EVENT_TYPE, row.event_type)
+        .with(header::CONTENT_TYPE, header::JSON);
     // A writer that already sends a header of this name keeps its own value.
     let headers = match row.created_at.format(&Rfc3339) {
         Ok(created_at) if !row.headers.contains_key(header::CREATED_AT) => {
@@ -44,10 +40,4 @@ pub(crate) fn record<'c>(row: &'c PendingRow<'c>) -> Record<'c> {
         payload: row.payload.as_bytes(),
         headers: further.fold(headers, |headers, (name, value)| headers.with(name, value)),
     }
-}
-
-/// Payloads for second copies of `rows`; none but for [`Bug::RewritesCopies`].
-pub(crate) fn rewritten(rows: &[PendingRow<'_>]) -> Vec<Vec<u8>> {
-    let count = if seeded(Bug::RewritesCopies) { rows.len() } else { 0 };
-    rows[..count].iter().map(|row| format!("{} ", row.payload).into_bytes()).collect()
 }

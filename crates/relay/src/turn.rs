@@ -1,10 +1,10 @@
-//! One turn of a relay: what it came to, and what is told of it.
+//! The result of one iteration of the publish loop, which the public API calls a turn.
 
 use std::sync::Arc;
 
 use messaging::{Ack, ProducerFailure};
 
-/// Is told of each record that the broker has, before its row is marked.
+/// Called for each acknowledged record, before its row is marked.
 pub type Observer = Arc<dyn Fn(&Published<'_>) + Send + Sync>;
 
 /// A record that the broker has.
@@ -20,27 +20,25 @@ pub struct Published<'c> {
     pub ack: Ack,
 }
 
-/// What one turn came to.
+/// The result of one iteration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
     /// Nothing is pending.
     Idle,
-    /// Something is pending, in shards that others hold.
+    /// Rows are pending, but other workers are publishing them.
     Elsewhere,
-    /// Something is pending, in a lane that another replica keeps for as long as it lives.
+    /// Rows are pending, but another replica owns their shards for as long as its session lasts.
     Standby,
-    /// Something is pending, and nothing of it could be sent or set aside now.
+    /// Rows were fetched, but none could be sent, scheduled for a retry or parked.
     Held,
-    /// All went well: so many rows were acknowledged and marked. Others may have been set aside, which is said in
-    /// the log.
+    /// The batch made progress. Some rows may have been rejected, which is logged.
     Moved {
-        /// How many.
+        /// The number of rows acknowledged and marked.
         rows: usize,
     },
 }
 
-/// Why a turn did not go well. Rows that were acknowledged are marked all the same, unless the database is the
-/// reason; all others stay pending and are read again from the shard's first pending row.
+/// Why an iteration failed. Acknowledged rows are still marked, unless the database failed. The others stay pending.
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
     /// The database is away, or has ended the session: the claim is lost, and nothing was marked.
@@ -67,4 +65,10 @@ pub enum TurnError {
         /// Why not all.
         failure: ProducerFailure,
     },
+}
+
+impl Turn {
+    pub(crate) fn published(self) -> usize {
+        if let Self::Moved { rows } = self { rows } else { 0 }
+    }
 }

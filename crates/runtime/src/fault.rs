@@ -55,7 +55,6 @@ static ARMED: OnceLock<Option<CrashPoint>> = OnceLock::new();
 /// # Errors
 /// When a variable names what there is not.
 pub fn arm_from_env() -> Result<(), Error> {
-    seeded::arm_from_env()?;
     if let Ok(points) = std::env::var("FAILPOINTS") {
         if !fail::has_failpoints() {
             return Err(Error::NoFailPoints);
@@ -64,6 +63,8 @@ pub fn arm_from_env() -> Result<(), Error> {
         // Dropped, it would take the points back.
         std::mem::forget(fail::FailScenario::setup());
     }
+    // After the scenario, whose setup clears all fail points.
+    seeded::arm_from_env()?;
     let point = match std::env::var(VARIABLE) {
         Err(_) => None,
         Ok(name) => Some(

@@ -1,8 +1,6 @@
 //! Bugs that are put in on purpose, one for each thing that `brew verify` is to find. They exist only in builds with
 //! the feature `seeded-bugs`, which tests switch on; any other build refuses to start when one is asked for.
 
-use std::sync::OnceLock;
-
 /// Names the bug that this process is to have.
 pub const VARIABLE: &str = "BREW_SEEDED_BUG";
 
@@ -79,8 +77,6 @@ pub enum NoSuchBug {
     Unknown(String),
 }
 
-static SEEDED: OnceLock<Option<Bug>> = OnceLock::new();
-
 /// Reads [`VARIABLE`].
 pub(crate) fn arm_from_env() -> Result<(), NoSuchBug> {
     let Ok(name) = std::env::var(VARIABLE) else { return Ok(()) };
@@ -89,12 +85,13 @@ pub(crate) fn arm_from_env() -> Result<(), NoSuchBug> {
     }
     let bug = Bug::ALL.into_iter().find(|bug| bug.name() == name).ok_or(NoSuchBug::Unknown(name))?;
     tracing::warn!(bug = bug.name(), "SEEDED BUG: this process misbehaves on purpose");
-    SEEDED.get_or_init(|| Some(bug));
-    Ok(())
+    fail::cfg(bug.name(), "return").map_err(NoSuchBug::Unknown)
 }
 
 /// Whether this process is to have `bug`; never, without the feature `seeded-bugs`.
 #[must_use]
 pub fn seeded(bug: Bug) -> bool {
-    cfg!(feature = "seeded-bugs") && SEEDED.get().copied().flatten() == Some(bug)
+    let _name = bug.name();
+    fail::fail_point!(_name, |_| true);
+    false
 }

@@ -177,6 +177,12 @@ pub const BUILD_INFO: Metric = gauge(
     &["service", "version"],
 );
 
+/// Share per replica.
+pub const RELAY_SHARE: Metric = gauge(
+    "brew_relay_share_ratio",
+    "This replica's fraction of the rows that polling replicas have recently published.",
+    &["source"],
+);
 /// Record failures by topic.
 pub const RELAY_UNSENT: Metric = counter(
     "brew_relay_record_failures_total",
@@ -210,7 +216,14 @@ pub const PIPELINE_STALL: Metric = gauge(
 
 /// Every metric of Brew. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
-    ALL.iter().chain(&[RELAY_UNSENT, NOTIFY_QUEUE, RESTORE_CHECK, RESTORE_FINDINGS, PIPELINE_STALL])
+    ALL.iter().chain(&[
+        RELAY_SHARE,
+        RELAY_UNSENT,
+        NOTIFY_QUEUE,
+        RESTORE_CHECK,
+        RESTORE_FINDINGS,
+        PIPELINE_STALL,
+    ])
 }
 
 /// The metrics of the first release. The length is part of the type, so later metrics appear only in [`all`].

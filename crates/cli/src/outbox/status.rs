@@ -20,6 +20,7 @@ struct Found {
     service: &'static str,
     gauges: Gauges,
     counted: Option<Status>,
+    replicas: Vec<::outbox::Replica>,
 }
 
 pub(super) async fn run(profile: &Profile, count: bool, json: bool) -> anyhow::Result<ExitCode> {
@@ -33,23 +34,26 @@ pub(super) async fn run(profile: &Profile, count: bool, json: bool) -> anyhow::R
             true => Some(::outbox::status(&client).await.with_context(outbox)?),
             false => None,
         };
-        all.push(Found { service: name, gauges, counted });
+        let replicas = ::outbox::replicas(&client).await.with_context(outbox)?;
+        all.push(Found { service: name, gauges, counted, replicas });
     }
     if json {
         line(serde_json::to_string_pretty(&all.iter().map(as_json).collect::<Vec<_>>())?);
     } else {
         show(&all, count);
+        show_replicas(&all);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn as_json(Found { service, gauges, counted }: &Found) -> serde_json::Value {
+fn as_json(Found { service, gauges, counted, replicas }: &Found) -> serde_json::Value {
     let oldest_ms =
         u64::try_from(Duration::from_secs_f64(gauges.oldest_pending_age_s.max(0.0)).as_millis()).ok();
     json!({
         "service": service, "pending": counted.map_or(gauges.pending, |all| all.pending),
         "oldest_pending_age_ms": oldest_ms.filter(|ms| *ms > 0),
         "first_pending": gauges.first_pending, "parked": gauges.parked, "paused": gauges.paused,
+        "replicas": replicas.iter().map(|one| json!({"name": one.name, "share": one.share})).collect::<Vec<_>>(),
         "published": counted.map(|all| all.published), "discarded": counted.map(|all| all.discarded),
         "rows": counted.map(|all| all.total),
     })
@@ -62,7 +66,7 @@ fn show(all: &[Found], count: bool) {
         header.extend(["published", "discarded", "rows"]);
     }
     table.set_header(header);
-    for Found { service, gauges, counted } in all {
+    for Found { service, gauges, counted, .. } in all {
         let pending = match counted {
             Some(all) => all.pending.to_string(),
             None if gauges.pending > COUNTED => format!("about {}", gauges.pending),
@@ -87,4 +91,18 @@ fn show(all: &[Found], count: bool) {
     }
     align_numbers(&mut table);
     line(table);
+}
+
+fn show_replicas(all: &[Found]) {
+    let mut table = table();
+    table.set_header(["outbox", "polling replica", "share of recent rows"]);
+    for Found { service, replicas, .. } in all {
+        for replica in replicas {
+            table.add_row([*service, &replica.name, &format!("{:.0} %", replica.share * 100.0)]);
+        }
+    }
+    if !table.is_empty() {
+        align_numbers(&mut table);
+        line(table);
+    }
 }

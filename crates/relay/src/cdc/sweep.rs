@@ -1,15 +1,15 @@
-//! What the log does not say is asked of the table, and published from there by the polling core.
+//! Publishes from the table what the stream cannot send.
 
 use std::{collections::HashSet, time::Duration};
 
-use outbox::Keeper;
+use outbox::{Keeper, Session};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{End, Flow, LOOK, Stream};
 use crate::{
-    driver::{Mode, Setup, failed, part, pauses},
-    turn::{Turn, TurnError},
+    Mode, Setup, Turn, TurnError,
+    publish::{Choice, Strategy},
 };
 
 /// How often the stream is made to move although nothing happens.
@@ -19,6 +19,19 @@ const HELD: Duration = Duration::from_millis(10);
 
 /// How long to poll before the next attempt to start the stream.
 const RETRY_STREAM: Duration = Duration::from_secs(5);
+
+/// Claims every shard of the stream that has work.
+pub(super) struct Sweep;
+
+impl Strategy for Sweep {
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
+        Ok(Session::connect(&setup.options.session(&setup.source)).await?.of_stream())
+    }
+
+    async fn choose(&mut self, session: &mut Session, _truncated: bool) -> Result<Choice, outbox::Error> {
+        Ok(Choice::claim_or_idle(session.poll().await?.shards))
+    }
+}
 
 impl Stream<'_> {
     /// Polls the table for [`RETRY_STREAM`], because `cause` kept the stream from starting.
@@ -32,16 +45,16 @@ impl Stream<'_> {
         if keeper.take_shards().await.is_err() {
             return Err(cause);
         }
-        crate::tell::failed(&source.name, &cause);
+        crate::metrics::failed(&source.name, &cause);
         let error = telemetry::chain(&cause);
         tracing::error!(source = source.name, error, "cannot start the replication stream; polling instead");
         let retry_at = Instant::now() + RETRY_STREAM;
         while Instant::now() < retry_at && !stop.is_cancelled() {
-            let turn = self.sweeper.drain_once().await?;
-            health.ready(part(&source.name));
+            let turn = self.sweeper.iterate().await?;
+            health.ready(self.setup.health_part());
             match turn {
-                Turn::Moved { rows } => self.report.published += rows,
-                Turn::Idle if *mode == Mode::UntilDrained && !self.sweeper.waits().await => {
+                Turn::Moved { rows } => self.tracker.report.published += rows,
+                Turn::Idle if *mode == Mode::UntilDrained && !self.sweeper.has_scheduled_retries().await => {
                     return Ok(End::Drained);
                 }
                 _ => tokio::time::sleep(Duration::from_millis(options.poll_max_ms).min(LOOK)).await,
@@ -64,7 +77,13 @@ impl Stream<'_> {
             flow.beaten = Instant::now();
             flow.producer.tend();
             keeper.beat().await?;
-            self.sweeper.raise_bound().await?;
+            // No claim moves the watermark while the stream is publishing.
+            self.sweeper
+                .with_session(async |_, session| {
+                    session.poll().await?;
+                    Ok(session.save_watermark().await?)
+                })
+                .await?;
         }
         if look.paused || !(look.due || !flow.unswept.is_empty() || look.epochs != flow.epochs) {
             return Ok(true);
@@ -100,7 +119,7 @@ impl Stream<'_> {
             [] => HashSet::new(),
             rows => keeper.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,
         };
-        let (mut waits, mut tried) = (pauses(), false);
+        let mut tried = false;
         loop {
             if stop.is_cancelled() {
                 return Ok(false);
@@ -112,36 +131,32 @@ impl Stream<'_> {
             if look.paused && drains {
                 return Ok(false);
             }
-            let retries = drains && self.sweeper.waits().await;
+            let retries = drains && self.sweeper.has_scheduled_retries().await;
             // With thousands that wait, one is always due: the next look is soon enough.
             if (tried || !look.due) && !retries && !keeper.waits(highest).await? {
                 break;
             }
             tried = true;
-            let pause = match self.sweeper.drain_once().await {
+            let pause = match self.sweeper.iterate().await {
                 Ok(Turn::Moved { rows }) => {
-                    self.report.published += rows;
-                    waits = pauses();
+                    self.tracker.succeeded(rows);
                     continue;
                 }
                 Ok(_) if look.paused => {
-                    self.setup.health.ready(part(&self.setup.source.name));
+                    self.setup.health.ready(self.setup.health_part());
                     LOOK
                 }
                 Ok(_) => HELD,
                 // Another replica may reach it, and publish from the log.
                 Err(error @ TurnError::Kafka(_)) => return Err(error),
-                Err(error) => {
-                    let Setup { source, health, .. } = self.setup;
-                    failed((&source.name, health, false), &error, &mut self.report, &mut waits)
-                }
+                Err(error) => self.tracker.failed(&error, false),
             };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = stop.cancelled() => {}
             }
         }
-        self.setup.health.ready(part(&self.setup.source.name));
+        self.setup.health.ready(self.setup.health_part());
         flow.epochs = epochs;
         flow.unswept.retain(|(row, _)| unseen.contains(&row.id));
         flow.left.extend(flow.unswept.iter().map(|(_, aggregate)| aggregate.clone()));

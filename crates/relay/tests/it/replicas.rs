@@ -108,3 +108,33 @@ async fn workers_that_help_each_other_keep_order() {
     let history = history(&testkit::read(&topic).await);
     assert_eq!((history.ids.len(), history.repeats, history.out_of_order().len()), (60_000, 0, 0));
 }
+
+#[tokio::test]
+async fn replicas_share_a_backlog_on_default_settings() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let (client, shutdown) = (database.client().await, CancellationToken::new());
+    let relays = [(); 3]
+        .map(|()| testkit::start_relay(&database.url, &kafka, Options::default(), Mode::Forever, &shutdown));
+    let shares = async || -> Vec<f64> {
+        outbox::replicas(&client).await.unwrap().iter().map(|replica| replica.share).collect()
+    };
+    until("all replicas", async || (shares().await.len() == 3).then_some(())).await;
+
+    let backlog = format!(
+        "insert into outbox (aggregate_id, topic, payload)
+         select 'a-' || n % 5000, '{topic}', '{{}}' from generate_series(1, 120000) n"
+    );
+    client.batch_execute(&backlog).await.unwrap();
+    let published = "select count(published_at) from outbox";
+    until("the backlog to drain", async || (database.number(published).await == 120_000).then_some(())).await;
+    until("every share to show", async || shares().await.iter().all(|share| *share > 0.1).then_some(()))
+        .await;
+    shutdown.cancel();
+    for relay in relays {
+        assert!(relay.await.unwrap().published > 12_000);
+    }
+    let history = history(&testkit::read(&topic).await);
+    assert_eq!((history.ids.len(), history.out_of_order().len()), (120_000, 0));
+}

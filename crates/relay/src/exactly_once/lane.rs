@@ -1,10 +1,4 @@
-//! Exactly-once delivery: a batch, and the ids of its rows, in one Kafka transaction (`docs/decisions/0016`).
-//!
-//! The lane's keeper sends a batch and a progress record with the rows' ids in one transaction, commits it, and marks
-//! the rows. Whoever begins in the lane, after a crash or an error or on another replica, first fences the one before
-//! by the lane's transactional id, which also has the broker decide what that one had begun; then reads the progress,
-//! which so is complete, and marks what it says was sent; and only then claims. A record is so sent a second time only
-//! if it was never visible.
+//! A lane's Kafka transactions and progress records.
 
 use std::time::Duration;
 
@@ -18,10 +12,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio::time::Instant;
 
-use crate::{
-    options::{Options, Target},
-    turn::TurnError,
-};
+use crate::{Setup, Target, TurnError};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
@@ -31,8 +22,7 @@ const PIECE_BYTES: usize = 4 << 20;
 /// One lane, as its worker sees it.
 pub(crate) struct Lane {
     pub(crate) number: i16,
-    /// This session keeps it.
-    kept: bool,
+    /// The progress topic.
     topic: String,
 }
 
@@ -47,36 +37,19 @@ struct Progress {
 
 impl Lane {
     pub(crate) fn new(number: i16) -> Self {
-        Self { number, kept: false, topic: String::new() }
+        Self { number, topic: String::new() }
     }
 
-    /// A new session keeps nothing yet.
-    pub(crate) fn lost(&mut self) {
-        self.kept = false;
-    }
-
-    /// Whether `session` keeps the lane, from now on if nobody else does.
-    pub(crate) async fn keep(&mut self, session: &mut Session) -> Result<bool, TurnError> {
-        if !self.kept {
-            self.kept = session.keep_lane(self.number).await?;
-        }
-        Ok(self.kept)
-    }
-
-    /// A producer that has fenced the one before, with everything marked that was ever sent in the lane.
-    pub(crate) async fn open(
-        &mut self,
-        session: &mut Session,
-        target: &Target,
-        (options, client_id): (&Options, &str),
-    ) -> Result<Producer, TurnError> {
+    /// Fences the lane's previous producer, marks the rows that it committed, and returns a new producer.
+    pub(crate) async fn open(&mut self, session: &mut Session, setup: &Setup) -> Result<Producer, TurnError> {
+        let Setup { target, options, .. } = setup;
         let timeout = options.connect_timeout();
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);
         let id = format!("brew-relay-{source}-{}", self.number);
         let times = (timeout, options.longest_transaction());
-        let producer = Producer::connect_transactional(&target.kafka, client_id, &id, times).await?;
-        match self.catch_up(session, (&producer, target), (offset, timeout)).await {
+        let producer = Producer::connect_transactional(&target.kafka, &setup.client_id(), &id, times).await?;
+        match self.catch_up(session, &producer, target, offset, timeout).await {
             Ok(0) => Ok(producer),
             Ok(rows) => {
                 tracing::info!(
@@ -97,8 +70,10 @@ impl Lane {
     async fn catch_up(
         &self,
         session: &mut Session,
-        (producer, target): (&Producer, &Target),
-        (mut offset, timeout): (i64, Duration),
+        producer: &Producer,
+        target: &Target,
+        mut offset: i64,
+        timeout: Duration,
     ) -> Result<u64, TurnError> {
         let (topic, declared) = (self.topic.clone(), PROGRESS_PARTITIONS);
         match producer.partitions(&topic) {
@@ -131,23 +106,22 @@ impl Lane {
         }
     }
 
-    /// Ends the transaction in which `outcome` came about: commits it with `sent`, the rows that are in it. Returns the
-    /// lane's new offset. Where the transaction's end is not certain, nothing counts as acknowledged, and the failure
-    /// retires the producer.
-    pub(crate) async fn decide(
+    /// Commits the transaction with a progress record for `sent`, and returns the offset after that record. If the
+    /// commit is not certain, clears the acks in `outcome` and sets its failure.
+    pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,
         sent: Option<Sent>,
         outcome: &mut SendOutcome,
         deadline: Instant,
-    ) -> Option<(i16, i64)> {
+    ) -> Option<i64> {
         let decided = match (&outcome.failure, sent) {
             (Some(failure), _) => Err(failure.clone()),
-            (None, None) => producer.abort(left(deadline)).await.map(|()| None).map_err(unclear),
+            (None, None) => producer.abort(time_left(deadline)).await.map(|()| None).map_err(transient),
             (None, Some(sent)) => self.commit(producer, &sent, deadline).await.map(Some),
         };
         match decided {
-            Ok(offset) => offset.map(|offset| (self.number, offset)),
+            Ok(offset) => offset,
             Err(failure) => {
                 outcome.acks.fill(None);
                 outcome.failure = Some(failure);
@@ -170,13 +144,13 @@ impl Lane {
             payload: value.as_bytes(),
             headers: Headers::default(),
         };
-        let told = producer.send(vec![record], deadline).await;
-        let (Some(Some(ack)), None) = (told.acks.first(), &told.failure) else {
-            return Err(untold(sent, &told));
+        let outcome = producer.send(vec![record], deadline).await;
+        let (Some(Some(ack)), None) = (outcome.acks.first(), &outcome.failure) else {
+            return Err(progress_failure(sent, &outcome));
         };
         let offset = ack.offset + 1;
         fail::fail_point!("relay-progress-acked", |_| std::process::abort());
-        producer.commit(left(deadline)).await.map_err(unclear)?;
+        producer.commit(time_left(deadline)).await.map_err(transient)?;
         Ok(offset)
     }
 
@@ -193,17 +167,16 @@ impl Lane {
     }
 }
 
-fn left(deadline: Instant) -> Duration {
-    // Never nothing: the client takes that for a mistake.
+fn time_left(deadline: Instant) -> Duration {
+    // librdkafka rejects a timeout of zero.
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(100))
 }
 
-/// Why the progress was not taken. Never the fault of the batch's rows, unless they are so many that their ids are too
-/// large a record: then fewer are tried.
-fn untold(sent: &Sent, told: &SendOutcome) -> ProducerFailure {
-    let why = format!("failed to write the progress record: {}", told.why().unwrap_or_default());
-    let too_large = matches!(told.failure, Some(ProducerFailure::BadRecord(_)))
-        || told.refused.iter().any(|(_, reason)| matches!(reason, RefusedReason::TooLarge { .. }));
+/// Classifies a failed progress record. If it is too large, the worker retries with fewer rows.
+fn progress_failure(sent: &Sent, outcome: &SendOutcome) -> ProducerFailure {
+    let why = format!("failed to write the progress record: {}", outcome.why().unwrap_or_default());
+    let too_large = matches!(outcome.failure, Some(ProducerFailure::BadRecord(_)))
+        || outcome.refused.iter().any(|(_, reason)| matches!(reason, RefusedReason::TooLarge { .. }));
     if too_large && sent.ids.len() > 1 {
         ProducerFailure::BadRecord(why)
     } else {
@@ -211,7 +184,7 @@ fn untold(sent: &Sent, told: &SendOutcome) -> ProducerFailure {
     }
 }
 
-fn unclear(error: KafkaError) -> ProducerFailure {
+fn transient(error: KafkaError) -> ProducerFailure {
     ProducerFailure::Transient(telemetry::chain(&error))
 }
 

@@ -1,4 +1,4 @@
-//! What a turn of the relay tells: a span for each record whose trace is sampled, and measurements.
+//! The relay's metrics, and a span for each record whose trace is sampled.
 
 use std::{
     sync::LazyLock,
@@ -25,15 +25,14 @@ static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::rows(&catal
 static WAITS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_WAIT));
 static CLAIMS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_CLAIM));
 
-/// The outcome of nearly all turns.
+/// The most common outcome.
 const MOVED: &str = "moved";
 
-/// Of so many rows of a batch it is measured how long they have waited.
+/// The number of rows per batch whose waiting time is sampled.
 const MEASURED: usize = 100;
 
-/// Tells of one relay's batches. Its instruments are found once: to find them by their attributes at each measurement
-/// is a thirtieth of what a small batch costs.
-pub(crate) struct Teller {
+/// The instruments of one worker. They are bound to their labels once, because that lookup costs 3 % of a small batch.
+pub(crate) struct BatchMetrics {
     source: KeyValue,
     sender: spans::Sender,
     published: BoundCounter<u64>,
@@ -43,13 +42,12 @@ pub(crate) struct Teller {
     claims: BoundHistogram<f64>,
 }
 
-impl Teller {
-    /// For the records that `client_id` sends of `source` to `broker`.
-    pub(crate) fn new(source: &str, client_id: &str, broker: &str) -> Self {
-        let source = KeyValue::new("source", source.to_owned());
+impl BatchMetrics {
+    pub(crate) fn new(setup: &crate::Setup) -> Self {
+        let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
         Self {
-            sender: spans::Sender::new(client_id, broker),
+            sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),
             published: PUBLISHED.bind(label),
             moved: TURNS.bind(&[source.clone(), KeyValue::new("outcome", MOVED)]),
             batches: BATCHES.bind(label),
@@ -108,8 +106,8 @@ impl Teller {
         }
     }
 
-    /// A turn that claimed shards has ended; they were locked for `claimed`.
-    pub(crate) fn turned(&self, turn: &Result<Turn, TurnError>, claimed: Duration) {
+    /// Records a batch whose shards were locked for `claimed`.
+    pub(crate) fn batch_ended(&self, turn: &Result<Turn, TurnError>, claimed: Duration) {
         self.claims.record(claimed.as_secs_f64());
         let (outcome, published) = match turn {
             Ok(Turn::Moved { rows }) => (MOVED, *rows),
@@ -128,13 +126,13 @@ impl Teller {
         }
     }
 
-    /// So many rows are in Kafka.
+    /// Counts acknowledged rows.
     pub(crate) fn published(&self, rows: usize) {
         self.published.add(rows as u64);
     }
 }
 
-/// A turn did not go well.
+/// Counts a failed iteration.
 pub(crate) fn failed(source: &str, error: &TurnError) {
     let reason = match error {
         TurnError::Outbox(_) => "outbox",
@@ -146,7 +144,7 @@ pub(crate) fn failed(source: &str, error: &TurnError) {
     FAILURES.add(1, &[KeyValue::new("source", source.to_owned()), KeyValue::new("reason", reason)]);
 }
 
-/// So many rows were parked.
+/// Counts parked rows.
 pub(crate) fn parked(source: &str, rows: usize) {
     PARKED.add(rows as u64, &[KeyValue::new("source", source.to_owned())]);
 }

@@ -1,5 +1,4 @@
-//! Rows that cannot be sent: which of them wait for another try, and which are parked until a person decides. Only a
-//! row's own fault counts; whatever ails the broker or the network leaves it as it is.
+//! Decides whether a rejected row is retried or parked. A broker or network failure rejects no row.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,21 +11,20 @@ use tokio::time::Instant;
 
 use crate::options::Options;
 
-/// Shortest and longest pause before a row is tried again whose topic is not there, or whose partition takes no writes.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// The delay doubles between these limits for a row whose topic is missing or whose partition refuses writes.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// For so long it is remembered what the broker has refused.
+/// How long a deferred rejection stays valid.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
-/// Rows that the broker has refused while an earlier one of their aggregate was not in Kafka yet. Set aside then, such
-/// a row would have the earlier one wait behind it. So it is left out of the next batch, and set aside after the
-/// earlier one is sent.
+/// Rows that the broker rejected while an earlier row of their aggregate was still unsent. Parking such a row at once
+/// would block the earlier one. The next batch therefore skips it, and parks it once the earlier row is acknowledged.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals(HashMap<i64, (String, Instant)>);
+pub(crate) struct DeferredRejections(HashMap<i64, (String, Instant)>);
 
-impl Refusals {
-    /// What of `rows` is not to be sent, by its position.
+impl DeferredRejections {
+    /// The positions in `rows` that must not be sent again, with the reason.
     pub(crate) fn among(&self, rows: &[PendingRow<'_>]) -> BTreeMap<usize, RefusedReason> {
         if self.0.is_empty() {
             return BTreeMap::new();
@@ -38,9 +36,8 @@ impl Refusals {
         known.collect()
     }
 
-    /// Takes those refusals out of `outcome` whose rows have an earlier one of their aggregate before them that was not
-    /// acknowledged. Returns whether the broker has refused one that was not known.
-    pub(crate) fn hold_back(&mut self, rows: &[PendingRow<'_>], outcome: &mut SendOutcome) -> bool {
+    /// Moves the rejections that must be deferred out of `outcome`. Returns whether the broker named a new invalid row.
+    pub(crate) fn defer(&mut self, rows: &[PendingRow<'_>], outcome: &mut SendOutcome) -> bool {
         if outcome.refused.is_empty() {
             return false;
         }
@@ -69,66 +66,67 @@ impl Refusals {
     }
 }
 
-/// Positions with reasons.
+/// Positions in the batch, as [`outbox::Settlement`] takes them.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Aside {
+pub(crate) struct Rejections {
     pub(crate) waiting: Vec<(usize, String, Duration)>,
     pub(crate) parked: Vec<(usize, String)>,
 }
 
-/// Sorts out what the broker or the client has refused, and says so in the log.
-pub(crate) fn set_aside(
+/// Sorts the rejected rows of a batch into retries and rows to park, and logs them.
+pub(crate) fn classify(
     source: &str,
     rows: &[PendingRow<'_>],
     outcome: &SendOutcome,
     options: &Options,
-) -> Aside {
-    let mut aside = Aside::default();
+) -> Rejections {
+    let mut rejections = Rejections::default();
     for (position, reason) in &outcome.refused {
         let Some(row) = rows.get(*position) else { continue };
         match reason {
             RefusedReason::TooLarge { .. } | RefusedReason::TopicName | RefusedReason::Rejected(_) => {
-                aside.parked.push((*position, reason.to_string()))
+                rejections.parked.push((*position, reason.to_string()))
             }
-            RefusedReason::UnknownTopic => unknown_topic(*position, row, options, &mut aside),
+            RefusedReason::UnknownTopic => unknown_topic(*position, row, options, &mut rejections),
             RefusedReason::PartitionAway(_) => {
-                aside.waiting.push((*position, reason.to_string(), pause(row)))
+                rejections.waiting.push((*position, reason.to_string(), retry_delay(row)))
             }
             // Nothing is wrong with the row.
             RefusedReason::QueueFull => {}
         }
     }
-    tell(source, rows, &aside, options.parked_aggregates_wait);
-    aside
+    crate::metrics::parked(source, rejections.parked.len());
+    log(source, rows, &rejections, options.parked_aggregates_wait);
+    rejections
 }
 
-fn unknown_topic(position: usize, row: &PendingRow<'_>, options: &Options, aside: &mut Aside) {
+fn unknown_topic(position: usize, row: &PendingRow<'_>, options: &Options, rejections: &mut Rejections) {
     let waits = format!("topic {} is unknown to the broker", row.topic);
-    // What it waited for before says nothing of the topic, nor does a time in which nobody has asked.
+    // Count only the time in which this reason held and a publisher was retrying.
     let age = row.blocked.filter(|blocked| blocked.reason == waits).map_or(Duration::ZERO, |blocked| {
-        blocked.age.min(LONGEST_PAUSE * u32::try_from(blocked.attempts).unwrap_or_default())
+        blocked.age.min(MAX_RETRY_DELAY * u32::try_from(blocked.attempts).unwrap_or_default())
     });
     if age >= Duration::from_millis(options.unknown_topic_grace_ms) {
         let reason = format!("topic {} was unknown to the broker for {} s", row.topic, age.as_secs());
-        aside.parked.push((position, reason));
+        rejections.parked.push((position, reason));
     } else {
-        aside.waiting.push((position, waits, pause(row)));
+        rejections.waiting.push((position, waits, retry_delay(row)));
     }
 }
 
 /// Doubles with each try.
-fn pause(row: &PendingRow<'_>) -> Duration {
+fn retry_delay(row: &PendingRow<'_>) -> Duration {
     let attempts = row.blocked.map_or(0, |blocked| blocked.attempts);
     let doublings = u32::try_from(attempts.clamp(0, 10)).unwrap_or_default();
-    (FIRST_PAUSE * 2_u32.pow(doublings)).min(LONGEST_PAUSE)
+    (MIN_RETRY_DELAY * 2_u32.pow(doublings)).min(MAX_RETRY_DELAY)
 }
 
-fn tell(source: &str, rows: &[PendingRow<'_>], aside: &Aside, aggregate_waits: bool) {
-    // One line for all: where a partition is away, thousands may wait.
-    if let Some((position, reason, pause)) = aside.waiting.first()
+fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate_waits: bool) {
+    // One line covers all retries, because there may be thousands.
+    if let Some((position, reason, pause)) = rejections.waiting.first()
         && let Some(PendingRow { id, aggregate_id, .. }) = rows.get(*position)
     {
-        let others = aside.waiting.len() - 1;
+        let others = rejections.waiting.len() - 1;
         tracing::warn!(
             source,
             outbox_id = id,
@@ -139,7 +137,7 @@ fn tell(source: &str, rows: &[PendingRow<'_>], aside: &Aside, aggregate_waits: b
             "row cannot be sent yet; it will be retried"
         );
     }
-    for (position, reason) in &aside.parked {
+    for (position, reason) in &rejections.parked {
         let Some(row) = rows.get(*position) else { continue };
         tracing::error!(
             source,

@@ -1,8 +1,9 @@
-//! The CDC driver: one replica reads the database's log and publishes, the others stand by (`docs/decisions/0017`).
+//! Change data capture: one replica reads the WAL and publishes, and the others stand by (`docs/design/cdc.md`).
 //!
-//! It holds no retry of its own. Whatever cannot be sent stays pending in the table, where the polling core finds it:
-//! at the start, after a failure, and whenever an aggregate waits behind a row that cannot be sent.
+//! The stream retries nothing. A row that it cannot send stays pending, and a **sweep** publishes it from the table with the
+//! ordinary publish loop. Sweeps run at the start, after a failure, and while an aggregate is blocked.
 
+mod marker;
 mod sweep;
 
 use std::{
@@ -10,22 +11,21 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use messaging::{Avoided, Producer, SendOutcome};
+use messaging::{Avoided, Producer};
 use outbox::{Batch, Begin, Begun, Change, Changes, Keeper, Mark, Marks, PendingRow};
-use runtime::fault::{CrashPoint, crash_if_armed};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    driver::{Mode, Report, Setup, failed, part, pauses},
+    Mode, Options, Report, Setup, TurnError,
     gauges::StreamGauges,
-    marker::Marker,
-    options::Options,
+    metrics::BatchMetrics,
+    publish::{self, Worker, refresh_unknown_topics},
     records::record,
-    tell::Teller,
-    turn::{Published, TurnError},
-    worker::{Worker, ask_for_unknown},
+    tracker::Tracker,
 };
+use marker::Marker;
+use sweep::Sweep;
 
 /// When to ask again who reads the log.
 const STANDBY: Duration = Duration::from_secs(1);
@@ -51,33 +51,31 @@ enum End {
 }
 
 /// Publishes from the log until `stop`, or until nothing is pending.
-pub(crate) async fn work(setup: &Setup, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     let options = Options { max_shards: 64, ..setup.options.clone() };
-    let target = setup.target.clone();
     let mut stream = Stream {
         setup,
-        sweeper: Worker::of_stream(setup.source.clone(), target, options, setup.observer.clone()),
+        sweeper: Worker::new(Setup { options, ..setup.clone() }, Sweep),
         gauges: StreamGauges::new(&setup.source.name),
         keeper: None,
         avoided: Avoided::default(),
         begin: first(setup.mode),
         refused: None,
-        report: Report::default(),
+        tracker: Tracker::new(setup),
     };
-    let mut waits = pauses();
     while !stop.is_cancelled() {
         let pause = match stream.go(stop).await {
             Ok(End::Stopped | End::Drained) => break,
             Ok(End::Polled) => Duration::ZERO,
             Ok(End::Standby) => {
-                waits = pauses();
+                stream.tracker.reset_delay();
                 STANDBY
             }
             Err(error) => {
                 if matches!(error, TurnError::Send { acknowledged: 1.., .. }) {
-                    waits = pauses();
+                    stream.tracker.reset_delay();
                 }
-                failed((&setup.source.name, &setup.health, true), &error, &mut stream.report, &mut waits)
+                stream.tracker.failed(&error, true)
             }
         };
         stream.gauges.stands_by();
@@ -87,7 +85,7 @@ pub(crate) async fn work(setup: &Setup, stop: &CancellationToken) -> Report {
         }
     }
     stream.sweeper.close().await;
-    stream.report
+    stream.tracker.report
 }
 
 /// Who is to end when nothing is pending looks at the table.
@@ -97,7 +95,7 @@ fn first(mode: Mode) -> Begin {
 
 struct Stream<'s> {
     setup: &'s Setup,
-    sweeper: Worker,
+    sweeper: Worker<Sweep>,
     gauges: StreamGauges,
     /// One that stands by.
     keeper: Option<Keeper>,
@@ -106,14 +104,14 @@ struct Stream<'s> {
     begin: Begin,
     /// From where the log was read the last time that the server refused to go on.
     refused: Option<u64>,
-    report: Report,
+    tracker: Tracker<'s>,
 }
 
 /// What the keeper knows of the stream that it reads.
 struct Flow {
     changes: Changes,
     producer: Producer,
-    teller: Teller,
+    metrics: BatchMetrics,
     marker: Marker,
     /// Aggregates that wait behind a row that cannot be sent, which the table decides.
     left: HashSet<String>,
@@ -133,7 +131,7 @@ struct Flow {
     first: bool,
     committed_at: Option<time::OffsetDateTime>,
     beaten: Instant,
-    topics_asked: Instant,
+    topics_refreshed_at: Instant,
     paused: bool,
 }
 
@@ -145,7 +143,7 @@ impl Stream<'_> {
             None => Keeper::connect(&session).await?,
         };
         if !keeper.keep().await? {
-            self.setup.health.ready(part(&self.setup.source.name));
+            self.setup.health.ready(self.setup.health_part());
             self.begin = first(self.setup.mode);
             let drained = self.setup.mode == Mode::UntilDrained
                 && (keeper.look().await?.paused || !keeper.waits(i64::MAX).await?);
@@ -190,21 +188,21 @@ impl Stream<'_> {
     }
 
     async fn open(&self, begun: Begun, session: &outbox::SessionOptions) -> Result<Flow, TurnError> {
-        let Setup { source, target, options, .. } = self.setup;
-        let client_id = format!("brew-relay-{}", source.name);
-        let mut producer = Producer::connect(&target.kafka, &client_id, options.connect_timeout()).await?;
+        let Setup { target, options, .. } = self.setup;
+        let mut producer =
+            Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
         target.check(|topic| producer.partitions(topic))?;
         producer.avoid(self.avoided.clone());
         let Begun { changes, swept, epochs, .. } = begun;
         let reached = changes.confirmed();
         let marker = Marker::start(Marks::connect(session).await?, reached);
-        let teller = Teller::new(&source.name, &client_id, target.kafka.first_broker());
+        let metrics = BatchMetrics::new(self.setup);
         let (left, beaten) = (HashSet::new(), Instant::now());
         let (first, paused, unswept) = (true, false, Vec::new());
         Ok(Flow {
             changes,
             producer,
-            teller,
+            metrics,
             marker,
             left,
             unswept,
@@ -216,7 +214,7 @@ impl Stream<'_> {
             first,
             committed_at: None,
             beaten,
-            topics_asked: beaten,
+            topics_refreshed_at: beaten,
             paused,
         })
     }
@@ -245,7 +243,7 @@ impl Stream<'_> {
         if self.setup.mode == Mode::UntilDrained {
             return Ok(End::Drained);
         }
-        self.setup.health.ready(part(&self.setup.source.name));
+        self.setup.health.ready(self.setup.health_part());
         // Before anything newer is sent: somebody may have set an aggregate free while no publisher ran.
         if !self.look(keeper, flow, stop).await? {
             return Ok(End::Stopped);
@@ -312,15 +310,13 @@ impl Stream<'_> {
             outcome = producer.send(records, deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},
         };
-        ask_for_unknown(producer, &outcome, &mut flow.topics_asked, options.connect_timeout()).await;
-        let marks = self.acknowledged(changes, &outcome);
-        fail::fail_point!("relay-all-acked", |_| std::process::abort());
-        crash_if_armed(CrashPoint::AfterAckBeforeMark, || {
-            format!("{} record(s) are in Kafka, no row is marked", marks.len())
-        });
-        flow.teller.sent(&rows, &outcome, began);
-        flow.teller.published(marks.len());
-        self.report.published += marks.len();
+        refresh_unknown_topics(producer, &outcome, &mut flow.topics_refreshed_at, options.connect_timeout())
+            .await;
+        let positions = publish::acknowledged(self.setup, &rows, &outcome);
+        let marks: Vec<Mark> = positions.into_iter().map(|position| Mark::from(&changes[position])).collect();
+        flow.metrics.sent(&rows, &outcome, began);
+        flow.metrics.published(marks.len());
+        self.tracker.report.published += marks.len();
         for (change, ack) in changes.iter().zip(&outcome.acks) {
             if ack.is_none() {
                 flow.left.insert(change.aggregate_id().to_owned());
@@ -334,24 +330,10 @@ impl Stream<'_> {
         match outcome.failure {
             // Counted already.
             Some(failure) => {
-                self.report.published -= acknowledged;
+                self.tracker.report.published -= acknowledged;
                 Err(TurnError::Send { acknowledged, failure })
             }
             None => Ok(()),
         }
-    }
-
-    fn acknowledged(&self, changes: &[Change], outcome: &SendOutcome) -> Vec<Mark> {
-        let mut marks = Vec::with_capacity(changes.len());
-        for (change, ack) in changes.iter().zip(&outcome.acks) {
-            let Some(ack) = *ack else { continue };
-            marks.push(Mark::from(change));
-            if let Some(observer) = &self.setup.observer {
-                let row = change.row();
-                let (aggregate_id, topic) = (row.aggregate_id, row.topic);
-                observer(&Published { outbox_id: row.id, aggregate_id, topic, ack });
-            }
-        }
-        marks
     }
 }

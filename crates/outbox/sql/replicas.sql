@@ -1,0 +1,5 @@
+-- The live replicas, in an order on which they all agree.
+select id, name, coalesce(recent_rows / nullif(sum(recent_rows) over (), 0), 0)::float8 as share
+  from outbox_replicas
+ where seen_at > clock_timestamp() - interval '10 seconds'
+ order by id

@@ -1,0 +1,77 @@
+//! Exactly-once delivery: each batch is one Kafka transaction (`docs/design/exactly-once.md`).
+//!
+//! A **lane** is a quarter of the shards with its own transactional id. One worker of one replica owns it at a time.
+//! Each transaction also contains a **progress record** with the ids of its rows.
+//!
+//! A new producer first fences its predecessor, which makes the broker commit or abort any open transaction. It then
+//! reads the progress records, marks their rows, and only then claims. A row is therefore sent again only if it never
+//! became visible.
+
+mod lane;
+
+use messaging::{Producer, SendOutcome};
+use outbox::{Claim, LANES, SHARDS, Session, lane_of};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Error, Report, Setup, Turn, TurnError,
+    publish::{self, Batch, Choice, Strategy, Worker},
+};
+use lane::Lane;
+
+/// Runs one worker per lane until `stop`, or until the outbox is drained if the setup asks for that.
+pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
+    let worker = |number| Worker::new(setup.clone(), ExactlyOnce { lane: Lane::new(number), owned: false });
+    publish::join((0..LANES).map(|number| worker(number).run(stop.clone())).collect()).await
+}
+
+struct ExactlyOnce {
+    lane: Lane,
+    /// The session holds the lane's advisory lock.
+    owned: bool,
+}
+
+impl Strategy for ExactlyOnce {
+    const EXCLUSIVE: bool = true;
+
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
+        self.owned = false;
+        Session::connect(&setup.options.direct_session(&setup.source)).await
+    }
+
+    async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error> {
+        let mut shards = if truncated { (0..SHARDS).collect() } else { session.poll().await?.shards };
+        shards.retain(|shard| lane_of(*shard) == self.lane.number);
+        if shards.is_empty() {
+            return Ok(Choice::Skip(Turn::Idle));
+        }
+        self.owned = self.owned || session.keep_lane(self.lane.number).await?;
+        Ok(if self.owned { Choice::Claim(shards) } else { Choice::Skip(Turn::Standby) })
+    }
+
+    async fn connect_producer(
+        &mut self,
+        setup: &Setup,
+        session: &mut Session,
+    ) -> Result<Producer, TurnError> {
+        self.lane.open(session, setup).await
+    }
+
+    async fn produce(
+        &self,
+        producer: &mut Producer,
+        claim: &Claim<'_>,
+        batch: Batch<'_>,
+    ) -> Result<SendOutcome, TurnError> {
+        let deadline = batch.deadline;
+        producer.begin().await?;
+        let mut outcome = batch.send(producer).await;
+        let acknowledged: Vec<usize> =
+            (0..outcome.acks.len()).filter(|position| outcome.acks[*position].is_some()).collect();
+        let sent = claim.sent(&acknowledged)?;
+        if let Some(offset) = self.lane.end_transaction(producer, sent, &mut outcome, deadline).await {
+            claim.record_progress(self.lane.number, offset).await?;
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,142 @@
+//! A worker's producer, and the batch size and deadline that suit the broker at the moment.
+
+use std::time::Duration;
+
+use messaging::{Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome};
+use tokio::time::Instant;
+
+use crate::{Options, Target, TurnError};
+
+const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// The broker rejects a whole request for one invalid record. To find that record, records go one by one for this long.
+const ISOLATION_TIME: Duration = Duration::from_secs(10);
+/// The batch size during that time.
+const ISOLATION_ROWS: usize = 500;
+
+pub(super) struct KafkaLink {
+    options: Options,
+    /// Taken out during a batch, so that a cancelled send never shares its producer with the next one.
+    producer: Option<Producer>,
+    /// Partitions that refused writes, remembered for the next producer.
+    avoided: Avoided,
+    topics_refreshed_at: Instant,
+    max_rows: usize,
+    deadline_ms: u64,
+    isolate_until: Option<Instant>,
+}
+
+impl KafkaLink {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            options: options.clone(),
+            producer: None,
+            avoided: Avoided::default(),
+            topics_refreshed_at: Instant::now(),
+            max_rows: options.batch_size,
+            deadline_ms: options.send_deadline_ms,
+            isolate_until: None,
+        }
+    }
+
+    /// Takes the producer for one batch. Awaits `connect` only if there is none.
+    pub(super) async fn take_producer(
+        &mut self,
+        target: &Target,
+        connect: impl Future<Output = Result<Producer, TurnError>>,
+    ) -> Result<Producer, TurnError> {
+        fail::fail_point!("relay-connect", |_| Err(
+            messaging::Error::BrokerAway("a fail point".to_owned()).into()
+        ));
+        let mut producer = match self.producer.take() {
+            Some(producer) => producer,
+            None => {
+                self.topics_refreshed_at = Instant::now();
+                let mut producer = connect.await?;
+                producer.avoid(std::mem::take(&mut self.avoided));
+                producer
+            }
+        };
+        if let Err(error) = target.check(|topic| producer.partitions(topic)) {
+            producer.retire().await;
+            return Err(error.into());
+        }
+        self.isolate_until.take_if(|until| *until <= Instant::now());
+        producer.send_one_by_one(self.isolate_until.is_some());
+        Ok(producer)
+    }
+
+    pub(super) fn put_back(&mut self, producer: Producer) {
+        self.producer = Some(producer);
+    }
+
+    pub(super) fn max_rows(&self) -> usize {
+        if self.isolate_until.is_some() { self.max_rows.min(ISOLATION_ROWS) } else { self.max_rows }
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.deadline_ms)
+    }
+
+    /// Ends a batch. After any failure the producer is closed, so that nothing can overtake the failed records.
+    pub(super) async fn adapt(
+        &mut self,
+        mut producer: Producer,
+        outcome: &SendOutcome,
+        found_invalid_row: bool,
+    ) {
+        let Some(failure) = &outcome.failure else {
+            self.max_rows = (self.max_rows * 2).min(self.options.batch_size);
+            self.deadline_ms = self.options.send_deadline_ms;
+            refresh_unknown_topics(
+                &mut producer,
+                outcome,
+                &mut self.topics_refreshed_at,
+                self.options.connect_timeout(),
+            )
+            .await;
+            return self.put_back(producer);
+        };
+        self.avoided = producer.avoided();
+        producer.retire().await;
+        match failure {
+            ProducerFailure::Deadline => {
+                self.max_rows = (self.max_rows / 2).max(1);
+                self.deadline_ms = (self.deadline_ms * 2).min(self.options.send_deadline_cap_ms);
+            }
+            ProducerFailure::BadRecord(_) => {
+                self.isolate_until = (!found_invalid_row).then(|| Instant::now() + ISOLATION_TIME)
+            }
+            _ => {}
+        }
+    }
+
+    /// Connection events pile up in an idle producer unless it is polled.
+    pub(super) fn drain_events(&self) {
+        if let Some(producer) = &self.producer {
+            producer.tend();
+        }
+    }
+
+    pub(super) async fn close(&mut self) {
+        if let Some(producer) = self.producer.take() {
+            producer.retire().await;
+        }
+    }
+}
+
+/// Refreshes the topic metadata if a row named an unknown topic, at most once per [`TOPIC_REFRESH_INTERVAL`].
+pub(crate) async fn refresh_unknown_topics(
+    producer: &mut Producer,
+    outcome: &SendOutcome,
+    refreshed_at: &mut Instant,
+    timeout: Duration,
+) {
+    let unknown = outcome.refused.iter().any(|(_, why)| *why == RefusedReason::UnknownTopic);
+    if !unknown || refreshed_at.elapsed() < TOPIC_REFRESH_INTERVAL {
+        return;
+    }
+    *refreshed_at = Instant::now();
+    if let Err(error) = producer.refresh_topics(timeout).await {
+        tracing::warn!(%error, "failed to refresh topic metadata");
+    }
+}

@@ -1,0 +1,272 @@
+//! The publish loop: lock shards, fetch, produce, mark, commit.
+//!
+//! A **worker** has one Postgres session and one Kafka producer, and handles one batch at a time. Its [`Strategy`] only
+//! chooses which shards to try. Order does not depend on that choice: a shard's lock is held from the fetch to the
+//! commit, so its next batch cannot start before the previous one is settled.
+
+mod link;
+mod rejections;
+mod strategy;
+
+use std::time::{Duration, SystemTime};
+
+use messaging::{Producer, ProducerFailure};
+use outbox::{SHARDS, Session, Settlement};
+use runtime::fault::{CrashPoint, crash_if_armed};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Error, Mode, Report, Setup, Turn, TurnError, metrics::BatchMetrics, tracker::Tracker};
+use link::KafkaLink;
+pub(crate) use link::refresh_unknown_topics;
+use rejections::{DeferredRejections, Rejections};
+pub(crate) use strategy::{Batch, Choice, Strategy};
+
+const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
+/// The wait after [`Turn::Elsewhere`]. A row may have reached a shard after its holder's fetch.
+const CONTENDED_WAIT: Duration = Duration::from_millis(10);
+/// The wait after [`Turn::Standby`].
+const STANDBY_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Worker<S> {
+    setup: Setup,
+    strategy: S,
+    /// Taken out during an iteration, so that a database error or a cancellation closes it.
+    session: Option<Session>,
+    kafka: KafkaLink,
+    deferred: DeferredRejections,
+    metrics: BatchMetrics,
+    /// The shard from which the next claim starts locking.
+    next_shard: i16,
+    /// The last fetch reached its limit, so more rows are waiting.
+    truncated: bool,
+    watermark_saved_at: Instant,
+}
+
+impl<S: Strategy> Worker<S> {
+    /// The worker connects in its first iteration.
+    pub(crate) fn new(setup: Setup, strategy: S) -> Self {
+        Self {
+            strategy,
+            session: None,
+            kafka: KafkaLink::new(&setup.options),
+            deferred: DeferredRejections::default(),
+            metrics: BatchMetrics::new(&setup),
+            next_shard: 0,
+            truncated: false,
+            watermark_saved_at: Instant::now(),
+            setup,
+        }
+    }
+
+    /// Publishes one batch from `shards`.
+    async fn publish_batch(
+        &mut self,
+        session: &mut Session,
+        mut producer: Producer,
+        shards: &[i16],
+    ) -> Result<Turn, TurnError> {
+        let Setup { source, options, .. } = &self.setup;
+
+        // 1. Lock shards. With more shards than rows, one failing row could fill every batch.
+        let max_rows = self.kafka.max_rows();
+        let mut claim =
+            session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;
+        self.next_shard = (claim.last_shard().unwrap_or(self.next_shard) + 1) % SHARDS;
+
+        // 2. Fetch.
+        claim.fetch(max_rows as i64).await?;
+        fail::fail_point!("relay-claimed", |_| std::process::abort());
+        self.truncated = claim.is_truncated();
+        self.strategy.claimed(&claim);
+        let updates_blocks = claim.updates_blocks();
+        if claim.is_empty() {
+            self.kafka.put_back(producer);
+            let otherwise = if claim.is_idle() { Turn::Idle } else { Turn::Elsewhere };
+            claim.settle(Settlement::default()).await?;
+            return Ok(if updates_blocks { Turn::Moved { rows: 0 } } else { otherwise });
+        }
+        let rows = claim.rows()?;
+
+        // 3. Produce, and wait for the acks.
+        let started = SystemTime::now();
+        let batch = Batch { rows: &rows, skip: self.deferred.among(&rows), deadline: self.kafka.deadline() };
+        let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
+        let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
+        let acknowledged = acknowledged(&self.setup, &rows, &outcome);
+        self.metrics.sent(&rows, &outcome, started);
+
+        // 4. Mark, and 5. commit. A crash before the commit makes the next holder send these rows again.
+        let Rejections { waiting, parked } = rejections::classify(&source.name, &rows, &outcome, options);
+        let settlement = Settlement {
+            acknowledged: &acknowledged,
+            waiting: &waiting,
+            parked: &parked,
+            pass_parked: !options.parked_aggregates_wait,
+            ..Settlement::default()
+        };
+        let settled = claim.settle(settlement).await;
+        self.kafka.adapt(producer, &outcome, found_invalid_row).await;
+        let (marked, acknowledged) = (settled?, acknowledged.len());
+        fail::fail_point!("relay-committed", |_| std::process::abort());
+        if marked < acknowledged as u64 {
+            tracing::warn!(marked, acknowledged, "some acknowledged rows had already been marked");
+        }
+
+        match outcome.failure {
+            // The invalid row is known now, so the other rows can be retried at once.
+            Some(ProducerFailure::BadRecord(_)) if found_invalid_row => {
+                Ok(Turn::Moved { rows: acknowledged })
+            }
+            Some(failure) => Err(TurnError::Send { acknowledged, failure }),
+            None if acknowledged + waiting.len() + parked.len() == 0 && !updates_blocks => Ok(Turn::Held),
+            None => Ok(Turn::Moved { rows: acknowledged }),
+        }
+    }
+
+    /// One iteration: chooses shards and publishes a batch from them.
+    pub(crate) async fn iterate(&mut self) -> Result<Turn, TurnError> {
+        let result = self
+            .with_session(async |worker, session| {
+                if worker.watermark_saved_at.elapsed() > SAVE_WATERMARK_INTERVAL {
+                    worker.watermark_saved_at = Instant::now();
+                    session.save_watermark().await?;
+                    worker.kafka.drain_events();
+                }
+                let shards =
+                    match worker.strategy.choose(session, std::mem::take(&mut worker.truncated)).await? {
+                        Choice::Claim(shards) => shards,
+                        Choice::Skip(turn) => return Ok(turn),
+                    };
+                // Connect first, so that a worker that cannot reach Kafka locks nothing.
+                let connect = worker.strategy.connect_producer(&worker.setup, session);
+                let producer = worker.kafka.take_producer(&worker.setup.target, connect).await?;
+                let started = Instant::now();
+                let result = worker.publish_batch(session, producer, &shards).await;
+                worker.metrics.batch_ended(&result, started.elapsed());
+                result
+            })
+            .await;
+        self.strategy.finished(&result);
+        result
+    }
+
+    /// Iterates until `stop`, or until the outbox is drained if the setup asks for that.
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> Report {
+        let setup = self.setup.clone();
+        let [gather, poll_min, poll_max] =
+            [setup.options.gather_ms, setup.options.poll_min_ms, setup.options.poll_max_ms]
+                .map(Duration::from_millis);
+        let (mut tracker, mut wake_ups, mut poll_interval) =
+            (Tracker::new(&setup), setup.wake.subscribe(), poll_min);
+
+        while stop.run_until_cancelled(self.strategy.wait_until_needed()).await == Some(true) {
+            wake_ups.mark_unchanged();
+            let started = Instant::now();
+            let result = self.iterate().await.inspect(|turn| tracker.succeeded(turn.published()));
+            let wait = match &result {
+                Ok(Turn::Idle) if setup.mode == Mode::UntilDrained && !self.has_scheduled_retries().await => {
+                    break;
+                }
+                Ok(Turn::Idle | Turn::Held) => {
+                    let next = (poll_interval * 2).min(poll_max);
+                    std::mem::replace(&mut poll_interval, next)
+                }
+                Ok(Turn::Moved { .. }) => {
+                    poll_interval = poll_min;
+                    // Let a few rows gather, unless more are waiting already.
+                    if self.truncated { Duration::ZERO } else { gather.saturating_sub(started.elapsed()) }
+                }
+                Ok(Turn::Elsewhere) => CONTENDED_WAIT,
+                Ok(Turn::Standby) => STANDBY_WAIT,
+                Err(error) => tracker.failed(error, S::EXCLUSIVE),
+            };
+            if !wait.is_zero() {
+                let waits_for_rows = matches!(result, Ok(Turn::Idle | Turn::Held | Turn::Elsewhere));
+                tokio::select! {
+                    () = sleep(wait) => {}
+                    Ok(()) = wake_ups.changed(), if waits_for_rows => poll_interval = poll_min,
+                    () = stop.cancelled() => {}
+                }
+            }
+        }
+        self.close().await;
+        tracker.report
+    }
+
+    /// Runs `work` with a connected session, and keeps the session unless it has become unusable.
+    pub(crate) async fn with_session<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Self, &mut Session) -> Result<T, TurnError>,
+    ) -> Result<T, TurnError> {
+        let limit = self.setup.options.longest_turn();
+        let connected = async {
+            let mut session = match self.session.take() {
+                Some(session) => session,
+                None => {
+                    if S::EXCLUSIVE {
+                        self.kafka.close().await;
+                    }
+                    self.strategy.connect_session(&self.setup).await?
+                }
+            };
+            let result = work(self, &mut session).await;
+            match result {
+                Err(TurnError::Outbox(_)) => {}
+                Err(TurnError::Kafka(_) | TurnError::Progress { .. }) if S::EXCLUSIVE => {}
+                _ => self.session = Some(session),
+            }
+            result
+        };
+        // A pooler answers TCP keepalives for a server that has vanished.
+        timeout(limit, connected).await.unwrap_or(Err(outbox::Error::Silent(limit).into()))
+    }
+
+    /// False also if the database cannot be reached.
+    pub(crate) async fn has_scheduled_retries(&self) -> bool {
+        let Some(session) = &self.session else { return false };
+        session.has_scheduled_retries().await.unwrap_or(false)
+    }
+
+    pub(crate) async fn close(mut self) {
+        self.kafka.close().await;
+    }
+}
+
+/// Reports the acknowledged rows to the observer and returns their positions. The lab's publisher crashes here.
+pub(crate) fn acknowledged(
+    setup: &Setup,
+    rows: &[outbox::PendingRow<'_>],
+    outcome: &messaging::SendOutcome,
+) -> Vec<usize> {
+    let mut positions = Vec::with_capacity(rows.len());
+    for (position, (row, ack)) in rows.iter().zip(&outcome.acks).enumerate() {
+        let Some(ack) = *ack else { continue };
+        positions.push(position);
+        if let Some(observer) = &setup.observer {
+            observer(&crate::Published {
+                outbox_id: row.id,
+                aggregate_id: row.aggregate_id,
+                topic: row.topic,
+                ack,
+            });
+        }
+    }
+    fail::fail_point!("relay-all-acked", |_| std::process::abort());
+    crash_if_armed(CrashPoint::AfterAckBeforeMark, || {
+        format!("{} record(s) are in Kafka, no row is marked", positions.len())
+    });
+    positions
+}
+
+/// Waits for all workers and adds up their reports. If one panics, the others are aborted.
+pub(crate) async fn join(mut workers: JoinSet<Report>) -> Result<Report, Error> {
+    let mut total = Report::default();
+    while let Some(report) = workers.join_next().await {
+        total.add(report?);
+    }
+    Ok(total)
+}

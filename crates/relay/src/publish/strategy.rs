@@ -1,0 +1,77 @@
+//! The parts of the publish loop that a mode supplies.
+
+use std::collections::BTreeMap;
+
+use messaging::{Producer, RefusedReason, SendOutcome};
+use outbox::{Claim, PendingRow, Session};
+use tokio::time::Instant;
+
+use crate::{Setup, Turn, TurnError, records::record};
+
+/// What a worker does in this iteration.
+pub(crate) enum Choice {
+    /// Try to lock these shards.
+    Claim(Vec<i16>),
+    /// Lock nothing, and end with this result.
+    Skip(Turn),
+}
+
+impl Choice {
+    pub(crate) fn claim_or_idle(shards: Vec<i16>) -> Self {
+        if shards.is_empty() { Self::Skip(Turn::Idle) } else { Self::Claim(shards) }
+    }
+}
+
+/// Rows on their way to Kafka.
+pub(crate) struct Batch<'a> {
+    pub(crate) rows: &'a [PendingRow<'a>],
+    /// Positions that the broker has already rejected. Neither they nor later rows of their aggregates are sent.
+    pub(crate) skip: BTreeMap<usize, RefusedReason>,
+    pub(crate) deadline: Instant,
+}
+
+impl Batch<'_> {
+    pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
+        producer.send_but(self.skip, self.rows.iter().map(record).collect(), self.deadline).await
+    }
+}
+
+/// The methods are listed in the order in which an iteration calls them.
+pub(crate) trait Strategy {
+    /// Whether the session holds a lock between batches. Session and producer are then replaced together, so that another
+    /// replica can take over when Kafka is unreachable from this one.
+    const EXCLUSIVE: bool = false;
+
+    /// Delays the iteration while other workers are enough. Returns false to stop this worker.
+    async fn wait_until_needed(&mut self) -> bool {
+        true
+    }
+
+    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error>;
+
+    /// `truncated` is true if the previous iteration left rows behind in its shards.
+    async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error>;
+
+    async fn connect_producer(
+        &mut self,
+        setup: &Setup,
+        _session: &mut Session,
+    ) -> Result<Producer, TurnError> {
+        Ok(Producer::connect(&setup.target.kafka, &setup.client_id(), setup.options.connect_timeout())
+            .await?)
+    }
+
+    /// Called after the fetch.
+    fn claimed(&mut self, _claim: &Claim<'_>) {}
+
+    async fn produce(
+        &self,
+        producer: &mut Producer,
+        _claim: &Claim<'_>,
+        batch: Batch<'_>,
+    ) -> Result<SendOutcome, TurnError> {
+        Ok(batch.send(producer).await)
+    }
+
+    fn finished(&mut self, _result: &Result<Turn, TurnError>) {}
+}

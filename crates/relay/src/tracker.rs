@@ -1,0 +1,59 @@
+//! Tracks successes and failures: the totals, readiness, and the delay before a retry.
+
+use std::time::Duration;
+
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+
+use crate::{Report, Setup, TurnError, metrics};
+
+/// How long a replica that cannot reach Kafka leaves an exclusive lock to the others, which try for it every second.
+const HANDOVER_DELAY: Duration = Duration::from_secs(2);
+
+pub(crate) struct Tracker<'a> {
+    setup: &'a Setup,
+    pub(crate) report: Report,
+    delays: ExponentialBackoff,
+}
+
+impl<'a> Tracker<'a> {
+    pub(crate) fn new(setup: &'a Setup) -> Self {
+        Self { setup, report: Report::default(), delays: delays() }
+    }
+
+    pub(crate) fn succeeded(&mut self, rows: usize) {
+        self.report.published += rows;
+        self.setup.health.ready(self.setup.health_part());
+        self.reset_delay();
+    }
+
+    pub(crate) fn reset_delay(&mut self) {
+        self.delays = delays();
+    }
+
+    /// Logs and counts `error`, and returns the delay before the retry. `exclusive` means that the caller has just
+    /// released a lock that another replica should get a chance to take.
+    pub(crate) fn failed(&mut self, error: &TurnError, exclusive: bool) -> Duration {
+        self.report.failed_turns += 1;
+        if let TurnError::Send { acknowledged, .. } = error {
+            self.report.published += acknowledged;
+        }
+        let mut wait = self.delays.next().unwrap_or_default();
+        if exclusive && matches!(error, TurnError::Kafka(_)) {
+            wait = wait.max(HANDOVER_DELAY);
+        }
+        let source = &self.setup.source.name;
+        metrics::failed(source, error);
+        tracing::warn!(source, error = telemetry::chain(error), ?wait, "relay iteration failed; retrying");
+        self.setup.health.not_ready(self.setup.health_part(), error.to_string());
+        wait
+    }
+}
+
+fn delays() -> ExponentialBackoff {
+    ExponentialBuilder::default()
+        .with_min_delay(Duration::from_millis(50))
+        .with_max_delay(Duration::from_secs(5))
+        .with_jitter()
+        .without_max_times()
+        .build()
+}
