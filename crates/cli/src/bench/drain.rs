@@ -269,7 +269,7 @@ impl Until<'_> {
 }
 
 /// Waits until every row is marked, at most `limit`.
-async fn all_marked(client: &Client, limit: Duration) -> anyhow::Result<()> {
+pub(crate) async fn all_marked(client: &Client, limit: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;
     while unmarked(client).await? > 0 && Instant::now() < deadline {
         tokio::time::sleep(LOOK).await;

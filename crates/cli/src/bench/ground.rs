@@ -39,12 +39,14 @@ pub(crate) enum Part {
     Consumer,
     PlaceOrder,
     Backlog,
+    Replicas,
     Untraced,
     Traced,
     TracedTenth,
 }
 
-const PARTS: [Part; 14] = [
+const PARTS: [Part; 15] = [
+    Part::Replicas,
     Part::Drain,
     Part::Cdc,
     Part::ExactlyOnce,
@@ -75,6 +77,7 @@ impl Part {
             Self::Consumer => "consumer",
             Self::PlaceOrder => "place_order",
             Self::Backlog => "backlog",
+            Self::Replicas => "replicas",
             Self::Untraced => "untraced",
             Self::Traced => "traced",
             Self::TracedTenth => "traced_tenth",

@@ -12,6 +12,7 @@ mod latency;
 mod meter;
 mod place_order;
 mod plot;
+mod replicas;
 mod report;
 mod running;
 mod seed;
@@ -49,6 +50,8 @@ enum Measure {
     Consumer,
     /// Cost of the outbox row in the transaction that places an order.
     PlaceOrder,
+    /// Throughput of one and of four publishers, each with its link from Postgres capped at 0.5 MB/s.
+    Replicas,
 }
 
 #[derive(clap::Args)]
@@ -143,6 +146,10 @@ async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Figures> {
     if args.wants(Measure::PlaceOrder) {
         note("PlaceOrder ...");
         figures.place_order = Some(place_order::measure(ground, args).await?);
+    }
+    if args.wants(Measure::Replicas) {
+        note("replicas ...");
+        figures.replicas = Some(replicas::measure(ground, args).await?);
     }
     if let Some(events) = args.backlog {
         note("backlog ...");

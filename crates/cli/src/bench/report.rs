@@ -17,6 +17,7 @@ use super::{
     latency::{Latency, Times},
     meter::Span,
     place_order::{Cost, Kind},
+    replicas::ScaleOut,
     traced::Traced,
 };
 
@@ -43,6 +44,7 @@ pub(crate) struct Figures {
     pub(crate) latency: Vec<Checked<Latency>>,
     pub(crate) consumer: Option<Checked<Consumed>>,
     pub(crate) place_order: Option<Cost>,
+    pub(crate) replicas: Option<Checked<ScaleOut>>,
     pub(crate) backlog: Option<Checked<Flatness>>,
 }
 
@@ -63,6 +65,7 @@ impl Figures {
             latency: Vec::new(),
             consumer: None,
             place_order: None,
+            replicas: None,
             backlog: None,
         }
     }
@@ -83,6 +86,7 @@ impl Figures {
         let latency = ["latency with NOTIFY", "latency without NOTIFY"].into_iter().zip(&self.latency);
         checks.extend(latency.map(|(name, latency)| (name, &latency.check)));
         checks.extend(self.consumer.iter().map(|consumer| ("consumer", &consumer.check)));
+        checks.extend(self.replicas.iter().map(|replicas| ("replicas", &replicas.check)));
         checks.extend(self.backlog.iter().map(|backlog| ("backlog", &backlog.check)));
         checks
     }
@@ -140,6 +144,15 @@ pub(crate) fn show(figures: &Figures) {
     if let Some(cost) = &figures.place_order {
         line("\ncost of the outbox row: the SQL statements of PlaceOrder with and without it");
         line(place_order(cost));
+    }
+    if let Some(ScaleOut { one_replica, four_replicas }) =
+        figures.replicas.as_ref().and_then(|run| run.figures.as_ref())
+    {
+        line("\nreplicas, each with its link from Postgres capped at 0.5 MB/s");
+        let ratio = four_replicas / one_replica;
+        line(format_args!(
+            "one: {one_replica:.0} events/s; four: {four_replicas:.0} events/s; ratio: {ratio:.2}"
+        ));
     }
     if let Some(flatness) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
         let others = flatness.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));

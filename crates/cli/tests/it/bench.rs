@@ -35,6 +35,8 @@ async fn a_bench_measures_every_part() {
         let times = &figures["commit_to_readable"];
         assert!(number(&times["p50_ms"]) > 0.0 && number(&times["max_ms"]) >= number(&times["p99_ms"]));
     }
+    assert_eq!(measured["replicas"]["check"]["events"], 600);
+    assert!(number(&measured["replicas"]["figures"]["four_replicas"]) > 0.0);
     let order = &measured["place_order"];
     // Which is more is not asked: other tests write to the same log at the same time.
     assert!(number(&order["with"]["wal_bytes"]) > 100.0 && number(&order["without"]["wal_bytes"]) > 100.0);

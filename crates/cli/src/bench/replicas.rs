@@ -1,0 +1,120 @@
+//! Whether replicas add capacity. One machine cannot give each replica its own cores, so each gets its own slow link
+//! from Postgres instead.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Context;
+use messaging::Ends;
+use outbox::Decider;
+use reqwest::Url;
+use serde::Serialize;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::Mutex,
+    task::JoinSet,
+    time::Instant,
+};
+
+use super::{
+    Args,
+    drain::{Until, all_marked, judge, reach, rest},
+    ground::{Ground, Part, TIMEOUT},
+    judge::Checked,
+    running::{Running, make_outbox},
+    seed::fill,
+};
+
+const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
+/// A link may catch up by this much, which makes up for the timer's resolution.
+const BURST: Duration = Duration::from_millis(10);
+/// Long enough for each replica to have seen the others' announcements.
+const SETTLE: Duration = Duration::from_millis(1500);
+
+/// Drain rates in events per second.
+#[derive(Serialize)]
+pub(crate) struct ScaleOut {
+    pub(crate) one_replica: f64,
+    pub(crate) four_replicas: f64,
+}
+
+pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Checked<ScaleOut>> {
+    let mut client = make_outbox(ground, Part::Replicas).await?;
+    let topic = ground.topic(Part::Replicas).await?;
+    let ends = Ends::of(&ground.kafka()?, &topic, TIMEOUT).await?;
+    let events = args.events * 3 / 10;
+    let decider = Decider { who: "brew bench", why: "build a backlog" };
+    let (mut links, mut publishers, mut rates) = (JoinSet::new(), Vec::new(), [0.0; 2]);
+    for (replicas, rate) in [1, 4].into_iter().zip(&mut rates) {
+        outbox::pause(&mut client, true, decider).await?;
+        while publishers.len() < replicas {
+            let url = capped_link(&ground.url(Part::Replicas)?, &mut links).await?;
+            publishers.push(Running::publisher(
+                ground,
+                Part::Replicas,
+                &[("BREW__SOURCES__BENCH__URL", url)],
+            )?);
+        }
+        fill(ground, Part::Replicas, &topic, events, 10).await?;
+        rest(&client).await?;
+        tokio::time::sleep(SETTLE).await;
+
+        let until = Until::Records(u64::try_from(ends.sum().await?)? + events);
+        let ahead = until.ahead(&ends).await?;
+        outbox::pause(&mut client, false, decider).await?;
+        let samples = reach(&ends, until, ahead, &mut publishers[0]).await?;
+        *rate = events as f64 / samples.last().context("nothing was published")?.seconds;
+        all_marked(&client, TIMEOUT).await?;
+    }
+    for publisher in publishers {
+        publisher.close().await?;
+    }
+    let [one_replica, four_replicas] = rates;
+    Ok(Checked::new(
+        judge(ground, &topic, 2 * events, &client).await?,
+        ScaleOut { one_replica, four_replicas },
+    ))
+}
+
+/// Starts a proxy whose connections share one capped link, and returns `url` through it.
+async fn capped_link(url: &str, links: &mut JoinSet<()>) -> anyhow::Result<String> {
+    let mut url = Url::parse(url).context("the database URL")?;
+    let server =
+        format!("{}:{}", url.host_str().context("the database URL has no host")?, url.port().unwrap_or(5432));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    url.set_host(Some("127.0.0.1"))?;
+    url.set_port(Some(listener.local_addr()?.port())).ok().context("the database URL takes no port")?;
+    links.spawn(async move {
+        let (free_at, mut connections) = (Arc::new(Mutex::new(Instant::now())), JoinSet::new());
+        while let Ok((client, _)) = listener.accept().await {
+            connections.spawn(forward(client, server.clone(), Arc::clone(&free_at)));
+        }
+    });
+    Ok(url.into())
+}
+
+/// `free_at` is when the link will have carried everything sent so far.
+async fn forward(mut client: TcpStream, server: String, free_at: Arc<Mutex<Instant>>) -> std::io::Result<()> {
+    let mut server = TcpStream::connect(server).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
+    let capped = async {
+        let mut buffer = [0; 4096];
+        while let bytes @ 1.. = replies.read(&mut buffer).await? {
+            let arrives = {
+                let mut free_at = free_at.lock().await;
+                *free_at = (Instant::now() - BURST).max(*free_at)
+                    + Duration::from_secs_f64(bytes as f64 / LINK_BYTES_PER_SECOND);
+                *free_at
+            };
+            tokio::time::sleep_until(arrives).await;
+            to_client.write_all(&buffer[..bytes]).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = capped => ended,
+        ended = tokio::io::copy(&mut requests, &mut to_server) => ended.map(drop),
+    }
+}
