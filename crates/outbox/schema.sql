@@ -1,0 +1,252 @@
+-- The current outbox schema, for reading. Install it with the migrations; a test checks that both give the same result.
+-- The migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. They and the publisher create
+-- the daily partitions, `outbox_YYYYMMDD`.
+
+-- Limits a row's stored size, and the size of its text form. A jsonb number such as 1e131071 is far longer as text.
+create function outbox_can_be_read(published_at timestamptz, payload jsonb, headers jsonb) returns boolean
+language plpgsql immutable as $$
+begin
+    return pg_column_size(payload) + pg_column_size(headers) <= 966384
+       and (published_at is not null or octet_length(concat(payload, headers)) <= 6000000);
+end
+$$;
+
+create sequence outbox_id_seq;
+
+-- One row per event. A writer has to supply only aggregate_id, topic and payload.
+create table outbox (
+    -- The writer gets a transaction id before it draws a row id. The watermark relies on that.
+    id           bigint      not null
+        default case when pg_current_xact_id() is not null then nextval('outbox_id_seq') end,
+    aggregate_id text        not null,
+    topic        text        not null,
+    payload      jsonb       not null,
+    created_at   timestamptz not null default now(),
+    -- No index covers this column, so marking a row is a HOT update.
+    published_at timestamptz null,
+    -- Unique even if a restored database uses an id again.
+    event_id     uuid        not null default gen_random_uuid(),
+    -- If null, the record gets the payload's "type", or "unknown".
+    event_type   text        null,
+    source       text        not null default 'unnamed',
+    headers      jsonb       not null default '{}',
+    shard        smallint    not null
+        generated always as ((hashtextextended(aggregate_id, '0'::bigint) & '63'::bigint)::smallint) stored,
+    attempts     smallint    not null default 0,
+    last_error   text        null,
+    parked_at    timestamptz null,
+    discarded_at timestamptz null,
+    -- The row waits for its own retry, or behind a rejected row of its aggregate.
+    held         boolean     not null default false,
+    constraint outbox_pkey primary key (id, created_at),
+    constraint outbox_one_state check (num_nonnulls(published_at, parked_at, discarded_at) <= 1),
+    constraint outbox_names_size check (octet_length(concat(aggregate_id, topic, event_type, source)) <= 2500),
+    constraint outbox_payload_size check (
+        pg_column_size(payload) + pg_column_size(headers) <= 1000 or outbox_can_be_read(published_at, payload, headers))
+) partition by range (created_at);
+
+alter sequence outbox_id_seq owned by outbox.id;
+create index outbox_held on outbox (aggregate_id, id) where held;
+create index outbox_parked on outbox (parked_at) where parked_at is not null;
+
+-- Takes the rows that have no daily partition. Every partition leaves half of each page free for the HOT update.
+create table outbox_default partition of outbox (
+    constraint outbox_created_at_sane check (created_at >= '2000-01-01' and created_at < '3000-01-01')
+) default with (fillfactor = 48);
+
+-- Publishers lock these rows, and never outbox rows.
+create table outbox_shard (
+    shard    smallint primary key constraint outbox_shard_range check (shard between 0 and 63),
+    -- Increases when rows become pending again, which makes a CDC publisher read the table.
+    epoch    bigint  not null default 0,
+    -- The shard belongs to the CDC publisher.
+    streamed boolean not null default false
+);
+
+-- The stored watermark. No row at or below `low` is pending, unless it is in outbox_recalled.
+create table outbox_bound (
+    only_row  boolean     primary key default true constraint outbox_bound_one_row check (only_row),
+    low       bigint      not null,
+    -- The last search for pending rows below the watermark.
+    looked_at timestamptz not null default clock_timestamp(),
+    -- Increases when ids may be used again. Publishers then discard their watermarks.
+    life      bigint      not null default 0
+);
+
+-- Requeued rows. They are published wherever the watermark is.
+create table outbox_recalled (
+    shard      smallint    not null,
+    id         bigint      not null,
+    created_at timestamptz not null,
+    primary key (shard, id)
+);
+
+-- Aggregates whose next row was rejected.
+create table outbox_blocked (
+    aggregate_id text        primary key,
+    shard        smallint    not null generated always as ((hashtextextended(aggregate_id, 0) & 63)::smallint) stored,
+    outbox_id    bigint      not null,
+    created_at   timestamptz not null,
+    topic        text        not null,
+    reason       text        not null,
+    attempts     integer     not null default 1,
+    since        timestamptz not null default clock_timestamp(),
+    -- Null if the row is parked.
+    retry_at     timestamptz null
+);
+create index outbox_blocked_by_shard on outbox_blocked (shard);
+create index outbox_blocked_due on outbox_blocked (retry_at) where retry_at is not null;
+
+-- The live polling replicas, which divide a backlog among themselves.
+create unlogged table outbox_replicas (
+    id          uuid        primary key,
+    name        text        not null,
+    seen_at     timestamptz not null default clock_timestamp(),
+    recent_rows numeric     not null
+);
+
+-- The pause switch and the publish mode.
+create table outbox_control (
+    only_row   boolean     primary key default true constraint outbox_control_one_row check (only_row),
+    paused_at  timestamptz null,
+    paused_by  text        null,
+    paused_why text        null,
+    mode       text        not null default 'polling' constraint outbox_control_mode check (mode in ('polling', 'cdc')),
+    constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
+);
+
+-- The audit trail of operator commands.
+create table outbox_decisions (
+    id           bigint      primary key generated always as identity,
+    at           timestamptz not null default clock_timestamp(),
+    action       text        not null,
+    outbox_id    bigint      null,
+    aggregate_id text        null,
+    by_whom      text        not null,
+    why          text        not null,
+    detail       text        null,
+    constraint outbox_decisions_action
+        check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile'))
+);
+
+-- Dropped partitions and their row counts.
+create table outbox_prunes (
+    id        bigint      primary key generated always as identity,
+    at        timestamptz not null default clock_timestamp(),
+    partition text        not null,
+    rows      bigint      not null
+);
+
+-- Exactly-once delivery: the offset after each lane's last progress record whose rows are marked.
+create table outbox_lane (
+    lane            smallint primary key constraint outbox_lane_range check (lane between 0 and 3),
+    progress_offset bigint   not null default 0 constraint outbox_lane_offset check (progress_offset >= 0)
+);
+
+-- CDC: the WAL positions up to which rows are marked, and up to which they may have been published from the table.
+create table outbox_stream (
+    only_row     boolean primary key default true constraint outbox_stream_one_row check (only_row),
+    marked_lsn   pg_lsn  null,
+    swept_lsn    pg_lsn  null,
+    swept_epochs bigint  not null default 0
+);
+
+-- In each function's search_path, the first entry is the schema that holds the outbox.
+
+-- Appends an event. It locks the aggregate before drawing the id, so id order is commit order.
+create function outbox_append(
+    aggregate_id text,
+    topic text,
+    payload jsonb,
+    event_type text default null,
+    headers jsonb default '{}'
+) returns bigint language plpgsql
+set search_path = public, "$user", public, pg_temp as $$
+declare
+    new_id bigint;
+    wrong text := case
+        when length(outbox_append.aggregate_id) not between 1 and 255 then
+            format('aggregate_id must have 1 to 255 characters, and has %s', length(outbox_append.aggregate_id))
+        when length(outbox_append.topic) not between 1 and 249 or outbox_append.topic ~ '[^a-zA-Z0-9._-]' then
+            format('topic must be 1 to 249 of a-z, A-Z, 0-9, dot, underscore and hyphen, and is "%s"',
+                   outbox_append.topic)
+        when jsonb_typeof(outbox_append.headers) <> 'object' then
+            format('headers must be an object, and are of type %s', jsonb_typeof(outbox_append.headers))
+        when pg_column_size(outbox_append.headers) > 16384 then
+            format('headers must have at most 16384 bytes, and have %s', pg_column_size(outbox_append.headers))
+    end;
+begin
+    if wrong is not null then
+        raise exception using errcode = 'check_violation', message = 'outbox_append: ' || wrong;
+    end if;
+    perform pg_advisory_xact_lock(hashtextextended(outbox_append.aggregate_id, 1));
+    perform pg_current_xact_id();
+    insert into outbox (aggregate_id, topic, payload, event_type, headers)
+    values (outbox_append.aggregate_id, outbox_append.topic, outbox_append.payload,
+            outbox_append.event_type, coalesce(outbox_append.headers, '{}'))
+    returning id into new_id;
+    return new_id;
+end
+$$;
+
+-- Sets the outbox name that new rows carry.
+create function outbox_set_source(name text) returns void language plpgsql
+set search_path = public, "$user", public, pg_temp as $$
+begin
+    if name !~ '^[a-z][a-z0-9-]{0,62}$' then
+        raise exception 'outbox source % must match [a-z][a-z0-9-]{0,62}', quote_literal(name);
+    end if;
+    execute format('alter table outbox alter column source set default %L', name);
+end
+$$;
+
+-- Returns that name.
+create function outbox_source_name() returns text language sql stable
+set search_path = public, "$user", public, pg_temp as $$
+    select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)
+      from pg_attrdef d
+      join pg_attribute a on a.attrelid = d.adrelid and a.attnum = d.adnum
+     where d.adrelid = 'outbox'::regclass and a.attname = 'source'
+$$;
+
+-- For migrations: alters the outbox and any daily table that is not attached yet.
+create function outbox_alter(change text) returns void language plpgsql
+set search_path = public, "$user", public, pg_temp as $$
+declare
+    part regclass;
+begin
+    for part in
+        select 'outbox'::regclass
+         union all
+        select c.oid from pg_class c
+         where c.relnamespace = (select relnamespace from pg_class where oid = 'outbox'::regclass)
+           and c.relname ~ '^outbox_[0-9]{8}$' and c.relkind = 'r' and not c.relispartition
+    loop
+        execute format('alter table %s %s', part, change);
+    end loop;
+end
+$$;
+
+-- Requeues the held rows of an aggregate when it is unblocked.
+create function outbox_recall_waiting() returns trigger language plpgsql
+set search_path = public, "$user", public, pg_temp as $$
+begin
+    insert into outbox_recalled (shard, id, created_at)
+    select shard, id, created_at from outbox where aggregate_id = old.aggregate_id and held
+        on conflict do nothing;
+    return old;
+end
+$$;
+
+-- Discards the watermarks after TRUNCATE.
+create function outbox_begin_anew() returns trigger language plpgsql
+set search_path = public, "$user", public, pg_temp as $$
+begin
+    delete from outbox_recalled;
+    update outbox_bound set low = 0, life = life + 1;
+    return null;
+end
+$$;
+
+create trigger outbox_recall_waiting before delete on outbox_blocked for each row execute function outbox_recall_waiting();
+create trigger outbox_begin_anew after truncate on outbox for each statement execute function outbox_begin_anew();
