@@ -51,6 +51,10 @@ test: ## Run the main test suite on a temporary Postgres and Kafka
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test --fast --jaeger -- $(CARGO) test $(TESTED)
 
+test-cli: ## Run only the lab, storm and benchmark tests of the brew command
+	@$(CARGO) build $(TESTED) --bins
+	@$(BREW) local run --profile test --fast -- $(CARGO) test $(TESTED) --test cli
+
 # BREW_FAULT_SEED gives a run's chances again, BREW_FAULT_ROUNDS takes them more often.
 test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
 	@$(CARGO) build $(TESTED) --bins
@@ -200,6 +204,17 @@ fmt-check: ## Check the formatting
 
 lint: ## Run Clippy with warnings as errors
 	@$(CARGO) clippy --workspace --all-targets -- -D warnings
+
+LINTERS := $(TARGET)/linters/bin
+$(LINTERS)/ready: .ci/requirements.txt
+	@python3 -m venv $(TARGET)/linters && $(LINTERS)/pip install --quiet -r $< && touch $@
+
+links: $(LINTERS)/ready ## Check the links and anchors in the Markdown files
+	@$(LINTERS)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs compat
+
+lint-scripts: $(LINTERS)/ready ## Run shellcheck, ruff and mypy on the CI and compatibility scripts
+	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh
+	@$(LINTERS)/ruff check --no-cache compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy compat
 
 tidy: ## Check the dependencies between crates and the source file rules
 	@$(CARGO) run --quiet --package xtask -- tidy
