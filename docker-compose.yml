@@ -27,7 +27,7 @@ x-any: &any
 x-server: &server
   <<: *any
   restart: unless-stopped
-  # Above what each takes to drain: 15 s at most, and a few for the last spans.
+  # Must exceed drain_grace_ms (at most 15 s), within which each service exits.
   stop_grace_period: 30s
 
 x-health: &health

@@ -52,7 +52,7 @@ spec:
       automountServiceAccountToken: false
       # Or each Service of the namespace puts variables into each container, some of which a program may take for its own.
       enableServiceLinks: false
-      # 5 s of preStop, 10 s to drain (drain_grace_ms), and some for the last spans.
+      # Must exceed preStop (5 s) plus drain_grace_ms (10 s), within which the process exits.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

@@ -53,7 +53,7 @@ spec:
       automountServiceAccountToken: false
       # Or each Service of the namespace puts variables into each container, some of which a program may take for its own.
       enableServiceLinks: false
-      # 15 s to drain (drain_grace_ms), and some for the last spans. No preStop: nobody calls a publisher.
+      # Must exceed drain_grace_ms (15 s), within which the process exits. A publisher has no clients, so it needs no preStop.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

@@ -15,7 +15,8 @@ spec:
       brew/part: postgres
   postgresql:
     parameters:
-      # Each pod of a service takes up to 10, a publisher up to 9, and a rolling update brings one pod more of each.
+      # A service pod uses up to 10 connections. A publisher holds up to 12 for three outboxes, and at times 21.
+      # A rolling update adds one pod of each.
       max_connections: "300"
       # A slot that nobody reads must not fill the disk: it is lost then, and the publisher makes it anew.
       max_slot_wal_keep_size: 10GB

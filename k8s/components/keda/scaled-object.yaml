@@ -9,7 +9,7 @@ spec:
     name: outbox-publisher
   # Two, so that one is there while the other is replaced.
   minReplicaCount: 2
-  # Each takes two or three connections for each outbox. They share one only with relay.max_shards below 64
+  # Replicas divide a backlog among themselves. Each holds up to four Postgres connections per outbox, and at times seven
   # (docs/configuration.md).
   maxReplicaCount: 6
   pollingInterval: 15

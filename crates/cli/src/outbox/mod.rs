@@ -19,7 +19,7 @@ use crate::{
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Show each outbox's pending rows, the age of the oldest, and its parked rows.
+    /// Show each outbox's pending rows, the age of the oldest, its parked rows, and each polling replica's share.
     Status {
         #[command(flatten)]
         profile: Profile,
@@ -59,8 +59,8 @@ pub(crate) enum Command {
     },
     /// Pause publishing after the batches in flight have finished.
     ///
-    /// New events stay in the outbox, and none is lost. Orders that get no reply within `orders.answer_timeout_ms` are
-    /// cancelled.
+    /// New events stay in the outbox, and none is lost. The pause does not count against `orders.answer_timeout_ms`.
+    /// Orders that are still pending after `orders.max_wait_ms` (one hour by default) are cancelled.
     Pause(parked::Why),
     /// Resume publishing.
     Resume(parked::Why),
