@@ -31,20 +31,19 @@ use acks::Acks;
 pub use failure::{ProducerFailure, RefusedReason};
 pub use silent::Avoided;
 use silent::{SLOWER, Silence};
-use topics::{Place, Topics};
+use topics::{TopicPartition, Topics};
 
-/// How often it is looked for acks: at each step of the runtime's clock, which is a millisecond. A thread of the
-/// client's own would be woken by each request's, and wake the waiter by the last: where rows come one by one that is
-/// a fifth of all work.
-const LOOK: Duration = Duration::from_micros(100);
+/// How often delivery reports are polled. Tokio rounds this up to 1 ms. A polling thread would cost a fifth more CPU at
+/// low load.
+const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The first look is no later than this, however long the acks before took.
-const LATEST_LOOK: Duration = Duration::from_millis(10);
+/// The longest wait before the first poll.
+const MAX_FIRST_POLL: Duration = Duration::from_millis(10);
 
 /// A batch goes in two phases at most, unless a partition falls silent, or its records go one by one.
 const PHASES: usize = 32;
 
-/// After an error, requests that are under way have so long to end.
+/// How long requests in flight may take to finish after an error.
 const ENDING: Duration = Duration::from_secs(1);
 
 /// A record to send.
@@ -91,7 +90,7 @@ impl SendOutcome {
 /// One producer, for one batch at a time.
 pub struct Producer {
     client: Arc<BaseProducer<Acks>>,
-    /// Lives as long as this producer; see [`reaped`].
+    /// Lives as long as this producer; see [`close_when_dropped`].
     _alive: oneshot::Sender<()>,
     ended: JoinHandle<()>,
     acks: Acks,
@@ -109,19 +108,19 @@ impl Producer {
     /// # Errors
     /// The broker is away, or the settings make no producer.
     pub async fn connect(options: &KafkaOptions, client_id: &str, timeout: Duration) -> Result<Self, Error> {
-        let mut producer = Self::made(options, &options.producer(client_id))?;
+        let mut producer = Self::create(options, &options.producer(client_id))?;
         let ready = producer.refresh_topics(timeout).await;
         producer.if_ready(ready).await
     }
 
     /// One that has not seen the broker yet.
-    fn made(options: &KafkaOptions, config: &ClientConfig) -> Result<Self, Error> {
+    fn create(options: &KafkaOptions, config: &ClientConfig) -> Result<Self, Error> {
         let acks = Acks::default();
         let client = BaseProducer::from_config_and_context(config, acks.clone());
         let client = Arc::new(client.map_err(Error::kafka("failed to create a producer"))?);
         let (alive, gone) = oneshot::channel();
         Ok(Self {
-            ended: tokio::spawn(reaped(client.clone(), gone)),
+            ended: tokio::spawn(close_when_dropped(client.clone(), gone)),
             client,
             _alive: alive,
             acks,
@@ -181,7 +180,7 @@ impl Producer {
         self.send_but(BTreeMap::new(), records, deadline).await
     }
 
-    /// The same, but for records that are known to be refused, by their positions.
+    /// Like [`send`](Self::send), but skips the positions in `faults` and later records with their keys.
     pub async fn send_but(
         &mut self,
         mut faults: BTreeMap<usize, RefusedReason>,
@@ -189,7 +188,7 @@ impl Producer {
         deadline: Instant,
     ) -> SendOutcome {
         let places = self.topics.places(records.iter().map(|record| (record.topic, record.key)));
-        self.pass_leaderless(&places).await;
+        self.extend_leaderless_backoff(&places).await;
         let (began, known) = (Instant::now(), faults.len());
         let acks = vec![None; records.len()];
         let mut outcome = SendOutcome { acks, refused: Vec::new(), failure: None };
@@ -204,7 +203,7 @@ impl Producer {
             let sent = phase.positions.iter().filter_map(|position| places[*position]);
             let patience = phase.alone.then(|| self.patience(sent));
             let enqueued = self.enqueue(&mut records, &phase.positions, &mut faults);
-            let waited = self.acknowledged(deadline, patience).await;
+            let waited = self.wait_for_acks(deadline, patience).await;
             outcome.acks = self.acks.so_far();
             outcome.failure = self.check(&places, &outcome.acks, enqueued.and(waited).err());
             if outcome.failure.is_none() && !phase.alone && faults.len() == known {
@@ -219,9 +218,9 @@ impl Producer {
         outcome
     }
 
-    /// Waits until every expected report is here, or the first error, or `deadline`; with `patience`, no longer than
-    /// that for the last, once others are here or if none need come.
-    async fn acknowledged(
+    /// Waits for all delivery reports, the first error or `deadline`. With `patience`, it stops waiting for slow
+    /// partitions after that duration, if another partition has answered or the flag says that all were silent before.
+    async fn wait_for_acks(
         &mut self,
         deadline: Instant,
         patience: Option<(Duration, bool)>,
@@ -231,9 +230,9 @@ impl Producer {
         // How many reports were missing at the last look, and when the last came, if one has.
         let (mut left, mut last) = (self.acks.outstanding(), Duration::ZERO);
         // Mostly no sooner than three quarters of what it took before.
-        let mut pause = (self.took[0].min(self.took[1]) * 3 / 4).min(LATEST_LOOK);
+        let mut pause = (self.took[0].min(self.took[1]) * 3 / 4).min(MAX_FIRST_POLL);
         loop {
-            tokio::time::sleep_until(deadline.min(Instant::now() + pause.max(LOOK))).await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + pause.max(ACK_POLL_INTERVAL))).await;
             self.tend();
             if let Some(failure) = self.acks.failure() {
                 self.let_others_end(deadline).await;
@@ -255,7 +254,7 @@ impl Producer {
             }) {
                 return Ok(());
             }
-            pause = LOOK;
+            pause = ACK_POLL_INTERVAL;
         }
     }
 
@@ -265,13 +264,13 @@ impl Producer {
         let until = deadline.min(Instant::now() + ENDING);
         self.tend();
         while self.acks.outstanding() > 0 && Instant::now() < until {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(ACK_POLL_INTERVAL).await;
             self.tend();
         }
     }
 
-    /// Takes in what the client has to report. [`send`](Self::send) does; for one who sends nothing for long, while
-    /// the broker comes and goes, reports pile up, a few a minute.
+    /// Polls the client's events. [`send`](Self::send) does this itself, but connection events pile up in an idle
+    /// producer.
     pub fn tend(&self) {
         loop {
             let before = self.acks.reports();
@@ -329,7 +328,7 @@ impl Producer {
     /// reckoned (then "alone in its partition" was not true).
     fn check(
         &mut self,
-        places: &[Option<Place>],
+        places: &[Option<TopicPartition>],
         acks: &[Option<Ack>],
         mut failure: Option<ProducerFailure>,
     ) -> Option<ProducerFailure> {
@@ -355,7 +354,7 @@ impl Producer {
 
 /// Ends the client when its producer is `gone`, retired or dropped in the middle of a batch: off the runtime, since it
 /// blocks for a while.
-async fn reaped(client: Arc<BaseProducer<Acks>>, gone: oneshot::Receiver<()>) {
+async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, gone: oneshot::Receiver<()>) {
     // It has nothing to say, but that it is dropped.
     let _gone = gone.await;
     let ending = tokio::task::spawn_blocking(move || {

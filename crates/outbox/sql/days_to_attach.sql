@@ -1,5 +1,5 @@
--- Days that have rows in the default partition, or a table of their own that an earlier run has not attached. Oldest first; not
--- without end, should a writer make up its dates.
+-- Days that have rows in the default partition, or a table of their own that an earlier run has not attached. Oldest
+-- first; not without end, should a writer make up its dates.
 select day
   from (select (created_at at time zone 'UTC')::date as day from outbox_default
          union

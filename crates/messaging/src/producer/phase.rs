@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use events::topic;
 use tokio::time::Instant;
 
-use super::{Ack, Place, Producer, ProducerFailure, Record, RefusedReason};
+use super::{Ack, Producer, ProducerFailure, Record, RefusedReason, TopicPartition};
 
 /// What the broker adds to a record, generously.
 const OVERHEAD_BYTES: usize = 1024;
@@ -22,18 +22,18 @@ pub(super) struct Phase {
 }
 
 impl Producer {
-    /// The next phase of a batch of which `acks` are here and `faults` known: the first record of each partition that
-    /// is cold, or all others if there is none. A partition that was left out when the batch `began` stays so. Records
-    /// that cannot be sent are refused, and hold back what follows of their key, to whatever topic.
+    /// Chooses the records to send next. A partition is **cold** if this producer has had no recent ack from it. The
+    /// first record of each cold partition goes alone, and all others follow once none is cold. A rejected record holds
+    /// back later records with its key, on every topic.
     pub(super) fn next_phase(
         &self,
         records: &[Record<'_>],
-        places: &[Option<Place>],
+        places: &[Option<TopicPartition>],
         (acks, faults): (&[Option<Ack>], &BTreeMap<usize, RefusedReason>),
         began: Instant,
     ) -> Phase {
         let mut held: BTreeSet<&[u8]> = BTreeSet::new();
-        let mut going_first: BTreeSet<Place> = BTreeSet::new();
+        let mut going_first: BTreeSet<TopicPartition> = BTreeSet::new();
         let (mut first, mut rest, mut refused) = (Vec::new(), Vec::with_capacity(records.len()), Vec::new());
         let away = self.away(began);
         for (position, (record, place)) in records.iter().zip(places).enumerate() {
@@ -68,7 +68,7 @@ impl Producer {
     pub(super) fn left_behind(
         &mut self,
         sent: &[usize],
-        places: &[Option<Place>],
+        places: &[Option<TopicPartition>],
         acks: &[Option<Ack>],
     ) -> Option<ProducerFailure> {
         let mut behind = None;
@@ -87,8 +87,12 @@ impl Producer {
 
     /// Finds the records by whose own fault a request failed: it fails whole for one record in it, so that one is known
     /// where no other of its partition failed with it. A partition where nobody may write is left alone.
-    pub(super) fn blame(&mut self, places: &[Option<Place>], faults: &mut BTreeMap<usize, RefusedReason>) {
-        let mut failed: BTreeMap<Place, Vec<(usize, ProducerFailure)>> = BTreeMap::new();
+    pub(super) fn blame(
+        &mut self,
+        places: &[Option<TopicPartition>],
+        faults: &mut BTreeMap<usize, RefusedReason>,
+    ) {
+        let mut failed: BTreeMap<TopicPartition, Vec<(usize, ProducerFailure)>> = BTreeMap::new();
         for (position, failure) in self.acks.failed() {
             if let Some(place) = places[position] {
                 failed.entry(place).or_default().push((position, failure));
@@ -105,11 +109,15 @@ impl Producer {
         }
     }
 
-    pub(super) fn is_cold(&self, place: Place, now: Instant) -> bool {
+    pub(super) fn is_cold(&self, place: TopicPartition, now: Instant) -> bool {
         self.one_by_one || !self.topics.is_warm(place, now)
     }
 
-    pub(super) fn sendable(&self, record: &Record<'_>, place: Option<Place>) -> Result<Place, RefusedReason> {
+    pub(super) fn sendable(
+        &self,
+        record: &Record<'_>,
+        place: Option<TopicPartition>,
+    ) -> Result<TopicPartition, RefusedReason> {
         let bytes = record.bytes() + OVERHEAD_BYTES;
         if bytes > self.options.max_message_bytes {
             return Err(RefusedReason::TooLarge { bytes, limit: self.options.max_message_bytes });

@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
-use super::{Place, Producer};
+use super::{Producer, TopicPartition};
 
 /// So long after others have answered, a partition's first record counts as not answered. Twice as long the next time,
 /// so that one that is merely slow gets through.
@@ -54,9 +54,11 @@ impl Producer {
 
     /// Leaves those of `places` alone for longer whose time is over and that have no leader: to try one costs the whole
     /// batch the patience for it.
-    pub(super) async fn pass_leaderless(&mut self, places: &[Option<Place>]) {
+    pub(super) async fn extend_leaderless_backoff(&mut self, places: &[Option<TopicPartition>]) {
         let now = Instant::now();
-        let over = |place: &Place| self.silence(*place).is_some_and(|known| self.silent[known].until <= now);
+        let over = |place: &TopicPartition| {
+            self.silence(*place).is_some_and(|known| self.silent[known].until <= now)
+        };
         if !places.iter().flatten().any(over) {
             return;
         }
@@ -89,7 +91,7 @@ impl Producer {
 
     /// For how long the partitions of `places` are waited for once others have answered, and whether all of them were
     /// silent before, so that none need answer.
-    pub(super) fn patience(&self, places: impl Iterator<Item = Place>) -> (Duration, bool) {
+    pub(super) fn patience(&self, places: impl Iterator<Item = TopicPartition>) -> (Duration, bool) {
         let (mut patience, mut all) = (PATIENCE, true);
         for place in places {
             match self.silence(place) {
@@ -100,7 +102,7 @@ impl Producer {
         (patience, all)
     }
 
-    pub(super) fn fell_silent(&mut self, place: Place, why: &'static str) {
+    pub(super) fn fell_silent(&mut self, place: TopicPartition, why: &'static str) {
         let known = self.silence(place);
         let patience = known.map_or(PATIENCE, |known| longer(self.silent[known].patience));
         let until = Instant::now() + patience * LEFT_ALONE;
@@ -118,13 +120,13 @@ impl Producer {
         }
     }
 
-    pub(super) fn answered(&mut self, place: Place) {
+    pub(super) fn answered(&mut self, place: TopicPartition) {
         if let Some(known) = self.silence(place) {
             self.silent.swap_remove(known);
         }
     }
 
-    fn silence(&self, place: Place) -> Option<usize> {
+    fn silence(&self, place: TopicPartition) -> Option<usize> {
         if self.silent.is_empty() {
             return None;
         }
@@ -158,7 +160,7 @@ mod tests {
         producer.silent = vec![over(1), over(2)];
         let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
         let places = producer.topics.places(keys.iter().map(|key| ("t", key.as_bytes())));
-        producer.pass_leaderless(&places).await;
+        producer.extend_leaderless_backoff(&places).await;
         assert_eq!(producer.away(Instant::now()).into_keys().collect::<Vec<_>>(), [("t", 2)]);
         producer.retire().await;
     }

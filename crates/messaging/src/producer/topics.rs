@@ -13,12 +13,12 @@ const WARM_FOR: Duration = Duration::from_secs(3600);
 
 /// A partition of a topic. Good for as long as its [`Topics`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct TopicPartition {
     topic: usize,
     pub(super) partition: usize,
 }
 
-impl Place {
+impl TopicPartition {
     /// Whether a record that belongs here is where it belongs.
     pub(super) fn holds(self, ack: Ack) -> bool {
         usize::try_from(ack.partition) == Ok(self.partition)
@@ -61,7 +61,7 @@ impl Topics {
         self.find(name).map(|(_, partitions)| partitions)
     }
 
-    pub(super) fn name(&self, place: Place) -> Option<&str> {
+    pub(super) fn name(&self, place: TopicPartition) -> Option<&str> {
         self.numbers.iter().find(|(_, number)| **number == place.topic).map(|(name, _)| name.as_str())
     }
 
@@ -76,25 +76,28 @@ impl Topics {
     pub(super) fn places<'r>(
         &self,
         records: impl Iterator<Item = (&'r str, &'r [u8])>,
-    ) -> Vec<Option<Place>> {
+    ) -> Vec<Option<TopicPartition>> {
         // A batch has few topics, mostly one after the other the same: asked for once.
         let mut last: Option<(&str, usize, usize)> = None;
         let place = |(name, key): (&'r str, &'r [u8])| {
             if last.is_none_or(|(known, ..)| known != name) {
                 last = self.find(name).map(|(topic, partitions)| (name, topic, partitions));
             }
-            last.map(|(_, topic, partitions)| Place { topic, partition: partition_of(key, partitions) })
+            last.map(|(_, topic, partitions)| TopicPartition {
+                topic,
+                partition: partition_of(key, partitions),
+            })
         };
         records.map(place).collect()
     }
 
-    pub(super) fn is_warm(&self, place: Place, now: Instant) -> bool {
+    pub(super) fn is_warm(&self, place: TopicPartition, now: Instant) -> bool {
         let last = self.topics.get(place.topic).and_then(|topic| *topic.warm.get(place.partition)?);
         last.is_some_and(|since| now.duration_since(since) < WARM_FOR)
     }
 
     /// An ack came from there.
-    pub(super) fn warmed(&mut self, place: Place, now: Instant) {
+    pub(super) fn warmed(&mut self, place: TopicPartition, now: Instant) {
         let topic = self.topics.get_mut(place.topic);
         if let Some(last) = topic.and_then(|topic| topic.warm.get_mut(place.partition)) {
             *last = Some(now);

@@ -6,7 +6,7 @@ use rdkafka::producer::{BaseProducer, Producer as _};
 
 use crate::{Error, KafkaOptions};
 
-use super::{Acks, LOOK, Producer};
+use super::{ACK_POLL_INTERVAL, Acks, Producer};
 
 impl Producer {
     /// As [`connect`](Self::connect), for one `transactional_id`: whoever had the id before can write no more, and
@@ -28,7 +28,7 @@ impl Producer {
             .set("transaction.timeout.ms", &longest_ms)
             // The client wants no more than the above; the deadline of a batch is shorter.
             .set("message.timeout.ms", &longest_ms);
-        let mut producer = Self::made(options, &config)?;
+        let mut producer = Self::create(options, &config)?;
         let begun = producer
             .blocking("failed to initialize transactions and fence the previous producer", move |client| {
                 client.init_transactions(timeout)
@@ -76,7 +76,7 @@ impl Producer {
         loop {
             tokio::select! {
                 called = &mut call => return called?.map_err(Error::kafka(context)),
-                () = tokio::time::sleep(LOOK) => self.tend(),
+                () = tokio::time::sleep(ACK_POLL_INTERVAL) => self.tend(),
             }
         }
     }
