@@ -1,5 +1,6 @@
--- What the watermarks rest on (src/claim/watermark.rs). It must run before its transaction has an id, because age() would
--- then count from that id instead of the next one.
+-- What the watermarks rest on (src/claim/watermark.rs). It must run before its transaction has an id, because age()
+-- would then count from that id instead of the next one. The subqueries on outbox are uncorrelated, because Postgres
+-- may answer a correlated EXISTS by hashing the whole table.
 -- $1 and $2: the id and created_at of the newest row that this session has seen, or null.
 with sequence as materialized (
     select case when is_called then last_value else last_value - 1 end as drawn from outbox_id_seq)
@@ -10,6 +11,7 @@ select bound.low as stored_watermark,
        newest.id as newest_id,
        newest.created_at as newest_created_at,
        pg_snapshot_xmin(snapshot)::text::bigint as oldest_xid,
+       -- xmax follows the last completed transaction. Adding its age gives the next unassigned id.
        pg_snapshot_xmax(snapshot)::text::bigint + age(pg_snapshot_xmax(snapshot)::xid) as next_xid,
        -- The sequence is below an id that was used, or it has reached that id a second time.
        sequence.drawn < $1::bigint
@@ -17,7 +19,7 @@ select bound.low as stored_watermark,
            as newest_id_reused,
        (sequence.drawn < bound.low and bound.low > 0)
            or exists (select from outbox o
-                       where o.id = bound.low and o.id > 0
+                       where o.id = (select low from outbox_bound) and o.id > 0
                          and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held
                          and not exists (select from outbox_recalled r where r.shard = o.shard and r.id = o.id))
            as stored_id_reused,
@@ -29,8 +31,8 @@ select bound.low as stored_watermark,
   from outbox_bound bound
  cross join sequence
  cross join pg_current_snapshot() as snapshot
-  left join lateral (select o.id, o.created_at
-                       from outbox o
-                      where o.id <= sequence.drawn
-                      order by o.id desc, o.created_at desc
-                      limit 1) newest on true
+  left join (select o.id, o.created_at
+               from outbox o
+              where o.id <= (select drawn from sequence)
+              order by o.id desc, o.created_at desc
+              limit 1) newest on true

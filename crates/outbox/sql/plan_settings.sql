@@ -1,6 +1,5 @@
--- The plans are pinned by the statements' shape and by these: with the default settings the planner may walk the primary
--- key past every other shard's rows, or keep for a full outbox what it chose for an empty one. Set for the transaction
--- only, so that it works behind PgBouncer.
+-- Pins the plans. By default, the planner may scan the whole table, or keep a plan that it chose for an empty one.
+-- A session applies these once on a direct connection, and in each transaction behind a pooler.
 set local plan_cache_mode = force_generic_plan;
 set local enable_sort = off;
 set local enable_incremental_sort = off;

@@ -1,6 +1,6 @@
 //! The list of live polling replicas.
 
-use tokio_postgres::{Client, Error as DbError, error::SqlState, types::Type};
+use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use crate::{Error, Session};
@@ -22,7 +22,10 @@ pub struct Replica {
 /// # Errors
 /// The database's.
 pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
-    let rows = optional(client.query_typed(include_str!("../sql/replicas.sql"), &[]).await)?;
+    if !is_available(client).await? {
+        return Ok(Vec::new());
+    }
+    let rows = client.query_typed(include_str!("../sql/replicas.sql"), &[]).await?;
     rows.iter()
         .map(|row| {
             Ok(Replica { id: row.try_get("id")?, name: row.try_get("name")?, share: row.try_get("share")? })
@@ -38,19 +41,33 @@ impl Session {
     pub async fn announce(&mut self, id: Uuid, name: &str, rows: i64) -> Result<Vec<Replica>, Error> {
         self.roll_back_claim().await?;
         let sql = include_str!("../sql/announce_replica.sql");
-        optional(
+        if is_available(&self.client).await? {
             self.client
                 .execute_typed(sql, &[(&id, Type::UUID), (&name, Type::TEXT), (&rows, Type::INT8)])
-                .await,
-        )?;
+                .await?;
+        }
         replicas(&self.client).await
+    }
+
+    /// Removes a replica from the list, so that the others take over its shards at once.
+    ///
+    /// # Errors
+    /// The database's.
+    pub async fn withdraw(&mut self, id: Uuid) -> Result<(), Error> {
+        self.roll_back_claim().await?;
+        if is_available(&self.client).await? {
+            self.client
+                .execute_typed("delete from outbox_replicas where id = $1", &[(&id, Type::UUID)])
+                .await?;
+        }
+        Ok(())
     }
 }
 
 /// Publishing must also work on the first release's schema and grants.
-fn optional<T: Default>(result: Result<T, DbError>) -> Result<T, DbError> {
-    match result.as_ref().map_err(DbError::code) {
-        Err(Some(&SqlState::UNDEFINED_TABLE | &SqlState::INSUFFICIENT_PRIVILEGE)) => Ok(T::default()),
-        _ => result,
-    }
+async fn is_available(client: &Client) -> Result<bool, Error> {
+    let sql =
+        "select bool_and(has_table_privilege(to_regclass('outbox_replicas'), privilege)) is true as available
+                 from unnest(array['select', 'insert', 'update', 'delete']) as privilege";
+    Ok(client.query_typed_one(sql, &[]).await?.try_get("available")?)
 }

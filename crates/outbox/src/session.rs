@@ -106,7 +106,7 @@ impl Session {
             last_polled_id: None,
         };
         let ids = session.read(session.observe_ids()).await?;
-        session.update_watermarks(&ids).await?;
+        session.validate_watermarks(&ids).await?;
         Ok(session)
     }
 
@@ -122,7 +122,7 @@ impl Session {
                 self.statements.poll.row(&self.client, &[&self.watermarks.of_all(), &self.streamed]).await
             };
             let (ids, found) = self.read(try_join(self.observe_ids(), poll)).await?;
-            if !self.update_watermarks(&ids).await? {
+            if !self.validate_watermarks(&ids).await? {
                 continue;
             }
             let oldest_id: Option<i64> = found.try_get("oldest_id")?;
@@ -153,7 +153,7 @@ impl Session {
     /// # Errors
     /// The database's. The session must be dropped.
     pub async fn has_scheduled_retries(&self) -> Result<bool, Error> {
-        Ok(self.statements.waits.row(&self.client, &[]).await?.try_get("exists")?)
+        Ok(self.statements.has_scheduled_retries.row(&self.client, &[]).await?.try_get("exists")?)
     }
 
     pub(crate) async fn begin(&self) -> Result<(), DbError> {
@@ -171,16 +171,14 @@ impl Session {
         Ok(())
     }
 
-    /// Runs queries outside a claim. Behind a pooler they need a transaction to carry the settings.
+    /// Runs queries outside a claim. The transaction carries the settings behind a pooler. Its table locks also keep
+    /// partition maintenance from moving rows between the queries.
     ///
     /// tokio-postgres pipelines joined futures: they take one round trip, and run in the order of the arguments.
     pub(crate) async fn read<T>(
         &self,
         queries: impl Future<Output = Result<T, DbError>>,
     ) -> Result<T, DbError> {
-        if self.local_settings.is_empty() {
-            return queries.await;
-        }
         Ok(try_join3(self.begin(), queries, self.client.batch_execute("commit")).await?.1)
     }
 
@@ -191,7 +189,7 @@ impl Session {
 
     /// Applies the result of [`Self::observe_ids`]. Returns false if the watermarks were void. An open claim has then
     /// been rolled back, and the caller must start again.
-    pub(crate) async fn update_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
+    pub(crate) async fn validate_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
         let observation = Observation::from_row(ids)?;
         if self.watermarks.ids_were_reused(&observation) {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");

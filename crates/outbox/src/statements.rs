@@ -91,16 +91,16 @@ pub(crate) struct Statements {
     pub(crate) lock_shards: Query,
     pub(crate) claim_state: Query,
     pub(crate) fetch_pending: Query,
-    pub(crate) fetch_recalled: Query,
-    pub(crate) forget_recalled: Query,
+    pub(crate) fetch_requeued: Query,
+    pub(crate) remove_requeued: Query,
     pub(crate) mark_published: Query,
     pub(crate) blocked: Query,
-    pub(crate) fetch_heads: Query,
+    pub(crate) fetch_blocking_rows: Query,
     pub(crate) hold: Query,
-    pub(crate) wait: Query,
+    pub(crate) schedule_retry: Query,
     pub(crate) park: Query,
     pub(crate) unblock: Query,
-    pub(crate) waits: Query,
+    pub(crate) has_scheduled_retries: Query,
 }
 
 impl Statements {
@@ -124,19 +124,20 @@ impl Statements {
                 &[Type::INT8, Type::INT8, Type::INT8],
             )
             .await?,
-            fetch_recalled: query(include_str!("../sql/fetch_recalled.sql"), &[Type::INT2_ARRAY, Type::INT8])
+            fetch_requeued: query(include_str!("../sql/fetch_requeued.sql"), &[Type::INT2_ARRAY, Type::INT8])
                 .await?,
-            forget_recalled: query(
-                include_str!("../sql/forget_recalled.sql"),
+            remove_requeued: query(
+                include_str!("../sql/remove_requeued.sql"),
                 &[Type::INT2_ARRAY, Type::INT8_ARRAY],
             )
             .await?,
             mark_published: query(include_str!("../sql/mark_published.sql"), IDS).await?,
             blocked: query(include_str!("../sql/blocked.sql"), &[Type::INT2_ARRAY, Type::TEXT_ARRAY]).await?,
-            fetch_heads: query(include_str!("../sql/fetch_heads.sql"), &[Type::TEXT_ARRAY]).await?,
+            fetch_blocking_rows: query(include_str!("../sql/fetch_blocking_rows.sql"), &[Type::TEXT_ARRAY])
+                .await?,
             hold: query(include_str!("../sql/hold.sql"), IDS).await?,
-            wait: query(
-                include_str!("../sql/wait.sql"),
+            schedule_retry: query(
+                include_str!("../sql/schedule_retry.sql"),
                 &[Type::INT8, Type::TIMESTAMPTZ, Type::TEXT, Type::INT8],
             )
             .await?,
@@ -146,7 +147,7 @@ impl Statements {
             )
             .await?,
             unblock: query(include_str!("../sql/unblock.sql"), &[Type::TEXT_ARRAY]).await?,
-            waits: query(include_str!("../sql/waits.sql"), &[]).await?,
+            has_scheduled_retries: query(include_str!("../sql/has_scheduled_retries.sql"), &[]).await?,
         })
     }
 }

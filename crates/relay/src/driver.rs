@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use outbox::{Decider, Keeper, Mode as PublishMode};
+use outbox::{Decider, Mode as PublishMode};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -47,7 +47,7 @@ async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Repo
     let mut tracker = Tracker::new(setup);
     let mut setting_applied = false;
     while !shutdown.is_cancelled() {
-        let pause = match current_mode(setup, &mut setting_applied).await {
+        let pause = match prepare_mode(setup, &mut setting_applied).await {
             Ok(Some(mode)) => {
                 tracker.reset_delay();
                 let (report, finished) = run_mode(setup, mode, &mut setting_applied, shutdown).await?;
@@ -65,35 +65,16 @@ async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Repo
     Ok(tracker.report)
 }
 
-/// The mode to run in, or `None` while a CDC replica still has the shards.
-async fn current_mode(
+/// Returns the mode to run in. For polling, this first takes back any shards that CDC had, and returns `None` until
+/// that is possible.
+async fn prepare_mode(
     setup: &Setup,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
-    let session = setup.options.direct_session(&setup.source);
     if setup.mode == Mode::UntilDrained {
         apply_mode_setting(setup, setting_applied).await?;
     }
-    let mut keeper = Keeper::connect(&session).await?;
-    let (mode, why) = keeper.way().await?;
-    if mode == PublishMode::Cdc {
-        return Ok(Some(PublishMode::Cdc));
-    }
-    let ended = keeper.end().await?;
-    let Some(why) = why else { return Ok(ended.then_some(PublishMode::Polling)) };
-    match (ended, setup.mode) {
-        (true, _) => {}
-        // This login cannot stream, but another replica is streaming.
-        (false, Mode::UntilDrained) => return Ok(Some(PublishMode::Cdc)),
-        (false, Mode::Forever) => return Err(why),
-    }
-    let (source, error) = (&setup.source.name, telemetry::chain(&why));
-    tracing::error!(
-        source,
-        error,
-        "the publish mode is cdc, but the WAL cannot be streamed; falling back to polling"
-    );
-    Ok(Some(PublishMode::Polling))
+    cdc::effective_mode(setup).await
 }
 
 /// Stores the mode from the settings in the outbox, once per run.
@@ -150,7 +131,8 @@ async fn run_mode(
     Ok((work.await?, false))
 }
 
-/// Returns when the mode changes, or when a CDC replica has died during a switch and left shards assigned to the stream.
+/// Returns when the mode changes, or when a CDC replica has died during a switch and left shards assigned to the
+/// stream.
 async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
     let (mut client, mut last_error) = (None, String::new());

@@ -19,8 +19,7 @@ pub struct Options {
     pub batch_size: usize,
     /// The most shards in one batch. Below 64, replicas never stand by, even at low load.
     pub max_shards: usize,
-    /// After a batch that took all there was, the next begins no sooner than so long after it began, so that it has
-    /// several rows too; 0 for the least delay.
+    /// The minimum time between the starts of two batches, unless rows are waiting.
     pub gather_ms: u64,
     /// Wait before the next look at an outbox that was empty just now; doubles up to `poll_max_ms`.
     pub poll_min_ms: u64,

@@ -1,8 +1,8 @@
 //! Aggregates whose next row was rejected.
 //!
-//! A rejected row **blocks** its aggregate through an entry in `outbox_blocked`. The row is either retried after a delay,
-//! or **parked** for an operator. A claim that meets later rows of the aggregate flags them as **held**, so that fetches
-//! and the watermark pass them. Unblocking the aggregate requeues them.
+//! A rejected row **blocks** its aggregate through an entry in `outbox_blocked`. The row is either retried after a
+//! delay, or **parked** for an operator. A claim that meets later rows of the aggregate flags them as **held**, so that
+//! fetches and the watermark pass them. Unblocking the aggregate requeues them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -55,7 +55,7 @@ impl Blocks {
         if !due.is_empty() {
             let aggregates: Vec<&str> = due.keys().copied().collect();
             let (retries, all_fitted) =
-                statements.fetch_heads.rows_within(client, &[&aggregates], MAX_BYTES).await?;
+                statements.fetch_blocking_rows.rows_within(client, &[&aggregates], MAX_BYTES).await?;
             for mut retry in FetchedRow::all(retries)? {
                 retry.blocked = due.remove(retry.aggregate_id()?);
                 rows.push(retry);
@@ -89,7 +89,7 @@ impl Blocks {
         let retries = settlement.waiting.iter().map(|(position, reason, delay)| async move {
             let Some(FetchedRow { key, .. }) = claim.rows.get(*position) else { return Ok(0) };
             let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
-            statements.wait.execute(client, &[&key.id, &key.created_at, reason, &delay_ms]).await
+            statements.schedule_retry.execute(client, &[&key.id, &key.created_at, reason, &delay_ms]).await
         });
         try_join_all(retries).await?;
         update_rows(client, &statements.hold, &self.rows_to_hold).await?;

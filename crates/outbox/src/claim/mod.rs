@@ -1,7 +1,8 @@
-//! A claim is one transaction: [lock shards](Session::lock_shards), [fetch](Claim::fetch) their oldest pending rows, and
-//! [settle](Claim::settle) them once the broker has answered.
+//! A claim is one transaction: [lock shards](Session::lock_shards), [fetch](Claim::fetch) their oldest pending rows,
+//! and [settle](Claim::settle) them once the broker has answered.
 //!
-//! * A **shard** is one of 64 groups of aggregates. Its row in `outbox_shard` is the lock that keeps their events in order.
+//! * A **shard** is one of 64 groups of aggregates. Its row in `outbox_shard` is the lock that keeps their events in
+//!   order.
 //! * A **requeued** row has become pending again, possibly below the watermark. `outbox_recalled` lists those rows.
 //! * [`watermark`] decides where a fetch starts, [`fairness`] divides it among the shards, and [`blocks`] handles
 //!   aggregates with a rejected row.
@@ -89,7 +90,7 @@ impl Session {
                 statements.claim_state.row(client, &[]),
             )
             .await?;
-            if self.update_watermarks(&ids).await? {
+            if self.validate_watermarks(&ids).await? {
                 break (locked, state);
             }
         };
@@ -112,8 +113,8 @@ impl Session {
 impl Claim<'_> {
     /// Reads about `max_rows` of the oldest pending rows, plus the rejected rows whose retry is due. Call it once.
     ///
-    /// This is a statement of its own, because a snapshot from before the lock could show rows that another publisher has
-    /// just marked.
+    /// This is a statement of its own, because a snapshot from before the lock could show rows that another publisher
+    /// has just marked.
     ///
     /// # Errors
     /// The database's. The session must be dropped.
@@ -154,13 +155,13 @@ impl Claim<'_> {
                 let per_shard =
                     ((max_rows - self.rows.len() as i64) / self.requeued_shards.len() as i64).max(1);
                 let (rows, fitted) = statements
-                    .fetch_recalled
+                    .fetch_requeued
                     .rows_within(client, &[&self.requeued_shards, &per_shard], max_bytes)
                     .await?;
                 if rows.is_empty() {
                     // The entries that are left refer to rows that are no longer pending.
                     statements
-                        .forget_recalled
+                        .remove_requeued
                         .execute(client, &[&self.requeued_shards, &None::<Vec<i64>>])
                         .await?;
                 }
@@ -207,7 +208,7 @@ impl Claim<'_> {
         let acknowledged: Vec<RowKey> = self.rows_at(settlement.acknowledged).map(|row| row.key).collect();
         if !self.requeued_shards.is_empty() {
             let ids: Vec<i64> = acknowledged.iter().map(|key| key.id).collect();
-            statements.forget_recalled.execute(client, &[&self.requeued_shards, &ids]).await?;
+            statements.remove_requeued.execute(client, &[&self.requeued_shards, &ids]).await?;
         }
         if let Some((lane, offset)) = settlement.progress {
             self.record_progress(lane, offset).await?;

@@ -64,7 +64,7 @@ struct Candidate {
 /// What one session has proved.
 pub(crate) struct Watermarks {
     pub(crate) generation: i64,
-    /// The newest row seen. A sequence that is set back must draw its id again before it can pass any watermark.
+    /// The newest row seen. A newer row with the same id shows that the sequence was set back.
     pub(crate) newest: Option<RowKey>,
     by_shard: [i64; SHARDS as usize],
     horizon: i64,

@@ -282,7 +282,8 @@ async fn a_row_is_explained() {
     let pending = session.pending_shards().await.unwrap();
     let claim = session.claim(&pending, 0, ALL).await.unwrap();
     let held_by = explain(&mut client, 7).await.unwrap().unwrap().held_by.unwrap();
-    assert!(held_by.starts_with("process ") && held_by.ends_with(", from 127.0.0.1"), "{held_by}");
+    let address: String = client.query_one("select host(inet_client_addr())", &[]).await.unwrap().get(0);
+    assert!(held_by.starts_with("process ") && held_by.ends_with(&format!(", from {address}")), "{held_by}");
     drop(claim);
     assert!(explain(&mut client, 99).await.unwrap().is_none());
 }

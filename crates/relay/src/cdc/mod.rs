@@ -1,8 +1,9 @@
 //! Change data capture: one replica reads the WAL and publishes, and the others stand by (`docs/design/cdc.md`).
 //!
-//! The stream retries nothing. A row that it cannot send stays pending, and a **sweep** publishes it from the table with the
-//! ordinary publish loop. Sweeps run at the start, after a failure, and while an aggregate is blocked.
+//! The stream retries nothing. A row that it cannot send stays pending, and a **sweep** publishes it from the table
+//! with the ordinary publish loop. Sweeps run at the start, after a failure, and while an aggregate is blocked.
 
+mod handover;
 mod marker;
 mod sweep;
 
@@ -24,6 +25,7 @@ use crate::{
     records::record,
     tracker::Tracker,
 };
+pub(crate) use handover::effective_mode;
 use marker::Marker;
 use sweep::Sweep;
 
@@ -150,10 +152,10 @@ impl Stream<'_> {
             self.keeper = Some(keeper);
             return Ok(if drained { End::Drained } else { End::Standby });
         }
-        // It may wait for the transactions that are open in the server.
-        let begun = tokio::select! {
-                    begun = keeper.begin(self.begin) => begun,
-        () = stop.cancelled() => return Ok(End::Stopped), };
+        // Creating a slot waits for the server's open transactions.
+        let Some(begun) = stop.run_until_cancelled(keeper.begin(self.begin)).await else {
+            return Ok(End::Stopped);
+        };
         let begun = match begun {
             Ok(begun) => begun,
             Err(error) => return self.poll_instead(keeper, error.into(), stop).await,
@@ -312,7 +314,7 @@ impl Stream<'_> {
         };
         refresh_unknown_topics(producer, &outcome, &mut flow.topics_refreshed_at, options.connect_timeout())
             .await;
-        let positions = publish::acknowledged(self.setup, &rows, &outcome);
+        let positions = publish::report_acks(self.setup, &rows, &outcome);
         let marks: Vec<Mark> = positions.into_iter().map(|position| Mark::from(&changes[position])).collect();
         flow.metrics.sent(&rows, &outcome, began);
         flow.metrics.published(marks.len());

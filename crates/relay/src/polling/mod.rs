@@ -2,8 +2,8 @@
 //!
 //! * **At low load, one worker takes everything.** A replica that finds all the shards it wants locked stands by, and
 //!   polls only every 200 ms. Each replica's first worker is its **lead**. The others are **helpers**, and sleep.
-//! * **Under a backlog, every worker takes its own slice of the shards.** See [`replica`]. One worker can then fetch while
-//!   another produces or marks.
+//! * **Under a backlog, every worker takes its own slice of the shards.** See [`replica`]. One worker can then fetch
+//!   while another produces or marks.
 //! * **If the oldest pending row stops moving, any worker takes whatever is unlocked.** That covers a replica that has
 //!   died, and any disagreement about the slices.
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Repor
         if setup.options.batch_size < BACKLOG_ROWS as usize { 1 } else { setup.source.workers.max(1) };
     let replica = Arc::new(Replica::new(&setup.source.name, count));
     let (call_helpers, calls) = watch::channel(());
-    let roles = std::iter::once(Role::Lead { call_helpers, announce_at: Instant::now() })
+    let roles = std::iter::once(Role::Lead { call_helpers })
         .chain(std::iter::repeat_with(|| Role::Helper { calls: calls.clone() }));
     let mut workers = JoinSet::new();
     for (index, role) in (0..count).zip(roles) {
@@ -46,7 +46,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Repor
 }
 
 enum Role {
-    Lead { call_helpers: watch::Sender<()>, announce_at: Instant },
+    Lead { call_helpers: watch::Sender<()> },
     Helper { calls: watch::Receiver<()> },
 }
 
@@ -72,7 +72,8 @@ pub(crate) struct Polling {
     /// When a poll first found that row to be the oldest.
     oldest_since: Instant,
     backlog_seen_at: Option<Instant>,
-    failing: bool,
+    /// When the lead next announces its replica and polls.
+    poll_due: Instant,
 }
 
 impl Polling {
@@ -88,13 +89,13 @@ impl Polling {
             oldest_id: None,
             oldest_since: Instant::now(),
             backlog_seen_at: None,
-            failing: false,
+            poll_due: Instant::now(),
         }
     }
 
     /// A replica with a single worker.
     pub(crate) fn single(setup: &Setup) -> Self {
-        let role = Role::Lead { call_helpers: watch::Sender::new(()), announce_at: Instant::now() };
+        let role = Role::Lead { call_helpers: watch::Sender::new(()) };
         Self::new(setup, Arc::new(Replica::new(&setup.source.name, 1)), 0, role)
     }
 }
@@ -118,20 +119,15 @@ impl Strategy for Polling {
     }
 
     async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error> {
-        match &mut self.role {
-            // A failing replica stops announcing itself, so that the others take over its slice.
-            Role::Lead { announce_at, .. } if *announce_at <= Instant::now() && !self.failing => {
-                let delay = if self.replica.announce(session).await? {
-                    ANNOUNCE_INTERVAL
-                } else {
-                    60 * ANNOUNCE_INTERVAL
-                };
-                *announce_at = Instant::now() + delay;
+        // A failing replica stops announcing itself, so that the others take over its slice.
+        if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
+            self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
+            if !self.replica.is_failing(self.index) {
+                self.replica.announce(session).await?;
             }
-            _ if self.state == State::Backlog && truncated => {
-                return Ok(Choice::Claim(self.replica.slice(self.index)));
-            }
-            _ => {}
+        } else if self.state == State::Backlog && truncated {
+            // The last fetch was full, so claim the same slice without polling.
+            return Ok(Choice::Claim(self.replica.slice(self.index)));
         }
 
         let pending = session.poll().await?;
@@ -143,7 +139,7 @@ impl Strategy for Polling {
         if pending.backlog >= BACKLOG_ROWS && !pending.shards.is_empty() {
             self.state = State::Backlog;
             self.backlog_seen_at = Some(Instant::now());
-            if let Role::Lead { call_helpers, .. } = &self.role {
+            if let Role::Lead { call_helpers } = &self.role {
                 call_helpers.send_replace(());
             }
             let stuck = self.oldest_since.elapsed() >= TAKEOVER_AFTER;
@@ -164,16 +160,21 @@ impl Strategy for Polling {
     fn claimed(&mut self, claim: &Claim<'_>) {
         if self.state != State::Backlog {
             // At the end of a backlog, the shards may be held by this replica's own helpers.
-            let lost = claim.is_shut_out()
+            let locked_by_other_replica = claim.is_shut_out()
                 && self.backlog_seen_at.is_none_or(|seen| seen.elapsed() > 2 * ANNOUNCE_INTERVAL);
-            self.state = if self.may_stand_by && lost { State::Standby } else { State::Active };
+            self.state =
+                if self.may_stand_by && locked_by_other_replica { State::Standby } else { State::Active };
         }
     }
 
     fn finished(&mut self, result: &Result<Turn, TurnError>) {
-        self.failing = result.is_err();
+        self.replica.set_failing(self.index, result.is_err());
         if let Ok(turn) = result {
             self.replica.count_published(turn.published());
         }
+    }
+
+    async fn leave(&mut self, session: &mut Session) -> Result<(), outbox::Error> {
+        session.withdraw(self.replica.id).await
     }
 }

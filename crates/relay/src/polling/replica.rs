@@ -1,13 +1,13 @@
 //! Divides the shards among the live replicas, and each replica's part among its workers.
 //!
-//! A worker keeps its slice from batch to batch. Watermarks belong to a session, so a worker that changed shards would read
-//! again what another has just published.
+//! A worker keeps its slice from batch to batch. Watermarks belong to a session, so a worker that changed shards would
+//! read again what another has just published.
 
 use std::{
     ops::Range,
     sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicI64, Ordering::Relaxed},
+        Mutex, Once, PoisonError,
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
 };
 
@@ -20,9 +20,11 @@ const ALL_SHARDS: Range<usize> = 0..SHARDS as usize;
 
 /// What the workers of one replica share.
 pub(super) struct Replica {
-    id: Uuid,
+    pub(super) id: Uuid,
     source: String,
-    workers: usize,
+    /// For each worker, whether its last iteration failed.
+    failing: Vec<AtomicBool>,
+    warned: Once,
     shards: Mutex<Range<usize>>,
     /// Rows published since the last announcement.
     published: AtomicI64,
@@ -33,35 +35,51 @@ impl Replica {
         Self {
             id: Uuid::new_v4(),
             source: source.to_owned(),
-            workers,
+            failing: (0..workers).map(|_| AtomicBool::new(false)).collect(),
+            warned: Once::new(),
             shards: Mutex::new(ALL_SHARDS),
             published: AtomicI64::new(0),
         }
     }
 
-    /// Tells the other replicas that this one is alive, and updates its part of the shards. Returns false if the list of
-    /// replicas is not available.
-    pub(super) async fn announce(&self, session: &mut Session) -> Result<bool, outbox::Error> {
+    /// Tells the other replicas that this one is alive, and updates its part of the shards.
+    pub(super) async fn announce(&self, session: &mut Session) -> Result<(), outbox::Error> {
         let name =
             format!("{}/{}", std::env::var("HOSTNAME").as_deref().unwrap_or("publisher"), std::process::id());
         let live = session.announce(self.id, &name, self.published.swap(0, Relaxed)).await?;
+        let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(rank) = live.iter().position(|replica| replica.id == self.id) else {
-            tracing::warn!(
-                source = self.source,
-                "replicas cannot share a backlog; migrate, and grant access to outbox_replicas"
-            );
-            return Ok(false);
+            self.warned.call_once(|| {
+                tracing::warn!(
+                    source = self.source,
+                    "replicas cannot share a backlog; migrate, and grant access to outbox_replicas"
+                )
+            });
+            *shards = ALL_SHARDS;
+            return Ok(());
         };
-        *self.shards.lock().unwrap_or_else(PoisonError::into_inner) = part(&ALL_SHARDS, rank, live.len());
+        *shards = part(&ALL_SHARDS, rank, live.len());
         metrics::gauge(&catalogue::RELAY_SHARE)
             .record(live[rank].share, &[KeyValue::new("source", self.source.clone())]);
-        Ok(true)
+        Ok(())
     }
 
-    /// The shards of one worker.
+    /// The shards of one worker. The slices of failing workers go to the others.
     pub(super) fn slice(&self, worker: usize) -> Vec<i16> {
         let shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
-        part(&shards, worker, self.workers).map(|shard| shard as i16).collect()
+        let sharing: Vec<usize> =
+            (0..self.failing.len()).filter(|other| *other == worker || !self.is_failing(*other)).collect();
+        part(&shards, sharing.partition_point(|other| *other < worker), sharing.len())
+            .map(|shard| shard as i16)
+            .collect()
+    }
+
+    pub(super) fn is_failing(&self, worker: usize) -> bool {
+        self.failing[worker].load(Relaxed)
+    }
+
+    pub(super) fn set_failing(&self, worker: usize, failing: bool) {
+        self.failing[worker].store(failing, Relaxed);
     }
 
     pub(super) fn count_published(&self, rows: usize) {
@@ -78,6 +96,14 @@ fn part(whole: &Range<usize>, index: usize, count: usize) -> Range<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_slice_of_a_failing_worker_goes_to_the_others() {
+        let replica = Replica::new("shop", 2);
+        assert_eq!(replica.slice(0), (0..32).collect::<Vec<_>>());
+        replica.set_failing(1, true);
+        assert_eq!(replica.slice(0), (0..64).collect::<Vec<_>>());
+    }
 
     #[test]
     fn the_parts_cover_every_shard_and_overlap_only_if_they_must() {

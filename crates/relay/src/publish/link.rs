@@ -78,7 +78,7 @@ impl KafkaLink {
     }
 
     /// Ends a batch. After any failure the producer is closed, so that nothing can overtake the failed records.
-    pub(super) async fn adapt(
+    pub(super) async fn finish_batch(
         &mut self,
         mut producer: Producer,
         outcome: &SendOutcome,

@@ -26,9 +26,10 @@ use rejections::{DeferredRejections, Rejections};
 pub(crate) use strategy::{Batch, Choice, Strategy};
 
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait after [`Turn::Elsewhere`]. A row may have reached a shard after its holder's fetch.
 const CONTENDED_WAIT: Duration = Duration::from_millis(10);
-/// The wait after [`Turn::Standby`].
+/// The wait while another replica holds an exclusive lock. Polling takes no such lock.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
@@ -71,7 +72,7 @@ impl<S: Strategy> Worker<S> {
     ) -> Result<Turn, TurnError> {
         let Setup { source, options, .. } = &self.setup;
 
-        // 1. Lock shards. With more shards than rows, one failing row could fill every batch.
+        // 1. Lock shards. At most `max_rows`, so that small batches rotate past a shard whose first row keeps failing.
         let max_rows = self.kafka.max_rows();
         let mut claim =
             session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;
@@ -96,7 +97,7 @@ impl<S: Strategy> Worker<S> {
         let batch = Batch { rows: &rows, skip: self.deferred.among(&rows), deadline: self.kafka.deadline() };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
-        let acknowledged = acknowledged(&self.setup, &rows, &outcome);
+        let acknowledged = report_acks(&self.setup, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
 
         // 4. Mark, and 5. commit. A crash before the commit makes the next holder send these rows again.
@@ -109,7 +110,7 @@ impl<S: Strategy> Worker<S> {
             ..Settlement::default()
         };
         let settled = claim.settle(settlement).await;
-        self.kafka.adapt(producer, &outcome, found_invalid_row).await;
+        self.kafka.finish_batch(producer, &outcome, found_invalid_row).await;
         let (marked, acknowledged) = (settled?, acknowledged.len());
         fail::fail_point!("relay-committed", |_| std::process::abort());
         if marked < acknowledged as u64 {
@@ -232,12 +233,18 @@ impl<S: Strategy> Worker<S> {
     }
 
     pub(crate) async fn close(mut self) {
+        if let Some(session) = &mut self.session
+            && let Ok(Err(error)) = timeout(LEAVE_TIMEOUT, self.strategy.leave(session)).await
+        {
+            tracing::debug!(error = telemetry::chain(&error), "failed to leave the list of replicas");
+        }
         self.kafka.close().await;
     }
 }
 
-/// Reports the acknowledged rows to the observer and returns their positions. The lab's publisher crashes here.
-pub(crate) fn acknowledged(
+/// Reports the acknowledged rows to the observer and returns their positions.
+/// Contains the crash point between the acks and the mark.
+pub(crate) fn report_acks(
     setup: &Setup,
     rows: &[outbox::PendingRow<'_>],
     outcome: &messaging::SendOutcome,

@@ -38,8 +38,8 @@ impl Batch<'_> {
 
 /// The methods are listed in the order in which an iteration calls them.
 pub(crate) trait Strategy {
-    /// Whether the session holds a lock between batches. Session and producer are then replaced together, so that another
-    /// replica can take over when Kafka is unreachable from this one.
+    /// Whether the session holds a lock between batches. Session and producer are then replaced together, so that
+    /// another replica can take over when Kafka is unreachable from this one.
     const EXCLUSIVE: bool = false;
 
     /// Delays the iteration while other workers are enough. Returns false to stop this worker.
@@ -74,4 +74,9 @@ pub(crate) trait Strategy {
     }
 
     fn finished(&mut self, _result: &Result<Turn, TurnError>) {}
+
+    /// Called once, when the worker stops.
+    async fn leave(&mut self, _session: &mut Session) -> Result<(), outbox::Error> {
+        Ok(())
+    }
 }

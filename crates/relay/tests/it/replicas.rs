@@ -135,6 +135,7 @@ async fn replicas_share_a_backlog_on_default_settings() {
     for relay in relays {
         assert!(relay.await.unwrap().published > 12_000);
     }
+    assert!(shares().await.is_empty(), "a replica that has stopped keeps no slice");
     let history = history(&testkit::read(&topic).await);
     assert_eq!((history.ids.len(), history.out_of_order().len()), (120_000, 0));
 }

@@ -1,0 +1,30 @@
+//! The way back from CDC to polling.
+
+use outbox::{Keeper, Mode as PublishMode};
+
+use crate::{Mode, Setup};
+
+/// The outbox's mode, or polling if this login cannot stream. For polling, releases the stream's shards and drops its
+/// slot. Returns `None` while another replica is still streaming.
+pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>, outbox::Error> {
+    let mut keeper = Keeper::connect(&setup.options.direct_session(&setup.source)).await?;
+    let (mode, cdc_error) = keeper.way().await?;
+    if mode == PublishMode::Cdc {
+        return Ok(Some(PublishMode::Cdc));
+    }
+    let released = keeper.end().await?;
+    let Some(cdc_error) = cdc_error else { return Ok(released.then_some(PublishMode::Polling)) };
+    match (released, setup.mode) {
+        (true, _) => {}
+        // This login cannot stream, but another replica is streaming.
+        (false, Mode::UntilDrained) => return Ok(Some(PublishMode::Cdc)),
+        (false, Mode::Forever) => return Err(cdc_error),
+    }
+    let (source, error) = (&setup.source.name, telemetry::chain(&cdc_error));
+    tracing::error!(
+        source,
+        error,
+        "the publish mode is cdc, but the WAL cannot be streamed; falling back to polling"
+    );
+    Ok(Some(PublishMode::Polling))
+}
