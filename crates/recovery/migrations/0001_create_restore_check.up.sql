@@ -38,17 +38,18 @@ create table restore_findings (
 -- restart, a failover or a physical restore. Crash recovery keeps the start time, but resets the statistics.
 create function database_incarnation() returns text language plpgsql stable as $$
 begin
-    return format('%s/%s@%s/%s',
+    return format('%s/%s/%s@%s/%s',
                   (select oid from pg_database where datname = current_database()),
                   pg_relation_filenode('restore_check'),
+                  'processed_outbox_ids'::regclass::oid,
                   extract(epoch from pg_postmaster_start_time()),
                   extract(epoch from pg_stat_get_bgwriter_stat_reset_time()));
 end
 $$;
 
--- True also without a row: a program that calls the use cases and runs no check must not wait for one.
+-- Null if no service has started a check on this database.
 create function restore_check_passed() returns boolean language plpgsql stable as $$
 begin
-    return not exists (select from restore_check where incarnation is distinct from database_incarnation());
+    return (select incarnation is not distinct from database_incarnation() from restore_check);
 end
 $$;

@@ -66,6 +66,11 @@ pub enum Error {
     /// Another replica has finished the check, or the database has changed again.
     #[error("the restore check was superseded")]
     Superseded,
+    /// The checkpoint is newer than the other tables, so it cannot be trusted.
+    #[error(
+        "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
+    )]
+    PartialRestore,
     /// A stage of the pipeline is not catching up.
     #[error("still waiting for {0}")]
     Stalled(&'static str),

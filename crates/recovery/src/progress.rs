@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::{Error, Service, restore::require_check};
+use crate::{Error, Service, restore::Fence};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -161,6 +161,6 @@ impl Stages {
         while database::answered(outbox::has_pending_older_than(db, started.elapsed())).await? {
             sleep(POLL_INTERVAL).await;
         }
-        Ok(require_check(db).await?)
+        Ok(Fence::Required.check(db).await?)
     }
 }

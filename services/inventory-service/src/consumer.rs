@@ -5,13 +5,14 @@ use std::sync::Arc;
 use inbox::{Accepted, Arrival};
 use messaging::{ApplyError, Delivery, HeldBack, Processing, Received, Tally};
 use outbox::Wake;
+use recovery::restore::Fence;
 use runtime::{
     fault::{CrashPoint, crash_if_armed},
     seeded::{Bug, seeded},
 };
 use sea_orm::DatabaseConnection;
 
-use crate::{Error, app::apply_orders};
+use crate::{Error, app::apply_orders_behind};
 
 /// Names this consumer in `processed_outbox_ids` and in dead letter topics.
 pub(crate) const NAME: &str = "inventory-service";
@@ -31,7 +32,9 @@ pub(crate) async fn apply(
         .iter()
         .map(|one| (Arrival::new(&one.envelope, &one.first_place, aggregates_wait), &one.event))
         .collect();
-    let accepted = processing.run(apply_orders(&db, NAME, &topic, &events), Accepted::is_new).await?;
+    let accepted = processing
+        .run(apply_orders_behind(Fence::Required, &db, NAME, &topic, &events), Accepted::is_new)
+        .await?;
     crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
         format!("{} event(s) took effect, no offset is committed", batch.len())
     });

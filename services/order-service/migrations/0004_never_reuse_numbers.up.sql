@@ -35,3 +35,7 @@ end
 $$;
 
 create trigger check_order_numbers before insert on orders for each statement execute function check_order_numbers();
+
+-- Whether the order was rebuilt from Kafka. order-service names this column in every insert, so it refuses orders on a
+-- restored table that lacks the trigger.
+alter table orders add column recovered boolean not null default false;

@@ -10,6 +10,7 @@ use proto::order::v1::{
     ListOrdersRequest, ListOrdersResponse, PlaceOrderRequest, PlaceOrderResponse, WatchOrderRequest,
     WatchOrderResponse, order_service_server::OrderService,
 };
+use recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
@@ -18,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     Error,
-    app::{cancel_order, get_order, list_orders, place_order},
+    app::{cancel_order_behind, get_order, list_orders, place_order},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
     error::restore_check_pending,
 };
@@ -133,7 +134,8 @@ impl OrderService for Orders {
         }
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
-        let order = cancel_order(&self.db, &self.topic, id).await?;
+        let fence = if self.restore_check.is_some() { Fence::Required } else { Fence::Optional };
+        let order = cancel_order_behind(fence, &self.db, &self.topic, id).await?;
         self.wake.wake();
         Ok(Response::new(CancelOrderResponse { order: Some(message(order)) }))
     }

@@ -6,7 +6,11 @@
 use std::time::Duration;
 
 use outbox::Wake;
-use recovery::{Service, progress::Probe, restore::Monitor};
+use recovery::{
+    Service,
+    progress::Probe,
+    restore::{Fence, Monitor},
+};
 use sea_orm::DatabaseConnection;
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +63,14 @@ impl Sweeper {
 
     async fn cancel_overdue(&self) {
         loop {
-            match database::answered(expire_unless_stalled(&self.db, &self.topic, self.max_wait)).await {
+            match database::answered(expire_unless_stalled(
+                Fence::Required,
+                &self.db,
+                &self.topic,
+                self.max_wait,
+            ))
+            .await
+            {
                 Ok(0) => {}
                 Ok(count) => {
                     self.wake.wake();

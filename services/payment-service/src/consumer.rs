@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use inbox::{Accepted, Arrival};
 use messaging::{ApplyError, Delivery, HeldBack, Processing, Received};
+use recovery::restore::Fence;
 use runtime::fault::{CrashPoint, crash_if_armed};
 use sea_orm::DatabaseConnection;
 
-use crate::{Error, app::apply_orders};
+use crate::{Error, app::apply_orders_behind};
 
 /// Names this consumer in `processed_outbox_ids` and in dead letter topics.
 pub(crate) const NAME: &str = "payment-service";
@@ -22,7 +23,8 @@ pub(crate) async fn apply(
         .iter()
         .map(|one| (Arrival::new(&one.envelope, &one.first_place, aggregates_wait), &one.event))
         .collect();
-    let accepted = processing.run(apply_orders(&db, NAME, &events), Accepted::is_new).await?;
+    let accepted =
+        processing.run(apply_orders_behind(Fence::Required, &db, NAME, &events), Accepted::is_new).await?;
     crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
         format!("{} event(s) took effect, no offset is committed", batch.len())
     });

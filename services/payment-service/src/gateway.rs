@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::{
     domain::{Operation, Outcome},
-    store::calls::Call,
+    store::calls::{Call, Leased},
 };
 
 /// The provider.
@@ -35,6 +35,8 @@ pub(crate) enum Answer {
     Denied(String),
     /// Definite and senseless: a person must look.
     Senseless(String),
+    /// The order is cancelled, and the provider holds nothing for it.
+    NotNeeded,
 }
 
 #[derive(Deserialize)]
@@ -53,13 +55,15 @@ struct Found {
 struct Held {
     authorization_id: Uuid,
     status: String,
+    amount_minor: Option<i64>,
+    currency: Option<String>,
 }
 
 impl Answer {
     /// In a word, for the metric.
     pub(crate) fn outcome(&self) -> &'static str {
         match self {
-            Self::Settled(_) => "settled",
+            Self::Settled(_) | Self::NotNeeded => "settled",
             Self::Unclear(_) | Self::Denied(_) => "unclear",
             Self::Senseless(_) => "senseless",
         }
@@ -75,14 +79,15 @@ impl Gateway {
     }
 
     /// Makes `call`, unless the provider has executed it already. The idempotency key normally ensures that. After a
-    /// restore (`ask_first`), or once the key may have expired, the payment is looked up first.
-    pub(crate) async fn make(&self, call: &Call, ask_first: bool) -> Answer {
+    /// restore (`ask_provider`), or once the key may have expired, the payment is looked up first.
+    pub(crate) async fn make(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
         let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
-        if !ask_first && !key_may_have_expired {
+        if !ask_provider && !key_may_have_expired {
             return self.post(call).await;
         }
         let held = match self.look_up(call).await {
             Ok(Some(held)) => held,
+            Ok(None) if *unwanted => return Answer::NotNeeded,
             Ok(None) => return self.post(call).await,
             Err(why) => return Answer::Unclear(why),
         };
@@ -146,8 +151,14 @@ impl Gateway {
         let answer = self.send("GET", "/v1/references/{reference}", request).await;
         let answer = answer.map_err(|error| error.without_url().to_string())?;
         let found: Found = answer.json().await.map_err(|error| error.without_url().to_string())?;
-        let wanted = call.authorization_id();
-        Ok(found.authorizations.into_iter().rfind(|held| wanted.is_none_or(|id| id == held.authorization_id)))
+        let is_ours = |held: &Held| match call.authorization_id() {
+            Some(id) => id == held.authorization_id,
+            None => {
+                held.amount_minor.is_none_or(|amount| call.request["amount_minor"] == amount)
+                    && held.currency.as_deref().is_none_or(|currency| call.request["currency"] == currency)
+            }
+        };
+        Ok(found.authorizations.into_iter().rfind(is_ours))
     }
 }
 

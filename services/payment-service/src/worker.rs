@@ -9,6 +9,7 @@ use std::{
 use backon::{BackoffBuilder, ExponentialBuilder};
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
+use recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 use telemetry::{catalogue, metrics, spans};
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use tracing::Instrument;
 
 use crate::{
     Error,
-    app::{give_up_call, postpone_call, settle_call},
+    app::{give_up_call, postpone_call, settle_call_behind, withdraw_call},
     gateway::{Answer, Gateway},
     settings,
     store::calls::{self, Call, Leased, Pick},
@@ -95,11 +96,11 @@ impl Worker {
     /// Makes calls until `shutdown`; the one under way is ended first.
     pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), Infallible> {
         while !shutdown.is_cancelled() {
-            let Some(Leased { call, ask_provider }) = self.next(&shutdown).await else { continue };
-            if let Err(error) = self.make(&call, ask_provider).await {
+            let Some(leased) = self.next(&shutdown).await else { continue };
+            if let Err(error) = self.make(&leased).await {
                 let error = telemetry::chain(&error);
                 tracing::warn!(
-                    error, order = %call.order_id,
+                    error, order = %leased.call.order_id,
                     "failed to store the provider's response; the call will be retried"
                 );
                 shutdown.run_until_cancelled(tokio::time::sleep(Duration::from_secs(1))).await;
@@ -122,7 +123,7 @@ impl Worker {
                 drop(turn);
                 open
             }
-            Ok(pick) => match database::answered(calls::take(&self.db, pick, lease)).await {
+            Ok(pick) => match database::answered(calls::take(Fence::Required, &self.db, pick, lease)).await {
                 Ok(Some(call)) => return Some(call),
                 Ok(None) => Duration::from_millis(self.settings.poll_ms.get()),
                 Err(error) => {
@@ -138,12 +139,13 @@ impl Worker {
         None
     }
 
-    async fn make(&self, call: &Call, ask_provider: bool) -> Result<(), Error> {
+    async fn make(&self, leased: &Leased) -> Result<(), Error> {
+        let call = &leased.call;
         let span = spans::step("call provider");
         telemetry::context::set_parent(&span, &call.trace);
         let made = async {
             let began = Instant::now();
-            let answer = self.gateway.make(call, ask_provider).await;
+            let answer = self.gateway.make(leased).await;
             let labels = [
                 KeyValue::new("operation", call.operation.as_str()),
                 KeyValue::new("outcome", answer.outcome()),
@@ -159,7 +161,7 @@ impl Worker {
         match answer {
             Answer::Settled(outcome) => {
                 self.circuit.answered();
-                match settle_call(&self.db, &self.topic, call, &outcome).await {
+                match settle_call_behind(Fence::Required, &self.db, &self.topic, call, &outcome).await {
                     Err(Error::Impossible(why)) => {
                         tracing::error!(%order, operation, %why, "the provider call is stuck and needs an operator");
                         give_up_call(&self.db, call, &why.to_string()).await?;
@@ -170,6 +172,7 @@ impl Worker {
                     }
                 }
             }
+            Answer::NotNeeded => withdraw_call(&self.db, call).await?,
             Answer::Senseless(why) => {
                 self.circuit.answered();
                 tracing::error!(%order, operation, why, "the provider call is stuck and needs an operator");

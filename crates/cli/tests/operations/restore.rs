@@ -99,7 +99,10 @@ async fn provider_calls_that_never_reached_kafka_are_not_repeated_or_forgotten()
     let orders = shop.customers.load(10, SECOND).await;
     shop.await_count(GATEWAY, "authorizations", 10).await;
     shop.stop(PAYMENTS).await;
-    shop.brew(&format!("order cancel {}", orders[0])).await;
+    let never_authorized = shop.customers.place("latte", "tok_good").await;
+    for order in [&orders[0], &never_authorized] {
+        shop.brew(&format!("order cancel {order}")).await;
+    }
     shop.await_count(ORDERS, "outbox where published_at is null", 0).await;
     shop.execute(GATEWAY, "delete from answers; update ledger set idempotency_key = id").await;
 
@@ -154,4 +157,30 @@ async fn served_orders_keep_their_stock_when_a_restock_is_lost() {
     shop.brew("verify --wait 60s").await;
     assert_eq!(shop.count(INVENTORY, "reservations where status = 'committed'").await, 8);
     assert!(shop.brew("reconcile --dry-run").await.contains("panettone: a restock of at least 3 was lost"));
+}
+
+/// The first release stored no checkpoint, so its backups have none.
+#[tokio::test]
+async fn a_backup_with_the_first_releases_schema_is_restored_under_a_running_service() {
+    let mut shop = Shop::open().await;
+    shop.stop(PAYMENTS).await;
+    shop.customers.load(5, SECOND).await;
+    let backup = back_up(&shop, ORDERS).await;
+    let downgrade = concat!(
+        include_str!("../../../../services/order-service/migrations/0005_create_pipeline_probe.down.sql"),
+        include_str!("../../../../services/order-service/migrations/0004_never_reuse_numbers.down.sql"),
+        include_str!("../../../recovery/migrations/0001_create_restore_check.down.sql"),
+        "delete from seaql_migrations where version ~ '^(recovery|order_service_000[45])';
+         update orders set created_at = now() - interval '1 day', answer_due_at = now() - interval '1 day'"
+    );
+    shop.execute(&backup, downgrade).await;
+    shop.start(PAYMENTS, &[]).await;
+    shop.customers.load(5, SECOND).await;
+    shop.assert_all_complete(10).await;
+
+    restore(&shop, ORDERS, &backup).await;
+    assert!(!shop.try_brew("order place latte").await.status.success(), "it would reuse a number");
+    shop.brew("lab db-init").await;
+    shop.customers.load(5, SECOND).await;
+    shop.assert_all_complete(15).await;
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use events::Place;
 use inbox::{Accepted, Arrival};
-use messaging::{ApplyError, Delivery, Group, Letter, Offsets, RangeReader, Received};
+use messaging::{ApplyError, DeadLetters, Delivery, Group, Letter, Offsets, RangeReader, Received};
 use sea_orm::{DatabaseTransaction, TransactionTrait};
 
 use super::{
@@ -31,7 +31,8 @@ impl<R: Rebuild> Check<'_, R> {
         let topics = [&consumer.topics, self.service.output()].concat();
         let committed = self.group.committed(&consumer.topics).await?.offsets;
         let ends = self.group.ends(&topics).await?;
-        let from = self.first_unchecked(&topics, &ends).await?;
+        let starts = self.group.starts(&topics).await?;
+        let from = self.first_unchecked(&topics, &starts, &ends).await?;
 
         let mut output = RangeReader::new(kafka, output_topic, &from, &ends);
         while let Some(records) = output.next_batch().await? {
@@ -39,7 +40,7 @@ impl<R: Rebuild> Check<'_, R> {
         }
         database::answered(self.end_adoption()).await?;
 
-        let committed = committed.zip(&ends, i64::min);
+        let committed = committed.zip(&ends, i64::min).zip(&starts, i64::max);
         let to = if self.replay_to_end { &ends } else { &committed };
         for topic in &consumer.topics {
             let dead_letters = self.dead_letters(topic).await?;
@@ -57,12 +58,16 @@ impl<R: Rebuild> Check<'_, R> {
     }
 
     /// The offsets from which the database may disagree with Kafka.
-    async fn first_unchecked(&self, topics: &[String], ends: &Offsets) -> Result<Offsets, Error> {
-        let starts = self.group.starts(topics).await?;
+    async fn first_unchecked(
+        &self,
+        topics: &[String],
+        starts: &Offsets,
+        ends: &Offsets,
+    ) -> Result<Offsets, Error> {
         let checkpoint = match (&self.state.checkpoint, self.state.read_since_ms) {
             (Some(checkpoint), _) => checkpoint,
             (None, Some(since)) => return Ok(self.group.at_time(topics, since).await?),
-            (None, None) => return Ok(starts),
+            (None, None) => return Ok(starts.clone()),
         };
         // A checkpoint beyond the end belongs to a topic that was deleted and created again.
         let checkpoint = checkpoint.zip(ends, |offset, end| if offset > end { 0 } else { offset });
@@ -181,11 +186,14 @@ impl<R: Rebuild> Check<'_, R> {
             deliveries.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
         let savepoint = tx.begin().await?;
         let accepted = inbox::accept(&savepoint, self.service.name, &arrivals).await?;
-        let (mut events, mut consumed_before) = (Vec::new(), false);
-        for (Delivery { envelope, event, place, .. }, accepted) in deliveries.iter().zip(accepted) {
+        let (mut events, mut blocked, mut consumed_before) = (Vec::new(), Vec::new(), false);
+        for ((record, delivery), accepted) in records.iter().zip(&deliveries).zip(accepted) {
+            let consumed = record.offset < committed.get(&record.topic, record.partition);
             if accepted == Accepted::New {
-                events.push((envelope, event));
-                consumed_before |= place.offset < committed.get(&place.topic, place.partition);
+                events.push((&delivery.envelope, &delivery.event));
+                consumed_before |= consumed;
+            } else if let Some(reason) = accepted.waits().filter(|_| consumed) {
+                blocked.push((record, reason));
             }
         }
         match self.rebuild.replay(&savepoint, &events).await.map_err(Into::into) {
@@ -196,6 +204,8 @@ impl<R: Rebuild> Check<'_, R> {
             }
             Err(error) => return Err(error.into()),
         }
+        // The group will not read these again, so an operator needs their dead letters to unblock the aggregate.
+        DeadLetters::new(&self.service.kafka, self.service.name).write(&mut blocked).await?;
         if consumed_before {
             store::note_data_lost(tx).await?;
         }

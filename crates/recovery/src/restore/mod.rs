@@ -2,7 +2,7 @@
 //!
 //! * An **incarnation** is one run of one copy of the database. A database cannot tell a restore from a restart, so
 //!   every new incarnation is checked.
-//! * The **fence** is [`require_check`]. A transaction that acts on stored state calls it first, and fails until the
+//! * A transaction that acts on stored state begins at the [`Fence`], and fails until the
 //!   current incarnation has passed the check. That covers services that stay up through a failover.
 //! * The **checkpoint** is a set of Kafka offsets, stored in the database, below which the database reflects every
 //!   record. A backup contains the checkpoint of its own time.
@@ -29,7 +29,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Error, Service};
-pub use store::{is_fenced, record_finding, require_check};
+pub use store::{Fence, is_fenced, record_finding};
 
 /// How often the incarnation is read, and a failed check is retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -84,8 +84,7 @@ impl Monitor {
         Self { service, mode, has_passed: watch::Sender::new(false) }
     }
 
-    /// Waits until this process has seen the check pass once. Fenced work must wait for this, because a database that
-    /// has never been checked has no fence yet.
+    /// Waits until this process has seen the check pass once, which spares its first work a failure at the fence.
     pub async fn passed(&self) {
         // `self` holds the sender, so the channel stays open.
         let _open = self.has_passed.subscribe().wait_for(|passed| *passed).await.is_ok();
@@ -126,8 +125,9 @@ impl Monitor {
         metrics::gauge(&catalogue::RESTORE_CHECK).record(f64::from(!state.passed), &label);
         metrics::gauge(&catalogue::RESTORE_FINDINGS).record(state.open_findings as f64, &label);
         if !state.passed {
-            // A running consumer can be ahead of its committed offsets, and an operator can reset them. The replay therefore
-            // goes to the end of the topics. Only the lab and a new database leave unread records to the consumer group.
+            // A running consumer can be ahead of its committed offsets, and an operator can reset them. The replay
+            // therefore goes to the end of the topics. Only the lab and a new database leave unread records to the
+            // consumer group.
             let is_new =
                 state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
             let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
@@ -140,6 +140,8 @@ impl Monitor {
             // The transactions behind these offsets have committed, so any backup that contains the checkpoint
             // contains them too.
             let consumed = group.committed(&service.consumer.topics).await?.offsets;
+            // Retention can pass a committed offset, because consumers do not commit transaction markers.
+            let consumed = consumed.zip(&group.starts(&service.consumer.topics).await?, i64::max);
             let published = group.ends(service.output()).await?;
             let checkpoint = consumed.iter().chain(published.iter()).collect();
             store::save_checkpoint(&service.db, &state.incarnation, &checkpoint).await?;

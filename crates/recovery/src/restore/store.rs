@@ -21,16 +21,39 @@ pub(super) struct State {
     pub(super) open_findings: i64,
 }
 
-/// The fence. Fails unless the current incarnation has passed the restore check.
-///
-/// # Errors
-/// A retryable error that [`is_fenced`] recognises, or the database's.
-pub async fn require_check(db: &impl ConnectionTrait) -> Result<(), DbErr> {
-    let passed = query(db, "select 1 where restore_check_passed()", []).await?;
-    if passed.is_empty() { Err(DbErr::Custom(FENCED.to_owned())) } else { Ok(()) }
+/// Stops a transaction from acting on a database that has not passed the restore check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fence {
+    /// For a process that runs a [`Monitor`](super::Monitor).
+    Required,
+    /// For a program that may run none. A database on which no check was ever started counts as passed.
+    Optional,
 }
 
-/// Whether `error` came from [`require_check`].
+impl Fence {
+    /// Begins a transaction, if the current incarnation has passed the check.
+    ///
+    /// # Errors
+    /// A retryable error that [`is_fenced`] recognises, or the database's.
+    pub async fn begin(self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
+        let tx = db.begin().await?;
+        self.check(&tx).await?;
+        Ok(tx)
+    }
+
+    pub(crate) async fn check(self, db: &impl ConnectionTrait) -> Result<(), DbErr> {
+        let passed = query(
+            db,
+            "select 1 where coalesce(restore_check_passed(), $1)",
+            [(self == Self::Optional).into()],
+        )
+        .await?;
+        if passed.is_empty() { Err(DbErr::Custom(FENCED.to_owned())) } else { Ok(()) }
+    }
+}
+
+/// Whether `error` came from a [`Fence`].
 #[must_use]
 pub fn is_fenced(error: &DbErr) -> bool {
     matches!(error, DbErr::Custom(message) if message == FENCED)
@@ -52,7 +75,8 @@ pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<Stat
     let select = "
         select database_incarnation() as incarnation, restore_check_passed() as passed, checkpoint,
                (extract(epoch from read_since) * 1000)::bigint as read_since_ms,
-               (select count(*) from restore_findings where acknowledged_at is null) as open_findings
+               (select count(*) from restore_findings where acknowledged_at is null) as open_findings,
+               exists (select from seaql_migrations where version like 'recovery%') as migrated
           from restore_check";
     // A database from a release without checkpoints is checked from its last activity. The extra hour allows for
     // consumer lag and clock skew.
@@ -62,6 +86,9 @@ pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<Stat
             on conflict do nothing";
     loop {
         if let Some(row) = query(db, select, []).await?.pop() {
+            if !row.try_get::<bool>("", "migrated")? {
+                return Err(Error::PartialRestore);
+            }
             let checkpoint: Option<serde_json::Value> = row.try_get("", "checkpoint")?;
             return Ok(State {
                 incarnation: row.try_get("", "incarnation")?,

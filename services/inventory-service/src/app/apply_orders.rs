@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use events::{Envelope, Event, Sku};
 use inbox::{Accepted, Arrival};
 use outbox::NewEvent;
+use recovery::restore::Fence;
 use runtime::seeded::{Bug, seeded};
-use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
+use sea_orm::{DatabaseConnection, DatabaseTransaction};
 
 use crate::{
     Error,
@@ -29,24 +30,34 @@ pub async fn apply_orders(
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
-    if let Some(accepted) = apply_once(db, consumer, topic, batch, false).await? {
+    apply_orders_behind(Fence::Optional, db, consumer, topic, batch).await
+}
+
+pub(crate) async fn apply_orders_behind(
+    fence: Fence,
+    db: &DatabaseConnection,
+    consumer: &str,
+    topic: &str,
+    batch: &[(Arrival<'_>, &Event)],
+) -> Result<Vec<Accepted>, Error> {
+    if let Some(accepted) = apply_once(fence, db, consumer, topic, batch, false).await? {
         return Ok(accepted);
     }
     tracing::debug!("stock changed concurrently; retrying the batch with the stock locked first");
-    apply_once(db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
+    apply_once(fence, db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
 }
 
 /// None: others have changed the stock so that something else would be right; never if it is `held` from the first
 /// look on.
 async fn apply_once(
+    fence: Fence,
     db: &DatabaseConnection,
     consumer: &str,
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
     held: bool,
 ) -> Result<Option<Vec<Accepted>>, Error> {
-    let tx = db.begin().await?;
-    recovery::restore::require_check(&tx).await?;
+    let tx = fence.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
 

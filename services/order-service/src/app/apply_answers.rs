@@ -3,8 +3,9 @@
 
 use events::{Envelope, Event};
 use inbox::{Accepted, Arrival};
+use recovery::restore::Fence;
 use runtime::seeded::{Bug, seeded};
-use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
+use sea_orm::{DatabaseConnection, DatabaseTransaction};
 
 use crate::{
     Error,
@@ -28,8 +29,17 @@ pub async fn apply_answers(
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
-    let tx = db.begin().await?;
-    recovery::restore::require_check(&tx).await?;
+    apply_answers_behind(Fence::Optional, db, consumer, topic, batch).await
+}
+
+pub(crate) async fn apply_answers_behind(
+    fence: Fence,
+    db: &DatabaseConnection,
+    consumer: &str,
+    topic: &str,
+    batch: &[(Arrival<'_>, &Event)],
+) -> Result<Vec<Accepted>, Error> {
+    let tx = fence.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);

@@ -1,7 +1,8 @@
 //! Cancels an order at the customer's wish.
 
 use events::OrderId;
-use sea_orm::{DatabaseConnection, TransactionTrait};
+use recovery::restore::Fence;
+use sea_orm::DatabaseConnection;
 
 use crate::{
     Error,
@@ -16,8 +17,16 @@ use crate::{
 /// # Errors
 /// [`Error::NoOrder`]; [`Error::Refused`] when it is completed; the database.
 pub async fn cancel_order(db: &DatabaseConnection, topic: &str, id: OrderId) -> Result<Order, Error> {
-    let tx = db.begin().await?;
-    recovery::restore::require_check(&tx).await?;
+    cancel_order_behind(Fence::Optional, db, topic, id).await
+}
+
+pub(crate) async fn cancel_order_behind(
+    fence: Fence,
+    db: &DatabaseConnection,
+    topic: &str,
+    id: OrderId,
+) -> Result<Order, Error> {
+    let tx = fence.begin(db).await?;
     let before = store::sagas::lock(&tx, [id].into()).await?;
     let mut after = before.clone();
     let locked = after.get_mut(&id).ok_or_else(|| Error::NoOrder(id.to_string()))?;

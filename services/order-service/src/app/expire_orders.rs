@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use sea_orm::{DatabaseConnection, TransactionTrait};
+use recovery::restore::Fence;
+use sea_orm::DatabaseConnection;
 
 use crate::{
     Error,
@@ -20,17 +21,17 @@ const BATCH: i64 = 100;
 /// # Errors
 /// The database's; nothing has changed then.
 pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize, Error> {
-    expire_unless_stalled(db, topic, Duration::ZERO).await
+    expire_unless_stalled(Fence::Optional, db, topic, Duration::ZERO).await
 }
 
 /// Like [`expire_orders`], but while the pipeline is stalled it spares orders that are younger than `max_wait`.
 pub(crate) async fn expire_unless_stalled(
+    fence: Fence,
     db: &DatabaseConnection,
     topic: &str,
     max_wait: Duration,
 ) -> Result<usize, Error> {
-    let tx = db.begin().await?;
-    recovery::restore::require_check(&tx).await?;
+    let tx = fence.begin(db).await?;
     let before = store::sagas::lock_overdue(&tx, BATCH, max_wait).await?;
     let mut after = before.clone();
     let mut moved = Vec::new();

@@ -10,7 +10,9 @@ mod rebuild;
 mod settle;
 
 pub use apply_answers::apply_answers;
+pub(crate) use apply_answers::apply_answers_behind;
 pub use cancel_order::cancel_order;
+pub(crate) use cancel_order::cancel_order_behind;
 pub use expire_orders::expire_orders;
 pub(crate) use expire_orders::expire_unless_stalled;
 pub use get_order::get_order;

@@ -51,7 +51,16 @@ impl Rebuild for Rebuilder {
         } else {
             (saga.adopt(&lost.event), "recovered")
         };
-        let Some(step) = step else { return Ok(false) };
+        let Some(step) = step else {
+            if let (OrderStatus::Cancelled, Event::OrderCompleted(_))
+            | (OrderStatus::Completed, Event::OrderCancelled(_)) = (saga.status, &lost.event)
+            {
+                let finding =
+                    format!("is {}, but Kafka has {}", saga.status.as_str(), lost.envelope.event_type);
+                record_finding(tx, subject, &finding).await?;
+            }
+            return Ok(false);
+        };
         sagas::save(tx, vec![&saga]).await?;
         let event_id = Some(lost.envelope.event_id.0);
         sagas::note(tx, &[Cause { step: &step, order_id, cause: cause.to_owned(), event_id }]).await?;

@@ -49,8 +49,8 @@ impl ActiveModelBehavior for ActiveModel {}
 /// The deadline comes from the database's clock, which is also the clock that expires orders.
 const INSERT: &str = "
     insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint,
-                        answer_due_at, trace)
-    values ($1, 'pending', $2, $3, 1, $4, $5, now() + make_interval(secs => $6), $7)
+                        answer_due_at, trace, recovered)
+    values ($1, 'pending', $2, $3, 1, $4, $5, now() + make_interval(secs => $6), $7, false)
         on conflict (idempotency_key) do nothing
     returning id, created_at";
 

@@ -18,10 +18,10 @@ pub(crate) async fn insert(
     let sql = "
         with restored as (
             insert into orders (id, customer, status, total_minor, currency, version, idempotency_key,
-                                request_fingerprint, answer_due_at, trace)
+                                request_fingerprint, answer_due_at, trace, recovered)
             overriding system value
             values ($1, '(unknown)', 'pending', $2, $3, 1, 'recovered ' || $1, '',
-                    now() + make_interval(secs => $4), $5))
+                    now() + make_interval(secs => $4), $5, true))
         insert into order_lines (order_id, position, sku, quantity, unit_price_minor)
         select $1, position, line->>'sku', (line->'quantity')::integer, (line->'unit_price_minor')::bigint
           from jsonb_array_elements($6) with ordinality as lines(line, position)";

@@ -3,7 +3,8 @@
 
 use events::{Envelope, Event};
 use inbox::{Accepted, Arrival};
-use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
+use recovery::restore::Fence;
+use sea_orm::{DatabaseConnection, DatabaseTransaction};
 
 use crate::{Error, domain::Payment, store};
 
@@ -20,8 +21,16 @@ pub async fn apply_orders(
     consumer: &str,
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
-    let tx = db.begin().await?;
-    recovery::restore::require_check(&tx).await?;
+    apply_orders_behind(Fence::Optional, db, consumer, batch).await
+}
+
+pub(crate) async fn apply_orders_behind(
+    fence: Fence,
+    db: &DatabaseConnection,
+    consumer: &str,
+    batch: &[(Arrival<'_>, &Event)],
+) -> Result<Vec<Accepted>, Error> {
+    let tx = fence.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use outbox::NewEvent;
-use sea_orm::{DatabaseConnection, TransactionTrait};
+use recovery::restore::Fence;
+use sea_orm::DatabaseConnection;
 
 use crate::{
     Error,
@@ -22,8 +23,17 @@ pub async fn settle_call(
     call: &Call,
     outcome: &Outcome,
 ) -> Result<bool, Error> {
-    let tx = db.begin().await?;
-    recovery::restore::require_check(&tx).await?;
+    settle_call_behind(Fence::Optional, db, topic, call, outcome).await
+}
+
+pub(crate) async fn settle_call_behind(
+    fence: Fence,
+    db: &DatabaseConnection,
+    topic: &str,
+    call: &Call,
+    outcome: &Outcome,
+) -> Result<bool, Error> {
+    let tx = fence.begin(db).await?;
     let mut payments = store::payments::lock(&tx, [call.order_id].into()).await?;
     let payment = payments.get_mut(&call.order_id).ok_or(Error::NoPayment(call.order_id))?;
     if !store::calls::done(&tx, &call.idempotency_key).await? {
@@ -60,4 +70,17 @@ pub async fn postpone_call(
 /// The database's.
 pub async fn give_up_call(db: &DatabaseConnection, call: &Call, why: &str) -> Result<(), Error> {
     Ok(store::calls::stick(db, &call.idempotency_key, why).await?)
+}
+
+/// Drops the authorization of a cancelled order, now that the provider has confirmed that it never got one.
+pub(crate) async fn withdraw_call(db: &DatabaseConnection, call: &Call) -> Result<(), Error> {
+    let tx = Fence::Required.begin(db).await?;
+    let payment = store::payments::lock(&tx, [call.order_id].into()).await?.remove(&call.order_id);
+    if let Some(mut payment) = payment.filter(|payment| payment.wasted().is_some())
+        && store::calls::withdraw_leased(&tx, call).await?
+    {
+        payment.withdraw();
+        store::payments::update(&tx, &payment).await?;
+    }
+    Ok(tx.commit().await?)
 }

@@ -14,5 +14,7 @@ pub use store::calls::{Call, Pick};
 /// # Errors
 /// The database's.
 pub async fn take_call(db: &DatabaseConnection, pick: Pick, lease: Duration) -> Result<Option<Call>, Error> {
-    Ok(store::calls::take(db, pick, lease).await?.map(|leased| leased.call))
+    Ok(store::calls::take(recovery::restore::Fence::Optional, db, pick, lease)
+        .await?
+        .map(|leased| leased.call))
 }

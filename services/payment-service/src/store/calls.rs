@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use events::OrderId;
+use recovery::restore::Fence;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, Value};
 use serde_json::{Value as Json, json};
 use telemetry::spans;
@@ -54,7 +55,8 @@ delete from gateway_calls
        and not (select ask_provider from payments where order_id = $1)";
 
 /// Calls are found by key. After a restore, the id that a worker holds may belong to another call.
-const DONE: &str = "update gateway_calls set state = 'done', last_error = null where idempotency_key = $1 and state = 'pending'";
+const DONE: &str = "update gateway_calls set state = 'done', last_error = null
+                     where idempotency_key = $1 and state = 'pending'";
 
 const OLDEST: &str = "
 select extract(epoch from now() - first_tried_at)::float8
@@ -65,7 +67,8 @@ update gateway_calls
    set due_at = clock_timestamp() + $2 * interval '1 millisecond', last_error = $3
  where idempotency_key = $1 and state = 'pending'";
 
-const STICK: &str = "update gateway_calls set state = 'stuck', last_error = $2 where idempotency_key = $1 and state = 'pending'";
+const STICK: &str = "update gateway_calls set state = 'stuck', last_error = $2
+                      where idempotency_key = $1 and state = 'pending'";
 
 /// The same call gets the same key in every replay. `origin` is the id of the `order.created` event for an
 /// authorization, and the authorization id for the other operations. The order number alone would repeat in a new
@@ -93,6 +96,8 @@ pub(crate) struct Leased {
     pub(crate) call: Call,
     /// The provider may have executed the call before a restore.
     pub(crate) ask_provider: bool,
+    /// The first attempt to authorize an order that is cancelled already.
+    pub(crate) unwanted: bool,
 }
 
 /// Stores a call for a worker to make. `cause` is the id of the event that asked for it.
@@ -140,6 +145,7 @@ pub(crate) async fn withdraw(
 
 /// Takes the call that is due and `pick` says, for `lease`.
 pub(crate) async fn take(
+    fence: Fence,
     db: &DatabaseConnection,
     pick: Pick,
     lease: Duration,
@@ -155,13 +161,19 @@ update gateway_calls
    set attempts = attempts + 1, first_tried_at = coalesce(first_tried_at, clock_timestamp()),
        due_at = clock_timestamp() + $1 * interval '1 millisecond'
  where id = (select id from gateway_calls
-              where state = 'pending' and due_at <= clock_timestamp() and (select restore_check_passed())
+              where state = 'pending' and due_at <= clock_timestamp() and (select coalesce(restore_check_passed(), $2))
               order by {order} limit 1 for update skip locked)
 returning id, order_id, operation, idempotency_key, request, trace::text, attempts,
           (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint,
-               (select ask_provider from payments p where p.order_id = gateway_calls.order_id)"
+               (select ask_provider from payments p where p.order_id = gateway_calls.order_id),
+               attempts = 1 and operation = 'authorize'
+                   and (select cancel_requested from payments p where p.order_id = gateway_calls.order_id) as unwanted"
     );
-    let Some(row) = db.query_one_raw(statement(&sql, [lease.into()])).await? else { return Ok(None) };
+    let Some(row) =
+        db.query_one_raw(statement(&sql, [lease.into(), (fence == Fence::Optional).into()])).await?
+    else {
+        return Ok(None);
+    };
     let operation: String = row.try_get_by_index(2)?;
     let trace: String = row.try_get_by_index(5)?;
     let age: i64 = row.try_get_by_index(7)?;
@@ -177,7 +189,11 @@ returning id, order_id, operation, idempotency_key, request, trace::text, attemp
         attempts: row.try_get_by_index(6)?,
         age: Duration::from_millis(age.unsigned_abs()),
     };
-    Ok(Some(Leased { call, ask_provider: row.try_get("", "ask_provider")? }))
+    Ok(Some(Leased {
+        call,
+        ask_provider: row.try_get("", "ask_provider")?,
+        unwanted: row.try_get("", "unwanted")?,
+    }))
 }
 
 /// Since the first try of the call that has waited the longest for an answer, in seconds; 0 if there is none.
@@ -226,4 +242,10 @@ pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr
         select 1 from gateway_calls
          where state = 'pending' and due_at < now() - interval '5 seconds' order by due_at limit 1";
     Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
+}
+
+/// Deletes a call that this worker has taken and not made. Returns false if another worker has taken it since.
+pub(crate) async fn withdraw_leased(tx: &DatabaseTransaction, call: &Call) -> Result<bool, DbErr> {
+    let sql = "delete from gateway_calls where idempotency_key = $1 and state = 'pending' and attempts = 1";
+    Ok(tx.execute_raw(statement(sql, [call.idempotency_key.as_str().into()])).await?.rows_affected() > 0)
 }
