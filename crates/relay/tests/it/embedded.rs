@@ -80,8 +80,12 @@ async fn while_the_broker_is_slow_a_relay_holds_one_transaction_and_hinders_no_w
     let relays = [start(), start(), start()];
     let writer = stage.database.client().await;
     writer.batch_execute("set lock_timeout = '500ms'").await.unwrap();
+    // Gauges and maintenance have brief transactions of their own. Those count only if they stay open.
     let claims = "from pg_stat_activity where datname = current_database()
-                   and application_name = 'brew-relay' and state = 'idle in transaction'";
+                   and application_name = 'brew-relay' and state = 'idle in transaction'
+                   and (xact_start < now() - interval '1 second'
+                        or pid in (select pid from pg_locks
+                                    where relation = 'outbox_shard'::regclass and mode = 'RowShareLock'))";
     let (open, end) = (
         format!("select count(*) {claims}"),
         format!("select count(pg_terminate_backend(pid)) from (select pid {claims} limit 1) one"),
