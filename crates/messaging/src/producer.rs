@@ -37,9 +37,6 @@ use topics::{TopicPartition, Topics};
 /// low load.
 const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The longest wait before the first poll.
-const MAX_FIRST_POLL: Duration = Duration::from_millis(10);
-
 /// A batch goes in two phases at most, unless a partition falls silent, or its records go one by one.
 const PHASES: usize = 32;
 
@@ -96,8 +93,6 @@ pub struct Producer {
     acks: Acks,
     options: KafkaOptions,
     topics: Topics,
-    /// How long the acks of the last two phases took.
-    took: [Duration; 2],
     silent: Vec<Silence>,
     one_by_one: bool,
 }
@@ -126,7 +121,6 @@ impl Producer {
             acks,
             options: options.clone(),
             topics: Topics::default(),
-            took: [Duration::ZERO; 2],
             silent: Vec::new(),
             one_by_one: false,
         })
@@ -227,12 +221,10 @@ impl Producer {
     ) -> Result<(), ProducerFailure> {
         let began = Instant::now();
         let longest = deadline.saturating_duration_since(began) * 3 / 4;
-        // How many reports were missing at the last look, and when the last came, if one has.
+        // The number of missing reports at the last poll, and when the latest report arrived.
         let (mut left, mut last) = (self.acks.outstanding(), Duration::ZERO);
-        // Mostly no sooner than three quarters of what it took before.
-        let mut pause = (self.took[0].min(self.took[1]) * 3 / 4).min(MAX_FIRST_POLL);
         loop {
-            tokio::time::sleep_until(deadline.min(Instant::now() + pause.max(ACK_POLL_INTERVAL))).await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + ACK_POLL_INTERVAL)).await;
             self.tend();
             if let Some(failure) = self.acks.failure() {
                 self.let_others_end(deadline).await;
@@ -240,7 +232,6 @@ impl Producer {
             }
             let outstanding = self.acks.outstanding();
             if outstanding == 0 {
-                self.took = [self.took[1], began.elapsed()];
                 return Ok(());
             }
             if Instant::now() >= deadline {
@@ -254,7 +245,6 @@ impl Producer {
             }) {
                 return Ok(());
             }
-            pause = ACK_POLL_INTERVAL;
         }
     }
 
