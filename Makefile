@@ -204,6 +204,7 @@ fmt-check: ## Check the formatting
 
 lint: ## Run Clippy with warnings as errors
 	@$(CARGO) clippy --workspace --all-targets -- -D warnings
+	@$(CARGO) clippy --workspace --test '*' -- -D warnings # --all-targets omits the suites with `test = false`
 
 LINTERS := $(TARGET)/linters/bin
 $(LINTERS)/ready: .ci/requirements.txt

@@ -68,10 +68,9 @@ async fn writers_that_break_the_contract_are_told_what_is_wrong() {
         ("select 1/0".to_owned(), "division by zero"),
     ];
     for (sql, expected) in cases {
-        let script = format!(
-            "printf '%s' \"$0\" | psql \"$DATABASE_URL\" -X -q -o /dev/null -v ON_ERROR_STOP=1 -v a=\"$1\""
-        );
-        let (code, said) = selftest(&database, &["sh", "-c", &script, &sql]).await;
+        let script =
+            "printf '%s' \"$0\" | psql \"$DATABASE_URL\" -X -q -o /dev/null -v ON_ERROR_STOP=1 -v a=\"$1\"";
+        let (code, said) = selftest(&database, &["sh", "-c", script, &sql]).await;
         assert_eq!(code, Some(1), "{sql}: {said}");
         assert!(said.contains(expected), "{sql}: {said}");
     }

@@ -69,8 +69,11 @@ async fn read(stage: &Stage) -> Vec<Received> {
     messaging::read_all(&stage.kafka, &stage.topic, Duration::from_secs(60)).await.unwrap()
 }
 
+/// A record's partition, key, value and headers.
+type Content = (i32, Vec<u8>, Vec<u8>, Vec<Option<String>>);
+
 /// What a reader knows a record by, and what it reads.
-fn told(record: &Received) -> (String, (i32, Vec<u8>, Vec<u8>, Vec<Option<String>>)) {
+fn told(record: &Received) -> (String, Content) {
     let header = |name: &&str| record.header(name).map(ToString::to_string);
     let id = record.header("outbox-id").unwrap().to_string();
     let headers = HEADERS.iter().map(header).collect();

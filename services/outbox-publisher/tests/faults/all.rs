@@ -5,11 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use testkit::{Broker, Proxy, Replies};
 
-use crate::{
-    broker::in_the_middle,
-    common::{Stage, end},
-    frozen::SHORT,
-};
+use crate::{broker::in_the_middle, common::Stage, frozen::SHORT};
 
 #[tokio::test]
 async fn one_publisher_outlives_every_fault() {
