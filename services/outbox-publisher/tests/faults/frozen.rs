@@ -45,3 +45,26 @@ async fn a_publisher_that_is_frozen_in_its_claim_comes_back_and_does_no_harm() {
         assert!(stage.sound().await.repeats > 0, "the thawed publisher sent nothing of what it had");
     }
 }
+
+/// The claim ends after 10 seconds on the shipped settings. The limit below tells that from the full 30-second timeout.
+#[tokio::test]
+async fn the_shards_of_a_frozen_publisher_are_taken_over_before_the_full_idle_timeout() {
+    let stage = Stage::on(testkit::kafka()).await;
+    stage.append(50, 50).await;
+    let frozen = stage.publisher(&[("FAILPOINTS", "relay-claimed=1*delay(2000)->off")]);
+    let claimed_at = "select coalesce(max(extract(epoch from state_change)), 0)::bigint from pg_stat_activity
+                       where datname = current_database() and application_name = 'brew-relay'
+                         and state = 'idle in transaction' and query like '%oldest pending rows%'";
+    let claimed_at =
+        testkit::until("its claim", async || Some(stage.number(claimed_at).await).filter(|at| *at > 0)).await;
+    frozen.signal(Signal::SIGSTOP);
+    let other = stage.publisher(&[]);
+    stage.until_published().await;
+    let stalled =
+        stage.number("select extract(epoch from max(published_at))::bigint from outbox").await - claimed_at;
+    assert!((9..20).contains(&stalled), "the shards stalled for {stalled} s");
+    frozen.signal(Signal::SIGCONT);
+    end(frozen).await;
+    end(other).await;
+    stage.sound().await;
+}
