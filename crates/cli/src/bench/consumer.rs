@@ -51,6 +51,8 @@ pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Chec
             ("BREW__KAFKA__BROKERS", kafka.brokers),
             ("BREW__CONSUMER__TOPICS", topic.clone()),
             ("BREW__CONSUMER__GROUP", topic.clone()),
+            // With the shop's topic, the restore check would adopt the shop's reservations.
+            ("BREW__TOPICS__INVENTORY", format!("{topic}-replies")),
         ],
     )?;
     let events = (args.events / SHARE).max(1);
