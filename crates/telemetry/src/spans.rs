@@ -35,14 +35,41 @@ pub fn on() -> bool {
     TRACER.get().is_some()
 }
 
-/// A statement in the current trace; none outside of one, so that idle polling leaves no spans.
+/// See [`statements_under`].
+struct StatementParent {
+    replaces: Option<tracing::Id>,
+    trace: BTreeMap<String, String>,
+}
+
+tokio::task_local! {
+    static STATEMENT_PARENT: StatementParent;
+}
+
+/// Runs `work` with the span that `trace` names as the parent of its [`statement`]s, in place of the current span.
+///
+/// A statement serves a whole batch but has one parent. That parent should be an event that the statement affects.
+pub async fn statements_under<T>(trace: &BTreeMap<String, String>, work: impl Future<Output = T>) -> T {
+    let parent = StatementParent { replaces: Span::current().id(), trace: trace.clone() };
+    STATEMENT_PARENT.scope(parent, work).await
+}
+
+/// The span of a SQL statement. There is none outside a trace, so that idle polling creates no spans.
 #[must_use]
 pub fn statement(operation: &'static str, table: &'static str) -> Span {
-    if !on() || Span::current().is_none() {
+    if !on() {
+        return Span::none();
+    }
+    let current = Span::current();
+    let parent = STATEMENT_PARENT
+        .try_with(|parent| (parent.replaces == current.id()).then(|| parent.trace.clone()))
+        .ok()
+        .flatten()
+        .filter(|trace| !trace.is_empty());
+    if current.is_none() && parent.is_none() {
         return Span::none();
     }
     let summary = format!("{operation} {table}");
-    tracing::info_span!(
+    let span = tracing::info_span!(
         target: TARGET,
         "statement",
         otel.name = summary,
@@ -51,7 +78,11 @@ pub fn statement(operation: &'static str, table: &'static str) -> Span {
         db.operation.name = operation,
         db.collection.name = table,
         db.query.summary = summary,
-    )
+    );
+    if let Some(parent) = parent {
+        context::set_parent(&span, &parent);
+    }
+    span
 }
 
 /// A step inside of a service, whose parent is set by the caller; none where spans are sent nowhere.

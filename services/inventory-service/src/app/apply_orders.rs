@@ -8,6 +8,7 @@ use outbox::NewEvent;
 use recovery::restore::Fence;
 use runtime::seeded::{Bug, seeded};
 use sea_orm::{DatabaseConnection, DatabaseTransaction};
+use telemetry::spans::statements_under;
 
 use crate::{
     Error,
@@ -64,7 +65,9 @@ async fn apply_once(
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
     let events: Vec<(&Envelope, &Event)> =
         new.map(|((arrival, event), _)| (arrival.envelope, *event)).collect();
-    if !events.is_empty() && !apply(&tx, topic, &events, held).await? {
+    if let Some((first, _)) = events.first()
+        && !statements_under(&first.trace, apply(&tx, topic, &events, held)).await?
+    {
         return Ok(None);
     }
     tx.commit().await?;

@@ -125,6 +125,20 @@ async fn an_events_way_has_its_names_kinds_parents_links_and_attributes() {
     spans.iter().for_each(in_the_docs);
 }
 
+#[tokio::test]
+async fn a_duplicate_at_the_head_of_a_batch_shows_no_effect() {
+    LazyLock::force(&SPANS);
+    let shelf = Shelf::new().await;
+    // These cover every partition, so a new group reads one of them first.
+    let old: Vec<Order> = (1..=40).map(|number| traced(number, "01").0).collect();
+    shelf.send(&old).await;
+    assert_eq!(shelf.consume("a").await, (40, 0, 0));
+    let (new, created) = traced(41, "01");
+    shelf.send(&[new]).await;
+    assert_eq!(shelf.consume("b").await, (1, 40, 0));
+    assert_eq!(named(&of_trace(created.trace), "INSERT reservations").len(), 1);
+}
+
 async fn traceparent_of_the_row(shelf: &Shelf) -> String {
     let client = shelf.database.client().await;
     client.query_one("select headers->>'traceparent' from outbox", &[]).await.unwrap().get(0)

@@ -6,6 +6,7 @@ use inbox::{Accepted, Arrival};
 use recovery::restore::Fence;
 use runtime::seeded::{Bug, seeded};
 use sea_orm::{DatabaseConnection, DatabaseTransaction};
+use telemetry::spans::statements_under;
 
 use crate::{
     Error,
@@ -45,8 +46,8 @@ pub(crate) async fn apply_answers_behind(
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
     let events: Vec<(&Envelope, &Event)> =
         new.map(|((arrival, event), _)| (arrival.envelope, *event)).collect();
-    if !events.is_empty() {
-        apply(&tx, topic, &events).await?;
+    if let Some((first, _)) = events.first() {
+        statements_under(&first.trace, apply(&tx, topic, &events)).await?;
     }
     tx.commit().await?;
     Ok(accepted)

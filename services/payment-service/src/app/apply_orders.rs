@@ -5,6 +5,7 @@ use events::{Envelope, Event};
 use inbox::{Accepted, Arrival};
 use recovery::restore::Fence;
 use sea_orm::{DatabaseConnection, DatabaseTransaction};
+use telemetry::spans::statements_under;
 
 use crate::{Error, domain::Payment, store};
 
@@ -36,8 +37,8 @@ pub(crate) async fn apply_orders_behind(
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
     let events: Vec<(&Envelope, &Event)> =
         new.map(|((arrival, event), _)| (arrival.envelope, *event)).collect();
-    if !events.is_empty() {
-        apply(&tx, &events).await?;
+    if let Some((first, _)) = events.first() {
+        statements_under(&first.trace, apply(&tx, &events)).await?;
     }
     tx.commit().await?;
     Ok(accepted)
