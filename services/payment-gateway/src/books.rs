@@ -1,33 +1,29 @@
-//! The provider's books: what is held, what was done, and what was answered to which key, in one transaction a
-//! call.
+//! The provider's tables: authorizations, the ledger, and the answer to each idempotency key.
 
-use sea_orm::{
-    ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr, Statement, TransactionTrait,
-    Value,
-};
-use serde::{Deserialize, Serialize};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, FromQueryResult, Statement, Value};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
-use uuid::Uuid;
 
-use crate::mischief;
+use crate::rules::{Answer, Ask, Authorization, Change, decide};
 
-/// What is asked of the provider.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Ask {
-    pub(crate) reference: String,
-    pub(crate) amount_minor: i64,
-    pub(crate) currency: String,
-    #[serde(default)]
-    pub(crate) token: String,
-    /// Of an earlier authorization; for all but a new one.
-    #[serde(default)]
-    pub(crate) authorization_id: Option<Uuid>,
-}
-
-/// An answer: HTTP status and body.
-pub(crate) type Answer = (u16, Json);
+/// Stores an answer, its change and its ledger entry. Stores nothing and returns no row if the key has an answer, or if
+/// the authorization $5 no longer has the status $6 that the answer was based on.
+const RECORD: &str = "
+    with answered as (
+        insert into answers (idempotency_key, fingerprint, status, body)
+        select $1, $2, $3, $4
+         where $6::text is null or $6 = (select status from authorizations where id = $5 for update)
+            on conflict do nothing
+        returning idempotency_key),
+    changed as (
+        insert into authorizations (id, status, reference, amount_minor, currency, token)
+        select $7, $8, $9, $10, $11, $12 from answered where $7::uuid is not null
+            on conflict (id) do update set status = excluded.status
+        returning id),
+    booked as (
+        insert into ledger (operation, authorization_id, reference, amount_minor, currency, idempotency_key)
+        select $13, id, $9, $10, $11, $1 from changed)
+    select idempotency_key from answered";
 
 /// Why a call was not answered from the books.
 pub(crate) enum Refusal {
@@ -56,135 +52,68 @@ pub(crate) async fn attempt(db: &DatabaseConnection, key: &str) -> Result<i64, D
     row.map_or(Ok(1), |row| row.try_get_by_index::<i32>(0).map(i64::from))
 }
 
-/// The token that an authorization was made with.
-pub(crate) async fn token(db: &DatabaseConnection, id: Uuid) -> Result<Option<String>, DbErr> {
-    let sql = "select token from authorizations where id = $1";
-    let row = db.query_one_raw(statement(sql, [id.into()])).await?;
-    row.map(|row| row.try_get_by_index(0)).transpose()
+/// The authorization that `ask` names.
+pub(crate) async fn authorization(
+    db: &DatabaseConnection,
+    ask: &Ask,
+) -> Result<Option<Authorization>, DbErr> {
+    let Some(id) = ask.authorization_id else { return Ok(None) };
+    let sql = "select status, amount_minor, currency, token from authorizations where id = $1";
+    Authorization::find_by_statement(statement(sql, [id.into()])).one(db).await
 }
 
-/// Does `operation` once per `key` and remembers the answer; the same key and body gets it again.
+/// Performs `operation` once per `key`. The same key and body get the same answer again.
 pub(crate) async fn perform(
     db: &DatabaseConnection,
     operation: &str,
     key: &str,
     ask: &Ask,
+    mut found: Option<Authorization>,
 ) -> Result<Answer, Refusal> {
     let bytes = serde_json::to_vec(&(operation, ask)).map_err(|error| DbErr::Json(error.to_string()))?;
     let fingerprint = Sha256::digest(bytes).to_vec();
-    let tx = db.begin().await?;
-    tx.execute_unprepared("set local lock_timeout = '2s'").await?;
-    let claim = "insert into answers (idempotency_key, fingerprint, status, body) values ($1, $2, 0, 'null')
-                 on conflict do nothing";
-    let claimed = tx.execute_raw(statement(claim, [key.into(), fingerprint.clone().into()])).await?;
-    if claimed.rows_affected() == 0 {
-        return remembered(&tx, key, &fingerprint).await;
+    loop {
+        let decision = decide(operation, ask, found.as_ref());
+        let (code, body) = decision.as_ref().map_or_else(Answer::clone, Change::answer);
+        let (id, status) = decision.ok().map(|change| (change.id, change.status)).unzip();
+        let values = [
+            key.into(),
+            fingerprint.clone().into(),
+            i32::from(code).into(),
+            body.clone().into(),
+            ask.authorization_id.into(),
+            found.map(|found| found.status).into(),
+            id.into(),
+            status.into(),
+            ask.reference.as_str().into(),
+            ask.amount_minor.into(),
+            ask.currency.as_str().into(),
+            ask.token.as_str().into(),
+            operation.into(),
+        ];
+        if db.execute_raw(statement(RECORD, values)).await?.rows_affected() > 0 {
+            return Ok((code, body));
+        }
+        if let Some(answer) = stored_answer(db, key, &fingerprint).await? {
+            return Ok(answer);
+        }
+        // Another request has changed the authorization. That can happen twice at most.
+        found = authorization(db, ask).await?;
     }
-    let (status, body) = act(&tx, operation, key, ask).await?;
-    let store = "update answers set status = $2, body = $3 where idempotency_key = $1";
-    let values: [Value; 3] = [key.into(), i32::from(status).into(), body.clone().into()];
-    tx.execute_raw(statement(store, values)).await?;
-    tx.commit().await?;
-    Ok((status, body))
 }
 
-async fn remembered(tx: &DatabaseTransaction, key: &str, fingerprint: &[u8]) -> Result<Answer, Refusal> {
+async fn stored_answer(
+    db: &DatabaseConnection,
+    key: &str,
+    fingerprint: &[u8],
+) -> Result<Option<Answer>, Refusal> {
     let sql = "select fingerprint, status, body from answers where idempotency_key = $1";
-    let row = tx.query_one_raw(statement(sql, [key.into()])).await?.ok_or(Refusal::InFlight)?;
-    if row.try_get_by_index::<Vec<u8>>(0)? != fingerprint {
+    let Some(row) = db.query_one_raw(statement(sql, [key.into()])).await? else { return Ok(None) };
+    if row.try_get::<Vec<u8>>("", "fingerprint")? != fingerprint {
         return Err(Refusal::OtherBody);
     }
-    let status: i32 = row.try_get_by_index(1)?;
-    Ok((u16::try_from(status).unwrap_or(500), row.try_get_by_index(2)?))
-}
-
-async fn act(tx: &DatabaseTransaction, operation: &str, key: &str, ask: &Ask) -> Result<Answer, DbErr> {
-    let known_currency =
-        ask.currency.len() == 3 && ask.currency.bytes().all(|byte| byte.is_ascii_uppercase());
-    if ask.amount_minor <= 0 || !known_currency || ask.reference.is_empty() {
-        return Ok((400, json!({"error": "amount_minor, currency or reference is invalid"})));
-    }
-    if operation == "authorize" {
-        if let Some(reason) = mischief::declined(operation, &ask.token, ask.amount_minor) {
-            return Ok((402, json!({"error": reason})));
-        }
-        let id = Uuid::new_v4();
-        let sql = "insert into authorizations (id, reference, amount_minor, currency, token, status)
-                   values ($1, $2, $3, $4, $5, 'authorized')";
-        let values: [Value; 5] = [
-            id.into(),
-            ask.reference.clone().into(),
-            ask.amount_minor.into(),
-            ask.currency.clone().into(),
-            ask.token.clone().into(),
-        ];
-        tx.execute_raw(statement(sql, values)).await?;
-        book(tx, operation, key, id, ask).await?;
-        return Ok((201, json!({"authorization_id": id, "status": "authorized"})));
-    }
-    let Some(id) = ask.authorization_id else {
-        return Ok((400, json!({"error": "authorization_id is missing"})));
-    };
-    move_on(tx, operation, key, id, ask).await
-}
-
-/// From which status an operation leads, and to which.
-fn edge(operation: &str) -> (&'static str, &'static str) {
-    match operation {
-        "capture" => ("authorized", "captured"),
-        "void" => ("authorized", "voided"),
-        _ => ("captured", "refunded"),
-    }
-}
-
-async fn move_on(
-    tx: &DatabaseTransaction,
-    operation: &str,
-    key: &str,
-    id: Uuid,
-    ask: &Ask,
-) -> Result<Answer, DbErr> {
-    let find = "select status, amount_minor, currency, token from authorizations where id = $1 for update";
-    let Some(row) = tx.query_one_raw(statement(find, [id.into()])).await? else {
-        return Ok((404, json!({"error": "no such authorization"})));
-    };
-    let (status, token): (String, String) = (row.try_get_by_index(0)?, row.try_get_by_index(3)?);
-    let (amount, currency): (i64, String) = (row.try_get_by_index(1)?, row.try_get_by_index(2)?);
-    if (amount, &currency) != (ask.amount_minor, &ask.currency) {
-        return Ok((400, json!({"error": "the amount differs from the authorized amount"})));
-    }
-    let (from, to) = edge(operation);
-    if status != from {
-        return Ok((409, json!({"error": "wrong_state", "status": status})));
-    }
-    if let Some(reason) = mischief::declined(operation, &token, amount) {
-        return Ok((402, json!({"error": reason})));
-    }
-    let go = "update authorizations set status = $2 where id = $1";
-    tx.execute_raw(statement(go, [id.into(), to.into()])).await?;
-    book(tx, operation, key, id, ask).await?;
-    Ok((200, json!({"authorization_id": id, "status": to})))
-}
-
-async fn book(
-    tx: &DatabaseTransaction,
-    operation: &str,
-    key: &str,
-    id: Uuid,
-    ask: &Ask,
-) -> Result<(), DbErr> {
-    let sql =
-        "insert into ledger (operation, authorization_id, reference, amount_minor, currency, idempotency_key)
-               values ($1, $2, $3, $4, $5, $6)";
-    let values: [Value; 6] = [
-        operation.into(),
-        id.into(),
-        ask.reference.clone().into(),
-        ask.amount_minor.into(),
-        ask.currency.clone().into(),
-        key.into(),
-    ];
-    tx.execute_raw(statement(sql, values)).await.map(drop)
+    let code: i32 = row.try_get("", "status")?;
+    Ok(Some((u16::try_from(code).unwrap_or(500), row.try_get("", "body")?)))
 }
 
 /// Every authorization under `reference`, oldest first.

@@ -18,8 +18,9 @@ use telemetry::rpc;
 use tracing::Instrument;
 
 use crate::{
-    books::{self, Answer, Ask, Refusal},
-    mischief::{Mischief, decide},
+    books::{self, Refusal},
+    mischief::{self, Mischief},
+    rules::{Answer, Ask},
     settings::Misbehave,
 };
 
@@ -71,31 +72,38 @@ async fn perform(
 }
 
 async fn answer(gateway: &Gateway, operation: &str, key: &str, ask: &Ask) -> Result<Answer, Refusal> {
-    let attempt = books::attempt(&gateway.db, key).await?;
-    let token = match ask.authorization_id {
-        Some(id) => books::token(&gateway.db, id).await?.unwrap_or_default(),
-        None => ask.token.clone(),
-    };
+    let found = books::authorization(&gateway.db, ask).await?;
+    let token = found.as_ref().map_or(&ask.token, |found| &found.token);
+    if let Some(delay) = mischief::delay(token) {
+        tokio::time::sleep(delay).await;
+    }
+    let percent = gateway.misbehave.percent;
+    let mut fault = mischief::decide(token, key, 1, percent);
+    // Counting attempts costs a commit, so it is done only if a fault is possible.
+    if percent > 0 || fault != Mischief::None {
+        fault = mischief::decide(token, key, books::attempt(&gateway.db, key).await?, percent);
+    }
+    let perform = books::perform(&gateway.db, operation, key, ask, found);
     let hang = Duration::from_millis(gateway.misbehave.hang_ms);
     let failed = (500, json!({"error": "internal"}));
-    match decide(&token, key, attempt, gateway.misbehave.percent) {
-        Mischief::None => books::perform(&gateway.db, operation, key, ask).await,
+    match fault {
+        Mischief::None => perform.await,
         Mischief::Slow => {
             tokio::time::sleep(Duration::from_millis(gateway.misbehave.slow_ms)).await;
-            books::perform(&gateway.db, operation, key, ask).await
+            perform.await
         }
         Mischief::Hang => {
             tokio::time::sleep(hang).await;
             Ok(failed)
         }
         Mischief::LoseReply => {
-            books::perform(&gateway.db, operation, key, ask).await?;
+            perform.await?;
             tokio::time::sleep(hang).await;
             Ok(failed)
         }
         Mischief::FailBefore => Ok(failed),
         Mischief::FailAfter => {
-            books::perform(&gateway.db, operation, key, ask).await?;
+            perform.await?;
             Ok(failed)
         }
         Mischief::TooMany => Ok((429, json!({"error": "too_many"}))),

@@ -6,6 +6,7 @@ pub mod settings;
 mod books;
 mod http;
 mod mischief;
+mod rules;
 mod serve;
 
 pub use serve::{Error, migrations, serve};

@@ -52,6 +52,12 @@ pub(crate) fn decide(token: &str, key: &str, attempt: i64, percent: u64) -> Misc
     if chance % 100 < percent { BY_CHANCE[kind % BY_CHANCE.len()] } else { Mischief::None }
 }
 
+/// The token `tok_delay_300` delays every call of its payment by 300 ms.
+pub(crate) fn delay(token: &str) -> Option<std::time::Duration> {
+    let ms: u16 = token.strip_prefix("tok_delay_")?.parse().ok()?;
+    Some(std::time::Duration::from_millis(ms.into()))
+}
+
 /// Why the card's bank says no, if it does: by token, or by an amount that ends in 66.
 pub(crate) fn declined(operation: &str, token: &str, amount_minor: i64) -> Option<&'static str> {
     match (operation, token) {

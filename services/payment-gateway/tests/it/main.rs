@@ -128,3 +128,19 @@ async fn it_is_ready_while_its_database_is_there() {
     let program = env!("CARGO_BIN_EXE_payment-gateway");
     testkit::ready_while_the_database_is_there(program, &database, &[("BREW__HTTP__ADDRESS", &http)]).await;
 }
+
+/// The delay falls between reading the authorization and storing the answer.
+#[tokio::test]
+async fn only_one_of_several_concurrent_changes_takes_effect() {
+    let gateway = Gateway::open().await;
+    let (_, authorized) = gateway.post("authorize", "k", &ask("tok_delay_200")).await;
+    let body = with_id(&authorized["authorization_id"]);
+    let (capture, retry, void) = tokio::join!(
+        gateway.post("capture", "a", &body),
+        gateway.post("capture", "a", &body),
+        gateway.post("void", "b", &body)
+    );
+    assert_eq!(capture, retry);
+    assert!(matches!((capture.0, void.0), (200, 409) | (409, 200)), "{capture:?} {void:?}");
+    assert_eq!(gateway.booked().await, 2);
+}
