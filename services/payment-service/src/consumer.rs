@@ -16,6 +16,7 @@ pub(crate) const NAME: &str = "payment-service";
 pub(crate) async fn apply(
     db: DatabaseConnection,
     aggregates_wait: bool,
+    new_calls: outbox::Wake,
     mut batch: Vec<Arc<Delivery>>,
 ) -> Result<Vec<HeldBack>, ApplyError> {
     let processing = Processing::begin(NAME, &mut batch);
@@ -28,6 +29,7 @@ pub(crate) async fn apply(
     crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
         format!("{} event(s) took effect, no offset is committed", batch.len())
     });
+    new_calls.wake();
     Ok(HeldBack::of(accepted.iter().map(Accepted::waits)))
 }
 

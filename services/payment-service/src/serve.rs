@@ -1,7 +1,10 @@
 //! The running service: the consumer, the workers that call the provider, gRPC and the admin port, under one
 //! supervisor.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use database::Gate;
 use messaging::{ConsumeMode, Consumer, Delivery, retention_asker, wait_for_topics};
@@ -16,12 +19,13 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error,
     app::Rebuilder,
+    circuit::Circuit,
     consumer::{self, NAME},
     gateway::Gateway,
     grpc::Payments,
     settings::Settings,
     store::calls::oldest_age_s,
-    worker::{Circuit, Worker},
+    worker::Worker,
 };
 
 /// Consumes, calls and serves until `shutdown`.
@@ -48,7 +52,7 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
     let payments = Payments { db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
     tasks.spawn("grpc", serve_grpc(settings.clone(), payments, shutdown.clone()));
 
-    let wake = Wake::default();
+    let (wake, new_calls) = (Wake::default(), Wake::default());
     if settings.outbox.notify {
         tasks.spawn("notify", outbox::notify(db.clone(), wake.clone(), shutdown.clone()));
     }
@@ -59,21 +63,21 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
         gateway: Gateway::new(&settings.gateway.url, timeout, retention)?,
         topic: settings.topics.payments.clone(),
         settings: settings.gateway.clone(),
-        circuit: Arc::new(Circuit::default()),
-        looking: Arc::default(),
-        wake,
+        circuit: Arc::new(Mutex::new(Circuit::new(&settings.gateway))),
+        new_calls: new_calls.clone(),
+        new_events: wake,
     };
     let service =
         recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.payments);
     let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
     tasks.spawn("restore check", monitor.clone().run(Rebuilder, shutdown.clone()));
-    for _ in 0..settings.gateway.workers.max(1) {
+    tasks.spawn("gateway worker", {
         let (worker, monitor, shutdown) = (worker.clone(), monitor.clone(), shutdown.clone());
-        tasks.spawn("gateway worker", async move {
+        async move {
             shutdown.run_until_cancelled(monitor.passed()).await;
             worker.run(shutdown).await
-        });
-    }
+        }
+    });
     tasks.spawn(
         "progress",
         recovery::progress::report(service, move || worker.clone().has_backlog(), shutdown.clone()),
@@ -96,7 +100,8 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
         health.ready("restore check");
         let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, ConsumeMode::Forever)?;
         let waits = settings.consumer.dead_letter_aggregates_wait;
-        let apply = |batch: Vec<Arc<Delivery>>| consumer::apply(pool.clone(), waits, batch);
+        let apply =
+            |batch: Vec<Arc<Delivery>>| consumer::apply(pool.clone(), waits, new_calls.clone(), batch);
         let gave_up = |record| consumer::gave_up(pool.clone(), record);
         consumer.run(Delivery::decode, apply, gave_up, shutdown).await?;
         Ok::<(), messaging::Error>(())

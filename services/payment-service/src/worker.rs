@@ -1,192 +1,191 @@
-//! Makes the calls that are due: one at a time a worker, any number of workers and replicas.
+//! Makes the stored provider calls. Each replica runs one worker.
+//!
+//! The worker leases due calls in batches, makes them concurrently, and stores the answers in batches. A call holds no
+//! database connection while it waits for the provider.
 
 use std::{
-    convert::Infallible,
-    sync::{Arc, LazyLock, Mutex, PoisonError},
+    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use database::Failure;
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
 use recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 use telemetry::{catalogue, metrics, spans};
-use tokio::time::Instant;
+use tokio::{
+    task::{JoinError, JoinSet},
+    time::{Instant, sleep_until, timeout_at},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use crate::{
     Error,
-    app::{give_up_call, postpone_call, settle_call_behind, withdraw_call},
+    app::{give_up_call, postpone_call, settle_calls, withdraw_call},
+    circuit::Circuit,
+    domain::Outcome,
     gateway::{Answer, Gateway},
     settings,
-    store::calls::{self, Call, Leased, Pick},
+    store::calls::{self, Call, Leased},
 };
 
 static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::GATEWAY_CALLS));
 
-/// Opens after so many calls in a row without an answer; shared by the workers of a process.
-#[derive(Default)]
-pub(crate) struct Circuit {
-    state: Mutex<(u32, Option<Instant>)>,
-}
+/// A lease outlasts the call's timeout by this much, which leaves time to store the answer.
+const LEASE_MARGIN: Duration = Duration::from_secs(5);
+const RETRY_DATABASE_AFTER: Duration = Duration::from_secs(1);
+/// An answer waits this long for each other call in flight, so that their answers share its transaction.
+const GATHER_PER_CALL: Duration = Duration::from_millis(2);
+const GATHER_MAX: Duration = Duration::from_millis(50);
 
-impl Circuit {
-    /// Which call may be made now. The one who asks when the time is over makes the trial call, and others wait for
-    /// another `open`.
-    ///
-    /// # Errors
-    /// None, and for how long.
-    fn admit(&self, open: Duration) -> Result<Pick, Duration> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(until) = state.1 else { return Ok(Pick::LongestDue) };
-        let now = Instant::now();
-        if until > now {
-            return Err(until - now);
-        }
-        state.1 = Some(now + open);
-        Ok(Pick::Newest)
-    }
+/// A locked payment or a dead connection holds up only one of these transactions.
+const MAX_STORES: usize = 3;
 
-    fn is_open(&self) -> bool {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).1.is_some()
-    }
+type InFlight = JoinSet<(Call, Answer)>;
 
-    fn answered(&self) {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = (0, None);
-    }
-
-    fn unanswered(&self, limit: u32, open: Duration) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.0 += 1;
-        if state.0 >= limit {
-            if state.1.is_none() {
-                tracing::warn!(
-                    failures = state.0,
-                    ?open,
-                    "the payment provider is not responding; circuit breaker opened"
-                );
-            }
-            state.1 = Some(Instant::now() + open);
-        }
-    }
-}
-
-/// What a worker works with.
 #[derive(Clone)]
 pub(crate) struct Worker {
     pub(crate) db: DatabaseConnection,
     pub(crate) gateway: Gateway,
     pub(crate) topic: String,
     pub(crate) settings: settings::Gateway,
-    pub(crate) circuit: Arc<Circuit>,
-    /// Whose turn it is to look for a call that is due.
-    pub(crate) looking: Arc<tokio::sync::Mutex<()>>,
-    /// Told after each commit that appended an event.
-    pub(crate) wake: Wake,
+    pub(crate) circuit: Arc<Mutex<Circuit>>,
+    /// Signalled after each commit that may have stored a call.
+    pub(crate) new_calls: Wake,
+    /// Signalled after each commit that appended an event.
+    pub(crate) new_events: Wake,
 }
 
 impl Worker {
-    /// Whether calls wait for a worker although the provider is answering. That delay is Brew's own.
+    /// Whether calls are waiting although the provider is answering. That delay is Brew's own.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
-        Ok(!self.circuit.is_open() && database::answered(calls::is_backlogged(&self.db)).await?)
+        let is_open = self.circuit().is_open();
+        Ok(!is_open && database::answered(calls::is_backlogged(&self.db)).await?)
     }
 
-    /// Makes calls until `shutdown`; the one under way is ended first.
-    pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), Infallible> {
+    /// Makes calls until `shutdown`, then finishes those in flight. Fails only if a call panics.
+    pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), JoinError> {
+        let (mut in_flight, mut new_calls) = (InFlight::new(), self.new_calls.subscribe());
+        let mut stores = JoinSet::new();
+        let (mut next_poll, mut more_due) = (Instant::now(), false);
         while !shutdown.is_cancelled() {
-            let Some(leased) = self.next(&shutdown).await else { continue };
-            if let Err(error) = self.make(&leased).await {
-                let error = telemetry::chain(&error);
-                tracing::warn!(
-                    error, order = %leased.call.order_id,
-                    "failed to store the provider's response; the call will be retried"
-                );
-                shutdown.run_until_cancelled(tokio::time::sleep(Duration::from_secs(1))).await;
+            tokio::select! {
+                Some(first) = in_flight.join_next(), if stores.len() < MAX_STORES => {
+                    stores.spawn(self.clone().store(gather(first?, &mut in_flight).await?));
+                    continue;
+                }
+                Some(stored) = stores.join_next() => {
+                    stored?;
+                    if !more_due {
+                        continue;
+                    }
+                }
+                Ok(()) = new_calls.changed() => {}
+                () = sleep_until(next_poll) => {}
+                () = shutdown.cancelled() => break,
             }
-        }
-        Ok(())
-    }
-
-    /// The next call, or none after a pause. While there is none one worker looks, every `poll_ms`, and the others wait
-    /// for their turn.
-    async fn next(&self, shutdown: &CancellationToken) -> Option<Leased> {
-        let turn = self.looking.lock().await;
-        if shutdown.is_cancelled() {
-            return None;
-        }
-        // Longer than the call: nobody else makes it while it is under way.
-        let lease = Duration::from_millis(self.settings.timeout_ms) + Duration::from_secs(5);
-        let pause = match self.circuit.admit(Duration::from_millis(self.settings.circuit_open_ms)) {
-            Err(open) => {
-                drop(turn);
-                open
-            }
-            Ok(pick) => match database::answered(calls::take(Fence::Required, &self.db, pick, lease)).await {
-                Ok(Some(call)) => return Some(call),
-                Ok(None) => Duration::from_millis(self.settings.poll_ms.get()),
+            new_calls.mark_unchanged();
+            (next_poll, more_due) = match self.start_due_calls(&mut in_flight).await {
+                Ok(more_due) => {
+                    (Instant::now() + Duration::from_millis(self.settings.poll_ms.get()), more_due)
+                }
                 Err(error) => {
                     tracing::warn!(
                         error = telemetry::chain(&error),
-                        "failed to claim a provider call; retrying"
+                        "failed to claim provider calls; retrying"
                     );
-                    Duration::from_secs(1)
+                    (Instant::now() + RETRY_DATABASE_AFTER, false)
                 }
-            },
-        };
-        shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
-        None
-    }
-
-    async fn make(&self, leased: &Leased) -> Result<(), Error> {
-        let call = &leased.call;
-        let span = spans::step("call provider");
-        telemetry::context::set_parent(&span, &call.trace);
-        let made = async {
-            let began = Instant::now();
-            let answer = self.gateway.make(leased).await;
-            let labels = [
-                KeyValue::new("operation", call.operation.as_str()),
-                KeyValue::new("outcome", answer.outcome()),
-            ];
-            CALLS.record(began.elapsed().as_secs_f64(), &labels);
-            database::answered(self.settle(call, answer)).await
-        };
-        made.instrument(span).await
-    }
-
-    async fn settle(&self, call: &Call, answer: Answer) -> Result<(), Error> {
-        let (order, operation) = (call.order_id, call.operation.as_str());
-        match answer {
-            Answer::Settled(outcome) => {
-                self.circuit.answered();
-                match settle_call_behind(Fence::Required, &self.db, &self.topic, call, &outcome).await {
-                    Err(Error::Impossible(why)) => {
-                        tracing::error!(%order, operation, %why, "the provider call is stuck and needs an operator");
-                        give_up_call(&self.db, call, &why.to_string()).await?;
-                    }
-                    settled => {
-                        settled?;
-                        self.wake.wake();
-                    }
-                }
-            }
-            Answer::NotNeeded => withdraw_call(&self.db, call).await?,
-            Answer::Senseless(why) => {
-                self.circuit.answered();
-                tracing::error!(%order, operation, why, "the provider call is stuck and needs an operator");
-                give_up_call(&self.db, call, &why).await?;
-            }
-            // Nothing about whether the provider is there: other calls may get through.
-            Answer::Denied(why) => self.postpone(call, &why).await?,
-            Answer::Unclear(why) => {
-                let open = Duration::from_millis(self.settings.circuit_open_ms);
-                self.circuit.unanswered(self.settings.circuit_failures, open);
-                self.postpone(call, &why).await?;
-            }
+            };
+        }
+        while let Some(first) = in_flight.join_next().await {
+            self.clone().store(gather(first?, &mut in_flight).await?).await;
+        }
+        while let Some(stored) = stores.join_next().await {
+            stored?;
         }
         Ok(())
+    }
+
+    /// Returns whether more calls may be due than the circuit admitted.
+    async fn start_due_calls(&self, in_flight: &mut InFlight) -> Result<bool, sea_orm::DbErr> {
+        let Some((pick, limit)) = self.circuit().admit(in_flight.len()) else { return Ok(true) };
+        let lease = Duration::from_millis(self.settings.timeout_ms) + LEASE_MARGIN;
+        let due = database::answered(calls::take(Fence::Required, &self.db, pick, lease, limit)).await?;
+        let more_due = due.len() == limit;
+        for leased in due {
+            in_flight.spawn(make_call(self.gateway.clone(), leased));
+        }
+        Ok(more_due)
+    }
+
+    /// If an answer cannot be stored, its call is made again when the lease ends.
+    async fn store(self, mut answers: Vec<(Call, Answer)>) {
+        let mut definite = Vec::new();
+        for (call, answer) in &answers {
+            match answer {
+                Answer::Settled(outcome) => {
+                    self.circuit().record_answer();
+                    definite.push((call, outcome));
+                }
+                Answer::Senseless(_) => self.circuit().record_answer(),
+                Answer::Unclear(_) => self.circuit().record_failure(),
+                // These do not show whether other calls would succeed.
+                Answer::Denied(_) | Answer::NotNeeded => {}
+            }
+        }
+        // A failed batch is stored one by one, so that a bad or locked payment does not stop the others.
+        if definite.len() > 1 && database::answered(self.settle(&definite)).await.is_ok() {
+            answers.retain(|(_, answer)| !matches!(answer, Answer::Settled(_)));
+        }
+        for (call, answer) in &answers {
+            let Err(error) = database::answered(self.store_one(call, answer)).await else { continue };
+            tracing::warn!(
+                error = telemetry::chain(&error), order = %call.order_id,
+                "failed to store the provider's response; the call will be retried"
+            );
+            if matches!(&error, Error::Database(error) if database::failure(error) == Failure::Unavailable) {
+                break;
+            }
+        }
+    }
+
+    async fn store_one(&self, call: &Call, answer: &Answer) -> Result<(), Error> {
+        match answer {
+            Answer::Settled(outcome) => match self.settle(&[(call, outcome)]).await {
+                Err(Error::Impossible(why)) => self.give_up(call, &why.to_string()).await,
+                Err(Error::Database(error)) if database::failure(&error) == Failure::Conflict => {
+                    self.postpone(call, "the payment is locked").await
+                }
+                settled => settled,
+            },
+            Answer::NotNeeded => withdraw_call(&self.db, call).await,
+            Answer::Senseless(why) => self.give_up(call, why).await,
+            Answer::Denied(why) | Answer::Unclear(why) => self.postpone(call, why).await,
+        }
+    }
+
+    async fn settle(&self, answers: &[(&Call, &Outcome)]) -> Result<(), Error> {
+        let Some((first, _)) = answers.first() else { return Ok(()) };
+        let settle = settle_calls(Fence::Required, &self.db, &self.topic, answers);
+        if spans::statements_under(&first.trace, settle).await?.new_calls > 0 {
+            self.new_calls.wake();
+        }
+        self.new_events.wake();
+        Ok(())
+    }
+
+    async fn give_up(&self, call: &Call, why: &str) -> Result<(), Error> {
+        let (order, operation) = (call.order_id, call.operation.as_str());
+        tracing::error!(%order, operation, why, "the provider call is stuck and needs an operator");
+        give_up_call(&self.db, call, why).await
+    }
+
+    fn circuit(&self) -> MutexGuard<'_, Circuit> {
+        self.circuit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn postpone(&self, call: &Call, why: &str) -> Result<(), Error> {
@@ -212,23 +211,25 @@ impl Worker {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+async fn make_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
+    let span = spans::step("call provider");
+    telemetry::context::set_parent(&span, &leased.call.trace);
+    let began = Instant::now();
+    let answer = gateway.make(&leased).instrument(span).await;
+    let labels = [
+        KeyValue::new("operation", leased.call.operation.as_str()),
+        KeyValue::new("outcome", answer.outcome()),
+    ];
+    CALLS.record(began.elapsed().as_secs_f64(), &labels);
+    (leased.call, answer)
+}
 
-    const OPEN: Duration = Duration::from_secs(2);
-
-    #[tokio::test(start_paused = true)]
-    async fn the_circuit_opens_lets_one_try_and_closes() {
-        let circuit = Circuit::default();
-        circuit.unanswered(2, OPEN);
-        assert_eq!(circuit.admit(OPEN), Ok(Pick::LongestDue));
-        circuit.unanswered(2, OPEN);
-        assert!(circuit.admit(OPEN).is_err());
-        tokio::time::advance(OPEN).await;
-        assert_eq!(circuit.admit(OPEN), Ok(Pick::Newest), "the trial");
-        assert!(circuit.admit(OPEN).is_err(), "the others wait");
-        circuit.answered();
-        assert_eq!(circuit.admit(OPEN), Ok(Pick::LongestDue));
+/// Returns `first` and the answers that arrive soon after it.
+async fn gather(first: (Call, Answer), in_flight: &mut InFlight) -> Result<Vec<(Call, Answer)>, JoinError> {
+    let until = Instant::now() + GATHER_MAX.min(GATHER_PER_CALL * in_flight.len() as u32);
+    let mut answers = vec![first];
+    while let Ok(Some(next)) = timeout_at(until, in_flight.join_next()).await {
+        answers.push(next?);
     }
+    Ok(answers)
 }

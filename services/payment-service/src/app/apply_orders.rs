@@ -1,13 +1,19 @@
 //! Applies a batch of events of orders to the payments: inbox, payments and the intents to call, in one
 //! transaction. No call is made here.
 
+use std::collections::btree_map::Entry;
+
 use events::{Envelope, Event};
 use inbox::{Accepted, Arrival};
 use recovery::restore::Fence;
 use sea_orm::{DatabaseConnection, DatabaseTransaction};
 use telemetry::spans::statements_under;
 
-use crate::{Error, domain::Payment, store};
+use crate::{
+    Error,
+    domain::Payment,
+    store::{self, calls::NewCall, payments::Payments},
+};
 
 /// Applies those of `batch` that `consumer` has not applied before. Returns, position by position, what
 /// became of the event.
@@ -46,41 +52,35 @@ pub(crate) async fn apply_orders_behind(
 
 pub(super) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
-    let mut payments = store::payments::lock(tx, orders).await?;
+    let before = store::payments::lock(tx, orders).await?;
+    let (mut after, mut calls) = (before.clone(), Vec::new());
     for (envelope, event) in events {
-        let order_id = event.order_id();
-        let next = match payments.get_mut(&order_id) {
-            Some(payment) => {
-                let before = payment.clone();
-                let next = payment.hear(event)?;
-                withdraw(tx, payment).await?;
-                if *payment != before {
-                    store::payments::update(tx, payment).await?;
-                }
-                next
-            }
-            None => {
+        let (next, payment) = match after.entry(event.order_id()) {
+            Entry::Occupied(mut known) => (known.get_mut().hear(event)?, known.into_mut()),
+            Entry::Vacant(new) => {
                 let Some((payment, next)) = Payment::begin(event)? else { continue };
-                store::payments::insert(tx, &payment).await?;
-                payments.insert(order_id, payment);
-                next
+                (next, new.insert(payment))
             }
         };
-        if let (Some(operation), Some(payment)) = (next.call, payments.get(&order_id)) {
-            store::calls::insert(tx, payment, operation, Some(envelope.event_id.0), &envelope.trace).await?;
+        if let Some(operation) = next.call {
+            calls.push(NewCall::new(payment, operation, Some(envelope.event_id.0), &envelope.trace));
         }
     }
-    Ok(())
+    store::payments::save(tx, &before, &after).await?;
+    store::calls::insert(tx, &calls).await?;
+    withdraw_cancelled(tx, after).await
 }
 
-/// A payment that is to be undone before the provider was asked for it is not asked for. Else, behind a provider that
-/// was away for long, orders that were cancelled meanwhile are worked off before those that can still be served, which
-/// so are cancelled, too.
-async fn withdraw(tx: &DatabaseTransaction, payment: &mut Payment) -> Result<(), Error> {
-    if let Some(call) = payment.wasted()
-        && store::calls::withdraw(tx, payment.order_id, call).await?
-    {
-        payment.withdraw();
+/// Drops the untried authorizations of cancelled orders. After a provider outage, they would otherwise delay the orders
+/// that can still be served until those time out too.
+async fn withdraw_cancelled(tx: &DatabaseTransaction, mut before: Payments) -> Result<(), Error> {
+    before.retain(|_, payment| payment.wasted().is_some());
+    if before.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let mut after = before.clone();
+    for order_id in store::calls::withdraw(tx, before.keys().map(ToString::to_string).collect()).await? {
+        after.entry(order_id).and_modify(Payment::withdraw);
+    }
+    Ok(store::payments::save(tx, &before, &after).await?)
 }

@@ -11,5 +11,5 @@ pub(crate) use apply_orders::apply_orders_behind;
 pub use get_payment::get_payment;
 pub(crate) use rebuild::Rebuilder;
 pub use settle_call::{give_up_call, postpone_call, settle_call};
-pub(crate) use settle_call::{settle_call_behind, withdraw_call};
+pub(crate) use settle_call::{settle_calls, withdraw_call};
 pub use take_call::{Call, Pick, take_call};

@@ -10,7 +10,11 @@ use recovery::restore::Rebuild;
 use sea_orm::{DatabaseTransaction, DbErr};
 
 use super::apply_orders::apply;
-use crate::{Error, domain::Payment, store};
+use crate::{
+    Error,
+    domain::Payment,
+    store::{self, calls::NewCall},
+};
 
 pub(crate) struct Rebuilder;
 
@@ -22,19 +26,17 @@ impl Rebuild for Rebuilder {
 
     async fn adopt(&self, tx: &DatabaseTransaction, lost: &Delivery) -> Result<bool, Error> {
         let order_id = lost.event.order_id();
-        let stored = store::payments::lock(tx, [order_id].into()).await?.remove(&order_id);
-        let exists = stored.is_some();
-        let Some((payment, next_call)) = Payment::adopt(stored, &lost.event) else { return Ok(false) };
-        if exists {
-            store::payments::update(tx, &payment).await?;
-            // A payment has one open call at most, and this event is its answer.
-            store::calls::close_all(tx, order_id).await?;
-        } else {
-            store::payments::insert(tx, &payment).await?;
-        }
+        let before = store::payments::lock(tx, [order_id].into()).await?;
+        let Some((payment, next_call)) = Payment::adopt(before.get(&order_id).cloned(), &lost.event) else {
+            return Ok(false);
+        };
+        store::payments::save(tx, &before, &[(order_id, payment.clone())].into()).await?;
+        // A payment has one open call at most, and this event is its answer.
+        store::calls::close_all(tx, order_id).await?;
         store::payments::distrust(tx, Some(vec![order_id.to_string()])).await?;
         if let Some(operation) = next_call {
-            store::calls::insert(tx, &payment, operation, None, &lost.envelope.trace).await?;
+            store::calls::insert(tx, &[NewCall::new(&payment, operation, None, &lost.envelope.trace)])
+                .await?;
         }
         Ok(true)
     }

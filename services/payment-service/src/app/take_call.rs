@@ -14,7 +14,8 @@ pub use store::calls::{Call, Pick};
 /// # Errors
 /// The database's.
 pub async fn take_call(db: &DatabaseConnection, pick: Pick, lease: Duration) -> Result<Option<Call>, Error> {
-    Ok(store::calls::take(recovery::restore::Fence::Optional, db, pick, lease)
+    Ok(store::calls::take(recovery::restore::Fence::Optional, db, pick, lease, 1)
         .await?
+        .pop()
         .map(|leased| leased.call))
 }

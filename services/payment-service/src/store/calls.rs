@@ -1,10 +1,13 @@
 //! Table `gateway_calls`: the second outbox.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use events::OrderId;
 use recovery::restore::Fence;
-use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, Value};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbErr, QueryResult, Value};
 use serde_json::{Value as Json, json};
 use telemetry::spans;
 use tracing::Instrument;
@@ -46,17 +49,22 @@ pub enum Pick {
 }
 
 const INSERT: &str = "
-insert into gateway_calls (order_id, operation, idempotency_key, request, trace) values ($1, $2, $3, $4, $5)";
+insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
+select order_id, operation, idempotency_key, request, trace from jsonb_populate_recordset(null::gateway_calls, $1)";
 
 /// A worker that takes the call meanwhile has noted its try before it makes it, and then it stays.
 const WITHDRAW: &str = "
-delete from gateway_calls
- where order_id = $1 and operation = $2 and state = 'pending' and first_tried_at is null
-       and not (select ask_provider from payments where order_id = $1)";
+delete from gateway_calls c
+ where order_id = any ($1::text[]) and operation = 'authorize' and state not in ('done', 'stuck')
+   and first_tried_at is null and not (select ask_provider from payments p where p.order_id = c.order_id)
+returning order_id";
 
 /// Calls are found by key. After a restore, the id that a worker holds may belong to another call.
-const DONE: &str = "update gateway_calls set state = 'done', last_error = null
-                     where idempotency_key = $1 and state = 'pending'";
+/// Lookups by key spell "pending" in a form that keeps the planner from scanning a partial index instead.
+const DONE: &str = "
+update gateway_calls set state = 'done', last_error = null
+ where idempotency_key = any ($1::text[]) and state not in ('done', 'stuck')
+returning idempotency_key";
 
 const OLDEST: &str = "
 select extract(epoch from now() - first_tried_at)::float8
@@ -65,10 +73,10 @@ select extract(epoch from now() - first_tried_at)::float8
 const POSTPONE: &str = "
 update gateway_calls
    set due_at = clock_timestamp() + $2 * interval '1 millisecond', last_error = $3
- where idempotency_key = $1 and state = 'pending'";
+ where idempotency_key = $1 and state not in ('done', 'stuck')";
 
 const STICK: &str = "update gateway_calls set state = 'stuck', last_error = $2
-                      where idempotency_key = $1 and state = 'pending'";
+                      where idempotency_key = $1 and state not in ('done', 'stuck')";
 
 /// The same call gets the same key in every replay. `origin` is the id of the `order.created` event for an
 /// authorization, and the authorization id for the other operations. The order number alone would repeat in a new
@@ -100,56 +108,73 @@ pub(crate) struct Leased {
     pub(crate) unwanted: bool,
 }
 
-/// Stores a call for a worker to make. `cause` is the id of the event that asked for it.
-pub(crate) async fn insert(
-    tx: &DatabaseTransaction,
-    payment: &Payment,
-    operation: Operation,
-    cause: Option<Uuid>,
-    trace: &BTreeMap<String, String>,
-) -> Result<(), DbErr> {
-    let order_id = payment.order_id.to_string();
-    let key =
-        idempotency_key(operation, payment.order_id, payment.authorization_id.or(cause).unwrap_or_default());
-    let mut request = json!({
-        "reference": order_id,
-        "amount_minor": payment.amount_minor,
-        "currency": payment.currency,
-    });
-    match operation {
-        Operation::Authorize => request["token"] = json!(payment.token),
-        Operation::Capture | Operation::Void | Operation::Refund => {
-            request["authorization_id"] = json!(payment.authorization_id);
+/// A row for [`insert`].
+#[derive(serde::Serialize)]
+pub(crate) struct NewCall {
+    order_id: String,
+    operation: &'static str,
+    idempotency_key: String,
+    request: Json,
+    trace: BTreeMap<String, String>,
+}
+
+impl NewCall {
+    /// `cause` is the id of the event that asked for the call.
+    pub(crate) fn new(
+        payment: &Payment,
+        operation: Operation,
+        cause: Option<Uuid>,
+        trace: &BTreeMap<String, String>,
+    ) -> Self {
+        let order_id = payment.order_id.to_string();
+        let key = idempotency_key(
+            operation,
+            payment.order_id,
+            payment.authorization_id.or(cause).unwrap_or_default(),
+        );
+        let mut request = json!({
+            "reference": order_id,
+            "amount_minor": payment.amount_minor,
+            "currency": payment.currency,
+        });
+        match operation {
+            Operation::Authorize => request["token"] = json!(payment.token),
+            Operation::Capture | Operation::Void | Operation::Refund => {
+                request["authorization_id"] = json!(payment.authorization_id);
+            }
         }
+        Self { order_id, operation: operation.as_str(), idempotency_key: key, request, trace: trace.clone() }
     }
-    let values: [Value; 5] =
-        [order_id.clone().into(), operation.as_str().into(), key.into(), request.into(), json!(trace).into()];
-    tx.execute_raw(statement(INSERT, values))
+}
+
+/// Stores calls that are due at once.
+pub(crate) async fn insert(tx: &DatabaseTransaction, calls: &[NewCall]) -> Result<(), DbErr> {
+    if calls.is_empty() {
+        return Ok(());
+    }
+    tx.execute_raw(statement(INSERT, [json!(calls).into()]))
         .instrument(spans::statement("INSERT", "gateway_calls"))
         .await
         .map(drop)
 }
 
-/// Takes the call for `operation` back if nobody has tried it yet, and says whether.
-pub(crate) async fn withdraw(
-    tx: &DatabaseTransaction,
-    order_id: OrderId,
-    operation: Operation,
-) -> Result<bool, DbErr> {
-    let withdrawn = tx
-        .execute_raw(statement(WITHDRAW, [order_id.to_string().into(), operation.as_str().into()]))
+/// Deletes the authorizations of `orders` that have never been tried, and returns their orders.
+pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> Result<Vec<OrderId>, DbErr> {
+    let rows = tx
+        .query_all_raw(statement(WITHDRAW, [orders.into()]))
         .instrument(spans::statement("DELETE", "gateway_calls"))
         .await?;
-    Ok(withdrawn.rows_affected() > 0)
+    rows.iter().map(|row| parse_id(&row.try_get::<String>("", "order_id")?)).collect()
 }
 
-/// Takes the call that is due and `pick` says, for `lease`.
+/// Leases up to `limit` calls that are due. They become due again when the lease ends.
 pub(crate) async fn take(
     fence: Fence,
     db: &DatabaseConnection,
     pick: Pick,
     lease: Duration,
-) -> Result<Option<Leased>, DbErr> {
+    limit: usize,
+) -> Result<Vec<Leased>, DbErr> {
     let lease = i64::try_from(lease.as_millis()).unwrap_or(i64::MAX);
     let order = match pick {
         Pick::LongestDue => "due_at",
@@ -157,43 +182,42 @@ pub(crate) async fn take(
     };
     let sql = format!(
         "
-update gateway_calls
+update gateway_calls c
    set attempts = attempts + 1, first_tried_at = coalesce(first_tried_at, clock_timestamp()),
        due_at = clock_timestamp() + $1 * interval '1 millisecond'
- where id = (select id from gateway_calls
-              where state = 'pending' and due_at <= clock_timestamp() and (select coalesce(restore_check_passed(), $2))
-              order by {order} limit 1 for update skip locked)
-returning id, order_id, operation, idempotency_key, request, trace::text, attempts,
-          (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint,
-               (select ask_provider from payments p where p.order_id = gateway_calls.order_id),
-               attempts = 1 and operation = 'authorize'
-                   and (select cancel_requested from payments p where p.order_id = gateway_calls.order_id) as unwanted"
+  from payments p
+ where p.order_id = c.order_id
+   and c.id = any (array(select id from gateway_calls
+                          where state = 'pending' and due_at <= now() and (select coalesce(restore_check_passed(), $2))
+                          order by {order} limit $3 for update skip locked))
+returning c.id, c.order_id, operation, idempotency_key, request, trace::text, attempts, p.ask_provider,
+          (extract(epoch from clock_timestamp() - first_tried_at) * 1000)::bigint as age_ms,
+          attempts = 1 and operation = 'authorize' and p.cancel_requested as unwanted"
     );
-    let Some(row) =
-        db.query_one_raw(statement(&sql, [lease.into(), (fence == Fence::Optional).into()])).await?
-    else {
-        return Ok(None);
-    };
-    let operation: String = row.try_get_by_index(2)?;
-    let trace: String = row.try_get_by_index(5)?;
-    let age: i64 = row.try_get_by_index(7)?;
+    let values = [lease.into(), (fence == Fence::Optional).into(), (limit as i64).into()];
+    db.query_all_raw(statement(&sql, values)).await?.iter().map(leased).collect()
+}
+
+fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
+    let text = |column| row.try_get::<String>("", column);
+    let operation = text("operation")?;
     let call = Call {
-        id: row.try_get_by_index(0)?,
-        order_id: parse_id(&row.try_get_by_index::<String>(1)?)?,
+        id: row.try_get("", "id")?,
+        order_id: parse_id(&text("order_id")?)?,
         operation: Operation::parse(&operation)
             .ok_or_else(|| DbErr::Type(format!("unknown operation {operation}")))?,
-        idempotency_key: row.try_get_by_index(3)?,
-        request: row.try_get_by_index(4)?,
-        // Only this service writes it; a trace that cannot be read is worth no failure.
-        trace: serde_json::from_str(&trace).unwrap_or_default(),
-        attempts: row.try_get_by_index(6)?,
-        age: Duration::from_millis(age.unsigned_abs()),
+        idempotency_key: text("idempotency_key")?,
+        request: row.try_get("", "request")?,
+        // An unreadable trace must not stop a payment.
+        trace: serde_json::from_str(&text("trace")?).unwrap_or_default(),
+        attempts: row.try_get("", "attempts")?,
+        age: Duration::from_millis(row.try_get::<i64>("", "age_ms")?.unsigned_abs()),
     };
-    Ok(Some(Leased {
+    Ok(Leased {
         call,
         ask_provider: row.try_get("", "ask_provider")?,
         unwanted: row.try_get("", "unwanted")?,
-    }))
+    })
 }
 
 /// Since the first try of the call that has waited the longest for an answer, in seconds; 0 if there is none.
@@ -202,14 +226,13 @@ pub(crate) async fn oldest_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     row.map_or(Ok(0.0), |row| row.try_get_by_index(0))
 }
 
-/// Notes that the call has its answer; false if it had one before.
-pub(crate) async fn done(tx: &DatabaseTransaction, key: &str) -> Result<bool, DbErr> {
-    Ok(tx
-        .execute_raw(statement(DONE, [key.into()]))
+/// Marks calls as answered. Returns the keys of those that were still pending.
+pub(crate) async fn done(tx: &DatabaseTransaction, keys: Vec<String>) -> Result<BTreeSet<String>, DbErr> {
+    let rows = tx
+        .query_all_raw(statement(DONE, [keys.into()]))
         .instrument(spans::statement("UPDATE", "gateway_calls"))
-        .await?
-        .rows_affected()
-        > 0)
+        .await?;
+    rows.iter().map(|row| row.try_get("", "idempotency_key")).collect()
 }
 
 /// Makes the call due again after `delay`.
@@ -246,6 +269,7 @@ pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr
 
 /// Deletes a call that this worker has taken and not made. Returns false if another worker has taken it since.
 pub(crate) async fn withdraw_leased(tx: &DatabaseTransaction, call: &Call) -> Result<bool, DbErr> {
-    let sql = "delete from gateway_calls where idempotency_key = $1 and state = 'pending' and attempts = 1";
+    let sql = "
+        delete from gateway_calls where idempotency_key = $1 and state not in ('done', 'stuck') and attempts = 1";
     Ok(tx.execute_raw(statement(sql, [call.idempotency_key.as_str().into()])).await?.rows_affected() > 0)
 }

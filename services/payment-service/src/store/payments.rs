@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use events::{OrderCreated, OrderId};
-use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult, Value};
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr, QueryResult};
+use serde_json::{Value as Json, json};
 use telemetry::spans;
 use tracing::Instrument;
 
@@ -16,17 +17,20 @@ const COLUMNS: &str =
 
 const UPDATE: &str = "
 update payments
-   set status = $2, cancel_requested = $3, authorization_id = $4, version = $5, updated_at = now()
- where order_id = $1";
+   set status = new.status, cancel_requested = new.cancel_requested, authorization_id = new.authorization_id,
+       version = new.version, updated_at = now()
+  from jsonb_populate_recordset(null::payments, $1) new
+ where payments.order_id = new.order_id";
 
 const INSERT: &str = "
-insert into payments (order_id, amount_minor, currency, token, status, version) values ($1, $2, $3, $4, $5, $6)";
+insert into payments (order_id, amount_minor, currency, token, status, cancel_requested, version)
+select order_id, amount_minor, currency, token, status, cancel_requested, version
+  from jsonb_populate_recordset(null::payments, $1)";
+
+pub(crate) type Payments = BTreeMap<OrderId, Payment>;
 
 /// Locks those of `orders` that have a payment, in one order for every batch.
-pub(crate) async fn lock(
-    tx: &DatabaseTransaction,
-    orders: BTreeSet<OrderId>,
-) -> Result<BTreeMap<OrderId, Payment>, DbErr> {
+pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Payments, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
     let sql = format!(
         "select {COLUMNS} from payments where order_id = any ($1::text[]) order by order_id for update"
@@ -45,35 +49,34 @@ pub(crate) async fn find(db: &impl ConnectionTrait, id: OrderId) -> Result<Optio
     row.as_ref().map(payment).transpose()
 }
 
-/// Stores a new payment.
-pub(crate) async fn insert(tx: &DatabaseTransaction, payment: &Payment) -> Result<(), DbErr> {
-    let values: [Value; 6] = [
-        payment.order_id.to_string().into(),
-        payment.amount_minor.into(),
-        payment.currency.clone().into(),
-        payment.token.clone().into(),
-        payment.status.as_str().into(),
-        payment.version.into(),
-    ];
-    tx.execute_raw(statement(INSERT, values))
-        .instrument(spans::statement("INSERT", "payments"))
-        .await
-        .map(drop)
+/// Stores the payments of `after` that are new or differ from `before`, which is the result of [`lock`].
+pub(crate) async fn save(tx: &DatabaseTransaction, before: &Payments, after: &Payments) -> Result<(), DbErr> {
+    let (changed, new): (Vec<&Payment>, Vec<&Payment>) = after
+        .values()
+        .filter(|payment| before.get(&payment.order_id) != Some(payment))
+        .partition(|payment| before.contains_key(&payment.order_id));
+    for (operation, sql, payments) in [("UPDATE", UPDATE, changed), ("INSERT", INSERT, new)] {
+        if !payments.is_empty() {
+            let rows: Json = payments.into_iter().map(row).collect();
+            tx.execute_raw(statement(sql, [rows.into()]))
+                .instrument(spans::statement(operation, "payments"))
+                .await?;
+        }
+    }
+    Ok(())
 }
 
-/// Stores what has changed; the row is locked.
-pub(crate) async fn update(tx: &DatabaseTransaction, payment: &Payment) -> Result<(), DbErr> {
-    let values: [Value; 5] = [
-        payment.order_id.to_string().into(),
-        payment.status.as_str().into(),
-        payment.cancel_requested.into(),
-        payment.authorization_id.into(),
-        payment.version.into(),
-    ];
-    tx.execute_raw(statement(UPDATE, values))
-        .instrument(spans::statement("UPDATE", "payments"))
-        .await
-        .map(drop)
+fn row(payment: &Payment) -> Json {
+    json!({
+        "order_id": payment.order_id.to_string(),
+        "amount_minor": payment.amount_minor,
+        "currency": payment.currency,
+        "token": payment.token,
+        "status": payment.status.as_str(),
+        "cancel_requested": payment.cancel_requested,
+        "authorization_id": payment.authorization_id,
+        "version": payment.version,
+    })
 }
 
 fn payment(row: &QueryResult) -> Result<Payment, DbErr> {

@@ -33,14 +33,7 @@ impl Desk {
     }
 
     async fn hear(&self, id: i64, event: &Event) -> Result<bool, Error> {
-        let envelope = Envelope {
-            outbox_id: OutboxId(id),
-            source: "order-service".to_owned(),
-            event_id: EventId(Uuid::from_u128(id.unsigned_abs().into())),
-            event_type: event.event_type().to_owned(),
-            aggregate_id: event.order_id().to_string(),
-            trace: BTreeMap::from([("traceparent".to_owned(), "00-a-b-01".to_owned())]),
-        };
+        let envelope = envelope(id, event);
         let arrival = Arrival { envelope: &envelope, first_place: None };
         Ok(app::apply_orders(&self.pool, "payment-service", &[(arrival, event)]).await?[0] == Accepted::New)
     }
@@ -65,6 +58,17 @@ impl Desk {
         let rows = self.database.client().await;
         let rows = rows.query("select event_type from outbox order by id", &[]).await.unwrap();
         rows.iter().map(|row| row.get(0)).collect()
+    }
+}
+
+fn envelope(id: i64, event: &Event) -> Envelope {
+    Envelope {
+        outbox_id: OutboxId(id),
+        source: "order-service".to_owned(),
+        event_id: EventId(Uuid::from_u128(id.unsigned_abs().into())),
+        event_type: event.event_type().to_owned(),
+        aggregate_id: event.order_id().to_string(),
+        trace: BTreeMap::from([("traceparent".to_owned(), "00-a-b-01".to_owned())]),
     }
 }
 
@@ -245,4 +249,18 @@ async fn it_is_ready_while_its_database_is_there() {
     ];
     let program = env!("CARGO_BIN_EXE_payment-service");
     testkit::ready_while_the_database_is_there(program, &database, &settings).await;
+}
+
+#[tokio::test]
+async fn an_order_that_is_cancelled_within_its_batch_calls_nobody() {
+    let desk = Desk::open().await;
+    let events = [created(500), ordered(OrderId(2), 700), cancelled()];
+    let envelopes: Vec<_> = (1..).zip(&events).map(|(id, event)| envelope(id, event)).collect();
+    let arrivals = envelopes.iter().map(|envelope| Arrival { envelope, first_place: None });
+    app::apply_orders(&desk.pool, "payment-service", &arrivals.zip(&events).collect::<Vec<_>>())
+        .await
+        .unwrap();
+    assert_eq!(desk.status().await, Status::Cancelled);
+    assert_eq!(desk.take(LEASE).await.unwrap().request["amount_minor"], 700);
+    assert!(desk.take(LEASE).await.is_none());
 }

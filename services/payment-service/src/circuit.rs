@@ -1,0 +1,108 @@
+//! Limits the calls to the provider by how it has been answering.
+//!
+//! The concurrency limit grows by one with each answer, and shrinks by a quarter with each call that gets none. A slow
+//! provider therefore gets many calls at once, and an overloaded one gets few. After `circuit_failures` consecutive
+//! calls without an answer, the circuit opens and only trial calls are made.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::{settings, store::calls::Pick};
+
+/// The concurrency limit starts here and never falls below it, unless `gateway.workers` is lower.
+const MIN_CONCURRENCY: usize = 16;
+
+pub(crate) struct Circuit {
+    max_concurrency: usize,
+    max_failures: u32,
+    open_for: Duration,
+    concurrency: usize,
+    failures: u32,
+    /// Set while the circuit is open.
+    next_trial: Option<Instant>,
+}
+
+impl Circuit {
+    pub(crate) fn new(settings: &settings::Gateway) -> Self {
+        let max_concurrency = settings.workers.max(1);
+        Self {
+            max_concurrency,
+            max_failures: settings.circuit_failures,
+            open_for: Duration::from_millis(settings.circuit_open_ms),
+            concurrency: MIN_CONCURRENCY.min(max_concurrency),
+            failures: 0,
+            next_trial: None,
+        }
+    }
+
+    /// Which calls may start now, and how many.
+    pub(crate) fn admit(&mut self, in_flight: usize) -> Option<(Pick, usize)> {
+        let room = self.concurrency.checked_sub(in_flight).filter(|room| *room > 0)?;
+        let Some(next_trial) = &mut self.next_trial else { return Some((Pick::LongestDue, room)) };
+        (*next_trial <= Instant::now()).then(|| {
+            *next_trial = Instant::now() + self.open_for;
+            (Pick::Newest, 1)
+        })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.next_trial.is_some()
+    }
+
+    pub(crate) fn record_answer(&mut self) {
+        (self.failures, self.next_trial) = (0, None);
+        self.concurrency = (self.concurrency + 1).min(self.max_concurrency);
+    }
+
+    pub(crate) fn record_failure(&mut self) {
+        self.concurrency = (self.concurrency * 3 / 4).max(MIN_CONCURRENCY).min(self.max_concurrency);
+        self.failures = self.failures.saturating_add(1);
+        if self.failures >= self.max_failures
+            && self.next_trial.replace(Instant::now() + self.open_for).is_none()
+        {
+            tracing::warn!(
+                failures = self.failures,
+                open = ?self.open_for,
+                "the payment provider is not responding; circuit breaker opened"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn circuit(workers: usize) -> Circuit {
+        Circuit::new(&settings::Gateway {
+            workers,
+            circuit_failures: 2,
+            ..settings::load(None).unwrap().gateway
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_circuit_opens_admits_one_trial_and_closes() {
+        let mut circuit = circuit(4);
+        circuit.record_failure();
+        assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));
+        circuit.record_failure();
+        assert_eq!(circuit.admit(0), None);
+        tokio::time::advance(circuit.open_for).await;
+        assert_eq!(circuit.admit(0), Some((Pick::Newest, 1)));
+        assert_eq!(circuit.admit(0), None);
+        circuit.record_answer();
+        assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));
+    }
+
+    #[test]
+    fn concurrency_grows_with_answers_and_shrinks_with_failures() {
+        let mut circuit = circuit(100);
+        assert_eq!(circuit.admit(16), None);
+        (0..500).for_each(|_| circuit.record_answer());
+        assert_eq!(circuit.admit(16), Some((Pick::LongestDue, 84)));
+        circuit.record_failure();
+        assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 75)));
+    }
+}
