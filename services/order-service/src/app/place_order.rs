@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
+use sea_orm::{DatabaseConnection, TransactionTrait};
 
 use crate::{
     Error,
@@ -32,18 +32,22 @@ pub async fn place_order(
     answer_timeout: Duration,
     new: NewOrder,
 ) -> Result<Placed, Error> {
+    let trace = telemetry::context::current();
+    let tx = db.begin().await?;
+    let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
     // Keys are unique in the table, but belong to a customer. The first customer to use a key stores it as it is.
     for key in [new.idempotency_key(), &new.customer_scoped_key()] {
-        let tx = db.begin().await?;
-        let mut earlier = store::orders::find_by_key(&tx, key).await?;
-        if earlier.is_none() {
-            if let Some(order) = insert(&tx, topic, answer_timeout, &new, key).await? {
-                tx.commit().await?;
-                return Ok(Placed { order, replayed: false });
-            }
-            // A concurrent call has committed an order with this key.
-            earlier = store::orders::find_by_key(&tx, key).await?;
+        let placing = Placing { key, fingerprint: &new.fingerprint(), answer_timeout, trace: &trace };
+        if let Ok(priced) = &priced
+            && let Some((id, created_at)) = store::orders::insert(&tx, priced, &placing).await?
+        {
+            let (order, event) = priced.clone().place(id, created_at);
+            outbox::append(&tx, outbox::NewEvent::of(topic, &event, trace)?).await?;
+            tx.commit().await?;
+            return Ok(Placed { order, replayed: false });
         }
+        // A repeated request gets its order back, even if the menu has changed since.
+        let earlier = store::orders::find_by_key(&tx, key).await?;
         if let Some((order, fingerprint)) = earlier.filter(|(order, _)| new.is_from(&order.customer)) {
             return if new.repeats(&order, &fingerprint) {
                 Ok(Placed { order, replayed: true })
@@ -52,25 +56,5 @@ pub async fn place_order(
             };
         }
     }
-    Err(Error::KeyReused)
-}
-
-/// Stores the order, its lines and its event. Returns `None` if `key` is taken.
-async fn insert(
-    tx: &DatabaseTransaction,
-    topic: &str,
-    answer_timeout: Duration,
-    new: &NewOrder,
-    key: &str,
-) -> Result<Option<Order>, Error> {
-    let menu = store::menu::find(tx, &new.skus()).await?;
-    let priced = new.clone().price(&menu)?;
-    let trace = telemetry::context::current();
-    let placing = Placing { key, fingerprint: &new.fingerprint(), answer_timeout, trace: &trace };
-    let Some((id, created_at)) = store::orders::insert(tx, &priced, &placing).await? else { return Ok(None) };
-
-    let (order, event) = priced.place(id, created_at);
-    store::order_lines::insert(tx, &order).await?;
-    outbox::append(tx, outbox::NewEvent::of(topic, &event, trace)?).await?;
-    Ok(Some(order))
+    Err(priced.map_or_else(Error::Invalid, |_| Error::KeyReused))
 }

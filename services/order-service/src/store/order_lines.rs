@@ -1,10 +1,6 @@
 //! Table `order_lines`.
 
-use sea_orm::{ActiveValue::Set, entity::prelude::*};
-use telemetry::spans;
-use tracing::Instrument;
-
-use crate::domain::Order;
+use sea_orm::entity::prelude::*;
 
 #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
 #[sea_orm(table_name = "order_lines")]
@@ -35,19 +31,3 @@ impl Related<super::orders::Entity> for Entity {
 }
 
 impl ActiveModelBehavior for ActiveModel {}
-
-/// Stores the lines of `order`.
-pub(crate) async fn insert(tx: &impl ConnectionTrait, order: &Order) -> Result<(), DbErr> {
-    let lines = (1..).zip(&order.lines).map(|(position, line)| ActiveModel {
-        order_id: Set(order.saga.order_id.0),
-        position: Set(position),
-        sku: Set(line.sku.0.clone()),
-        quantity: Set(line.quantity),
-        unit_price_minor: Set(line.unit_price_minor),
-    });
-    Entity::insert_many(lines)
-        .exec_without_returning(tx)
-        .instrument(spans::statement("INSERT", "order_lines"))
-        .await
-        .map(drop)
-}

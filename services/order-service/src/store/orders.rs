@@ -47,12 +47,22 @@ impl Related<order_lines::Entity> for Entity {
 impl ActiveModelBehavior for ActiveModel {}
 
 /// The deadline comes from the database's clock, which is also the clock that expires orders.
+/// `not exists` keeps a repeated request from using up an order number.
 const INSERT: &str = "
-    insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint,
-                        answer_due_at, trace, recovered)
-    values ($1, 'pending', $2, $3, 1, $4, $5, now() + make_interval(secs => $6), $7, false)
-        on conflict (idempotency_key) do nothing
-    returning id, created_at";
+    with placed as (
+        insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint,
+                            answer_due_at, trace, recovered)
+        select $1, 'pending', $2, $3, 1, $4, $5, now() + make_interval(secs => $6), $7, false
+         where not exists (select from orders where idempotency_key = $4)
+            on conflict (idempotency_key) do nothing
+        returning id, created_at),
+    lines as (
+        insert into order_lines (order_id, position, sku, quantity, unit_price_minor)
+        select placed.id, line.position, line.sku, line.quantity, line.unit_price_minor
+          from placed,
+               unnest($8::text[], $9::integer[], $10::bigint[]) with ordinality
+               as line(sku, quantity, unit_price_minor, position))
+    select id, created_at from placed";
 
 /// How a new order is kept, beside what it says.
 pub(crate) struct Placing<'a> {
@@ -62,8 +72,8 @@ pub(crate) struct Placing<'a> {
     pub(crate) trace: &'a BTreeMap<String, String>,
 }
 
-/// Stores a new order, or does nothing and returns none if its idempotency key is taken; waits for a transaction
-/// that is about to take it.
+/// Stores an order and its lines. Returns `None` if the idempotency key is taken, after waiting for any transaction that
+/// is about to take it.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
     order: &PricedOrder,
@@ -78,6 +88,9 @@ pub(crate) async fn insert(
         placing.fingerprint.into(),
         placing.answer_timeout.as_secs_f64().into(),
         trace.into(),
+        order.lines.iter().map(|line| line.sku.0.clone()).collect::<Vec<_>>().into(),
+        order.lines.iter().map(|line| line.quantity).collect::<Vec<_>>().into(),
+        order.lines.iter().map(|line| line.unit_price_minor).collect::<Vec<_>>().into(),
     ];
     let inserted =
         tx.query_one_raw(statement(INSERT, values)).instrument(spans::statement("INSERT", "orders")).await?;
