@@ -22,6 +22,7 @@ use crate::{
     app::{cancel_order_behind, get_order, list_orders, place_order},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
     error::restore_check_pending,
+    watches::WatchedOrders,
 };
 
 const DEFAULT_PAGE: i32 = 20;
@@ -35,7 +36,7 @@ pub(crate) struct Orders {
     pub(crate) gate: Arc<Gate>,
     pub(crate) topic: String,
     pub(crate) answer_timeout: Duration,
-    pub(crate) watch_interval: Duration,
+    pub(crate) watched: WatchedOrders,
     pub(crate) shutdown: CancellationToken,
     /// Told after each commit that appended an event.
     pub(crate) wake: Wake,
@@ -154,7 +155,7 @@ impl OrderService for Orders {
         let first = get_order(&self.db, id).await?;
         let (changes, stream) = mpsc::channel(1);
         let pool = (self.db.clone(), Arc::clone(&self.gate));
-        let watch = watch(pool, first, self.watch_interval, changes, self.shutdown.clone());
+        let watch = watch(pool, first, self.watched.clone(), changes, self.shutdown.clone());
         tokio::spawn(async move {
             watch.await;
             drop(watching);
@@ -167,11 +168,12 @@ impl OrderService for Orders {
 async fn watch(
     (db, gate): (DatabaseConnection, Arc<Gate>),
     order: Order,
-    interval: Duration,
+    watched: WatchedOrders,
     changes: mpsc::Sender<Result<WatchOrderResponse, Status>>,
     shutdown: CancellationToken,
 ) {
     let (id, mut sent) = (order.saga.order_id, order.saga.version);
+    let mut versions = watched.subscribe(id, sent);
     let mut next = Some(Ok(order));
     loop {
         if let Some(change) = next.take() {
@@ -185,7 +187,7 @@ async fn watch(
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(interval) => {}
+            Ok(()) = versions.changed() => {}
             () = changes.closed() => return,
             () = shutdown.cancelled() => {
                 // The caller is told to come back, rather than left to guess.

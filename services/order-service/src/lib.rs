@@ -13,6 +13,7 @@ mod error;
 mod grpc;
 mod serve;
 mod sweeper;
+mod watches;
 
 pub use error::Error;
 pub use serve::{serve, serve_with};

@@ -23,6 +23,7 @@ use crate::{
     settings::{AllSettings, RelaySettings, Settings},
     store::{pipeline::stall_s, sagas::oldest_open_age_s},
     sweeper::Sweeper,
+    watches::WatchedOrders,
 };
 
 /// Serves until `shutdown`, then ends the calls that are under way. `listener` is bound by the caller, who so knows
@@ -54,13 +55,14 @@ pub async fn serve_with(
         recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.orders);
     let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
     let answer_timeout = Duration::from_millis(settings.orders.answer_timeout_ms);
+    let watched = WatchedOrders::default();
     let orders = OrderServiceServer::new(Orders {
         restore_check: settings.orders.background.then(|| monitor.clone()),
         db: db.clone(),
         gate: Arc::new(Gate::new(db.clone(), &settings.database)),
         topic: settings.topics.orders.clone(),
         answer_timeout,
-        watch_interval: Duration::from_millis(settings.grpc.watch_interval_ms.get()),
+        watched: watched.clone(),
         shutdown: shutdown.clone(),
         wake: wake.clone(),
         room: Semaphore::new(settings.grpc.max_calls),
@@ -92,6 +94,8 @@ pub async fn serve_with(
         database::pinger(db.clone(), &settings.database),
     );
     tasks.spawn("readiness", watch);
+    let watch_interval = Duration::from_millis(settings.grpc.watch_interval_ms.get());
+    tasks.spawn("watched orders", watched.run(db.clone(), watch_interval, shutdown.clone()));
     if settings.outbox.notify {
         tasks.spawn("notify", outbox::notify(db.clone(), wake.clone(), shutdown.clone()));
     }

@@ -115,6 +115,15 @@ pub(crate) async fn find(db: &impl ConnectionTrait, id: OrderId) -> Result<Optio
     Ok(with_lines(db, rows).await?.pop())
 }
 
+pub(crate) async fn versions(
+    db: &impl ConnectionTrait,
+    ids: Vec<i64>,
+) -> Result<BTreeMap<OrderId, i64>, DbErr> {
+    let sql = "select id, version from orders where id = any ($1::bigint[])";
+    let rows = db.query_all_raw(statement(sql, [ids.into()])).await?;
+    rows.iter().map(|row| Ok((OrderId(row.try_get("", "id")?), row.try_get("", "version")?))).collect()
+}
+
 /// Orders with ids below `before`, newest first.
 pub(crate) async fn list(
     db: &impl ConnectionTrait,
