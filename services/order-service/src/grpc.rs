@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     Error,
+    admission::{Admission, overloaded},
     app::{cancel_order_behind, get_order, list_orders, place_order},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
     error::restore_check_pending,
@@ -34,6 +35,7 @@ const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct Orders {
     pub(crate) db: DatabaseConnection,
     pub(crate) gate: Arc<Gate>,
+    pub(crate) admission: Admission,
     pub(crate) topic: String,
     pub(crate) answer_timeout: Duration,
     pub(crate) watched: WatchedOrders,
@@ -49,14 +51,11 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
-    /// A call's place, or the word that there is none. More calls than the database answers in time would all wait
-    /// until they fail, and then nothing at all is answered; so what is too much is turned away at once.
+    /// Admits the call, or rejects it with `RESOURCE_EXHAUSTED`. Without a limit, all calls would wait for the database
+    /// until they fail.
     async fn enter(&self) -> Result<(SemaphorePermit<'_>, Place), Status> {
         let room = self.room.try_acquire().map_err(|_| {
-            Status::resource_exhausted(
-                "too many requests in progress; nothing was stored, try again later with the same \
-                 idempotency key",
-            )
+            overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))
         })?;
         Ok((room, self.gate.enter().await.map_err(Error::from)?))
     }
@@ -68,6 +67,7 @@ impl OrderService for Orders {
         &self,
         request: Request<PlaceOrderRequest>,
     ) -> Result<Response<PlaceOrderResponse>, Status> {
+        self.admission.check()?;
         let _place = self.enter().await?;
         let body = request.into_inner();
         let lines = body
@@ -78,6 +78,9 @@ impl OrderService for Orders {
         let new = NewOrder::parse(body.customer, lines, body.idempotency_key, body.payment_token)
             .map_err(Error::Invalid)?;
         let placed = place_order(&self.db, &self.topic, self.answer_timeout, new).await?;
+        if !placed.replayed {
+            self.admission.count_placed();
+        }
         self.wake.wake();
         tracing::Span::current().record("brew.order.id", placed.order.saga.order_id.to_string());
         let order = Some(message(placed.order));

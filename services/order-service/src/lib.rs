@@ -8,6 +8,7 @@ pub mod domain;
 pub mod app;
 mod store;
 
+mod admission;
 mod consumer;
 mod error;
 mod grpc;

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
+    admission::{Admission, Limits},
     app::Rebuilder,
     consumer::{self, NAME},
     grpc::Orders,
@@ -48,6 +49,10 @@ pub async fn serve_with(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    let admission = Admission::new(Limits {
+        max_open: i64::try_from(settings.max_open).unwrap_or(i64::MAX),
+        max_backlog: Duration::from_millis(settings.max_backlog_ms),
+    });
     let (max_wait, settings) = (Duration::from_millis(settings.max_wait_ms), settings.base);
     let db = database::connect(&settings.database).await?;
     let (health, wake) = (Health::default(), Wake::default());
@@ -63,6 +68,7 @@ pub async fn serve_with(
         topic: settings.topics.orders.clone(),
         answer_timeout,
         watched: watched.clone(),
+        admission: admission.clone(),
         shutdown: shutdown.clone(),
         wake: wake.clone(),
         room: Semaphore::new(settings.grpc.max_calls),
@@ -94,6 +100,7 @@ pub async fn serve_with(
         database::pinger(db.clone(), &settings.database),
     );
     tasks.spawn("readiness", watch);
+    tasks.spawn("admission", admission.run(db.clone(), shutdown.clone()));
     let watch_interval = Duration::from_millis(settings.grpc.watch_interval_ms.get());
     tasks.spawn("watched orders", watched.run(db.clone(), watch_interval, shutdown.clone()));
     if settings.outbox.notify {

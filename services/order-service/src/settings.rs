@@ -103,11 +103,15 @@ pub struct AllSettings {
     pub base: Settings,
     /// `orders.max_wait_ms`: the longest that an order stays pending while the pipeline is stalled.
     pub max_wait_ms: u64,
+    /// `orders.max_backlog_ms`: how much work may queue up while the pipeline is running.
+    pub max_backlog_ms: u64,
+    /// `orders.max_open`: the most orders that may be open, also during an outage.
+    pub max_open: u64,
 }
 
 impl From<Settings> for AllSettings {
     fn from(base: Settings) -> Self {
-        Self { base, max_wait_ms: 3_600_000 }
+        Self { base, max_wait_ms: 3_600_000, max_backlog_ms: 5000, max_open: 100_000 }
     }
 }
 
@@ -118,9 +122,16 @@ impl From<Settings> for AllSettings {
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
     let mut all: serde_json::Value =
         settings::load(include_str!("../config/default.toml"), file, std::env::vars())?;
-    let max_wait_ms = all["orders"].as_object_mut().and_then(|orders| orders.remove("max_wait_ms")?.as_u64());
-    let max_wait_ms = max_wait_ms.ok_or_else(|| {
-        settings::Error::Invalid(vec!["`orders.max_wait_ms` must be a whole number, 0 or more".to_owned()])
-    })?;
-    Ok(AllSettings { base: serde_path_to_error::deserialize(all)?, max_wait_ms })
+    let mut take = |key, least| {
+        let value = all["orders"].as_object_mut().and_then(|orders| orders.remove(key)?.as_u64());
+        value.filter(|value| *value >= least).ok_or_else(|| {
+            settings::Error::Invalid(vec![format!("`orders.{key}` must be a whole number, {least} or more")])
+        })
+    };
+    Ok(AllSettings {
+        max_wait_ms: take("max_wait_ms", 0)?,
+        max_backlog_ms: take("max_backlog_ms", 0)?,
+        max_open: take("max_open", 1)?,
+        base: serde_path_to_error::deserialize(all)?,
+    })
 }

@@ -1,6 +1,7 @@
 //! The service's tables: entities, and the queries over them.
 
 pub(crate) mod menu;
+pub(crate) mod open_orders;
 pub(crate) mod order_lines;
 pub(crate) mod orders;
 pub(crate) mod pipeline;

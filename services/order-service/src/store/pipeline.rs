@@ -11,7 +11,11 @@ const EXTEND_DEADLINES: &str = "
     with stalled as (
         select id, now() - greatest(flowing_at, created_at) as stall
           from orders, pipeline_probe
-         where status = 'pending' and greatest(flowing_at, created_at) < now() - interval '5 seconds'
+         -- The inner query must use the partial index, and the outer one the primary key.
+         where status not in ('confirmed', 'completed', 'cancelled')
+           and id = any (array(select id from orders, pipeline_probe
+                                where status = 'pending'
+                                  and greatest(flowing_at, created_at) < now() - interval '5 seconds'))
          order by id
            for update of orders)
     update orders

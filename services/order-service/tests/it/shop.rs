@@ -1,6 +1,6 @@
 //! A running order-service, with a database of its own.
 
-use order_service::{migrations, serve, settings};
+use order_service::{migrations, serve_with, settings};
 use proto::order::v1::{
     OrderLine, PlaceOrderRequest, PlaceOrderResponse, order_service_client::OrderServiceClient,
 };
@@ -24,17 +24,22 @@ impl Shop {
     }
 
     pub(crate) async fn open_with(change: impl FnOnce(&mut order_service::settings::Settings)) -> Self {
+        Self::open_with_all(|all| change(&mut all.base)).await
+    }
+
+    pub(crate) async fn open_with_all(change: impl FnOnce(&mut settings::AllSettings)) -> Self {
         let database = testkit::database(migrations()).await;
-        let mut settings = settings::load(None).unwrap();
+        let mut all = settings::load_all(None).unwrap();
+        let settings = &mut all.base;
         settings.database = database.options();
         settings.admin.address = "127.0.0.1:0".parse().unwrap();
         settings.grpc.watch_interval_ms = 10.try_into().unwrap();
         settings.orders.background = false;
-        change(&mut settings);
+        change(&mut all);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(serve(settings, listener, shutdown.clone()));
+        let running = tokio::spawn(serve_with(all, listener, shutdown.clone()));
         let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();
         let client = OrderServiceClient::new(channel.clone()).max_encoding_message_size(16 << 20);
         Self { database, client, channel, shutdown, running }

@@ -1,0 +1,35 @@
+//! Counts the orders that are neither completed nor cancelled.
+
+use sea_orm::{DatabaseConnection, DbErr, FromQueryResult};
+
+use super::statement;
+
+/// Each status has a partial index, so the cost does not depend on the number of finished orders.
+const CENSUS: &str = "
+    select count(*) as open,
+           coalesce(sum(hashint8(id)) filter (where status = 'confirmed'), 0) as confirmed_checksum,
+           count(*) filter (where created_at > now() - interval '1 minute') as recent,
+           count(*) filter (where id <= $1) as still_open,
+           coalesce(max(id), 0) as newest_id
+      from (select id, status, created_at from orders where status = 'pending'
+             union all
+            select id, status, created_at from orders where status = 'confirmed') open_orders";
+
+#[derive(Clone, Copy, Default, FromQueryResult)]
+pub(crate) struct Census {
+    pub(crate) open: i64,
+    /// Changes when an order is confirmed or completed.
+    pub(crate) confirmed_checksum: i64,
+    /// Open orders from the last minute. Older ones may be waiting for an operator, and delay no new order.
+    pub(crate) recent: i64,
+    /// Open orders that existed at the previous census.
+    pub(crate) still_open: i64,
+    pub(crate) newest_id: i64,
+}
+
+pub(crate) async fn census(db: &DatabaseConnection, previous_newest_id: i64) -> Result<Census, DbErr> {
+    Ok(Census::find_by_statement(statement(CENSUS, [previous_newest_id.into()]))
+        .one(db)
+        .await?
+        .unwrap_or_default())
+}
