@@ -74,8 +74,7 @@ x-cli: &cli
   # So that Ctrl-C ends it.
   init: true
   restart: "no"
-  # `verify` reads all there is: 60 kB an order.
-  mem_limit: 1g
+  mem_limit: 256m
 
 x-cli-env: &cli-env
   # `verify` looks at every database, so it is the superuser.
@@ -381,6 +380,9 @@ services:
   brew:
     <<: *cli
     profiles: [tools]
+    # The temporary file of `brew verify` would count as memory on a tmpfs.
+    tmpfs: []
+    volumes: [/tmp]
     environment: *cli-env
 
 volumes:

@@ -17,7 +17,7 @@ use crate::{
     local::{Profile, State},
     output::{line, note, table},
     shop,
-    verify::{self, Evidence, Finding, Patience, at_rest},
+    verify::{self, Finding, Patience, Totals, at_rest},
 };
 
 /// At most so many calls wait at once; a service that is slower than the rate gets no more, and the latency tells.
@@ -205,7 +205,7 @@ async fn place(client: OrderServiceClient<Channel>, number: u64, due: Instant) -
     }
 }
 
-type Looked = (Evidence, Vec<Finding>);
+type Looked = (Totals, Vec<Finding>);
 
 fn report(args: &Args, seen: &Seen, took: Duration, looked: Option<&Looked>) -> anyhow::Result<()> {
     let (latency_us, failed) = (&seen.latency_us, seen.failed);
@@ -239,8 +239,8 @@ fn report(args: &Args, seen: &Seen, took: Duration, looked: Option<&Looked>) -> 
         line(format_args!("first failure: {why}"));
     }
     match looked {
-        Some((evidence, findings)) => {
-            for (status, count) in evidence.ends() {
+        Some((totals, findings)) => {
+            for (status, count) in &totals.orders_by_status {
                 line(format_args!("orders {status}={count}"));
             }
             verify::show(findings);

@@ -72,6 +72,12 @@ spec:
               memory: 32Mi
               ephemeral-storage: 16Mi
             limits:
-              # `brew verify` holds every row and every record in memory: 116 MB for 35,000 events.
-              memory: 512Mi
-              ephemeral-storage: 64Mi
+              memory: 256Mi
+              # `brew verify` writes about 3 GB of temporary data per million orders.
+              ephemeral-storage: 4Gi
+          volumeMounts:
+            - name: tmp
+              mountPath: /tmp
+      volumes:
+        - name: tmp
+          emptyDir: {}

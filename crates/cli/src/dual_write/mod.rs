@@ -13,7 +13,7 @@ use crate::{
     lab,
     local::{self, Profile, State},
     output::{line, note, table, verdict},
-    verify::{Evidence, check},
+    verify::audit,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -129,17 +129,16 @@ async fn die_between(state: &State, way: Way) -> anyhow::Result<()> {
 
 /// Looks at everything; with what verify finds lost or invented.
 async fn look(state: &State) -> anyhow::Result<(Sight, Vec<String>)> {
-    let evidence = Evidence::gather(state).await?;
-    let findings = check(&evidence);
+    let (totals, findings) = audit(state).await?;
     let broken = |name: &str| -> Vec<String> {
         let found = findings.iter().filter(|finding| finding.invariant.starts_with(name));
         found.flat_map(|finding| finding.broken.iter().cloned()).collect()
     };
     let (lost, phantoms) = (broken("no lost event"), broken("no phantom"));
     let sight = Sight {
-        orders: evidence.orders.len(),
-        events: evidence.records.iter().filter(|record| record.topic == events::topic::ORDERS).count(),
-        reservations: evidence.reservations.len(),
+        orders: totals.orders_by_status.values().sum(),
+        events: totals.order_records,
+        reservations: totals.reservations,
         lost: lost.len(),
         phantoms: phantoms.len(),
     };

@@ -87,8 +87,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     for (name, count) in killed {
         line(format_args!("killed {name}={count}"));
     }
-    let (evidence, findings) = at_rest(&state, Patience { whole: REST, quiet: args.quiet }).await?;
-    for (status, count) in evidence.ends() {
+    let (totals, findings) = at_rest(&state, Patience { whole: REST, quiet: args.quiet }).await?;
+    for (status, count) in &totals.orders_by_status {
         line(format_args!("orders {status}={count}"));
     }
     verify::show(&findings);

@@ -6,7 +6,13 @@ use events::topic;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::evidence::{Booked, Evidence, Record};
+use super::evidence::{
+    Booked, Evidence,
+    Grouping::{self, ByAggregate, ByEvent},
+    Record,
+};
+
+const MAX_EXAMPLES: usize = 10_000;
 
 /// What became of one invariant.
 #[derive(Debug, Serialize)]
@@ -14,8 +20,9 @@ pub(crate) struct Finding {
     pub(crate) invariant: &'static str,
     /// How many things it was held against. An invariant over nothing is not shown to hold.
     pub(crate) looked_at: usize,
-    /// Counterexamples.
+    /// Up to [`MAX_EXAMPLES`] of the violations.
     pub(crate) broken: Vec<String>,
+    pub(crate) violations: usize,
 }
 
 /// What is known of an invariant.
@@ -67,34 +74,70 @@ const TRIPLES: [(&str, &str, &[&str]); 4] = [
     ("cancelled", "", &["", "cancelled", "voided", "declined", "refunded"]),
 ];
 
-pub(crate) fn check(evidence: &Evidence) -> Vec<Finding> {
-    vec![
-        no_lost_event(evidence),
-        no_phantom(evidence),
-        copies_agree(evidence),
-        order_per_aggregate(evidence),
-        effect_once(evidence),
-        stock_adds_up(evidence),
-        money_adds_up(evidence),
-        no_double_capture(evidence),
-        none_stuck(evidence),
-        drained(evidence),
-    ]
+/// The result of one check on one bucket.
+struct Checked {
+    count: usize,
+    violations: Vec<String>,
 }
 
-fn finding(invariant: &'static str, looked_at: usize, broken: Vec<String>) -> Finding {
-    Finding { invariant, looked_at, broken }
+impl Checked {
+    fn new(count: usize, violations: Vec<String>) -> Self {
+        Self { count, violations }
+    }
+}
+
+type Check = (Grouping, fn(&Evidence) -> Checked);
+
+const INVARIANTS: [(&str, &[Check]); 10] = [
+    (
+        "no lost event: each order told, what is marked in Kafka",
+        &[(ByEvent, published_rows_are_in_kafka), (ByAggregate, orders_have_an_event)],
+    ),
+    ("no phantom: what is in Kafka was committed", &[(ByEvent, no_phantom)]),
+    ("copies agree: one event, one content, one partition", &[(ByEvent, copies_agree)]),
+    ("order per aggregate: first occurrences by outbox id", &[(ByAggregate, order_per_aggregate)]),
+    (
+        "effect once: each event applied, each answer given once",
+        &[(ByEvent, effect_once), (ByAggregate, no_repeated_answer)],
+    ),
+    ("stock adds up: opening + restocked = available + taken", &[(ByAggregate, stock_adds_up)]),
+    ("money adds up: taken is due, nothing is held", &[(ByAggregate, money_adds_up)]),
+    ("no double capture: one of each an order", &[(ByAggregate, no_double_capture)]),
+    ("none stuck: order, stock and payment agree at rest", &[(ByAggregate, none_stuck)]),
+    ("drained: no row pending, no call open", &[(ByAggregate, drained)]),
+];
+
+/// A finding for each invariant, for [`check_bucket`] to add to.
+pub(super) fn unchecked() -> Vec<Finding> {
+    INVARIANTS
+        .map(|(invariant, _)| Finding { invariant, looked_at: 0, broken: Vec::new(), violations: 0 })
+        .into()
+}
+
+pub(super) fn check_bucket(findings: &mut [Finding], grouping: Grouping, bucket: &Evidence) {
+    for (finding, (_, checks)) in findings.iter_mut().zip(INVARIANTS) {
+        for (_, check) in checks.iter().filter(|(needs, _)| *needs == grouping) {
+            let Checked { count, violations } = check(bucket);
+            finding.looked_at += count;
+            finding.violations += violations.len();
+            finding.broken.extend(violations.into_iter().take(MAX_EXAMPLES - finding.broken.len()));
+        }
+    }
 }
 
 fn seen(evidence: &Evidence) -> BTreeSet<Uuid> {
     evidence.records.iter().filter_map(|record| record.event_id).collect()
 }
 
-fn no_lost_event(evidence: &Evidence) -> Finding {
+fn published_rows_are_in_kafka(evidence: &Evidence) -> Checked {
     let seen = seen(evidence);
     let lost = evidence.rows.iter().filter(|row| row.published && !seen.contains(&row.event_id)).map(|row| {
         format!("{} outbox row {} is marked as published but is not in Kafka", row.source, row.id)
     });
+    Checked::new(evidence.rows.len(), lost.collect())
+}
+
+fn orders_have_an_event(evidence: &Evidence) -> Checked {
     let told: BTreeSet<&str> = evidence
         .rows
         .iter()
@@ -106,11 +149,10 @@ fn no_lost_event(evidence: &Evidence) -> Finding {
         .iter()
         .filter(|order| !told.contains(order.id.as_str()))
         .map(|order| format!("{} has no order.created outbox row", order.id));
-    let lost = lost.chain(untold).collect();
-    finding("no lost event: each order told, what is marked in Kafka", evidence.rows.len(), lost)
+    Checked::new(0, untold.collect())
 }
 
-fn no_phantom(evidence: &Evidence) -> Finding {
+fn no_phantom(evidence: &Evidence) -> Checked {
     let rows: BTreeMap<Uuid, (&str, &str)> = evidence
         .rows
         .iter()
@@ -124,25 +166,26 @@ fn no_phantom(evidence: &Evidence) -> Finding {
             row != Some(&(record.topic.as_str(), record.key.as_str()))
         })
         .map(|record| format!("{} has no matching outbox row", record.place));
-    finding("no phantom: what is in Kafka was committed", evidence.records.len(), phantom.collect())
+    Checked::new(evidence.records.len(), phantom.collect())
 }
 
-fn copies_agree(evidence: &Evidence) -> Finding {
+fn copies_agree(evidence: &Evidence) -> Checked {
     let mut first: BTreeMap<Uuid, &Record> = BTreeMap::new();
     let mut broken = Vec::new();
     for record in &evidence.records {
         let Some(id) = record.event_id else { continue };
         let one = *first.entry(id).or_insert(record);
-        let same =
-            one.payload == record.payload && one.key == record.key && one.partition == record.partition;
+        let same = one.payload_hash == record.payload_hash
+            && one.key == record.key
+            && one.partition == record.partition;
         if !same {
             broken.push(format!("{} and {} are differing copies of one event", one.place, record.place));
         }
     }
-    finding("copies agree: one event, one content, one partition", first.len(), broken)
+    Checked::new(first.len(), broken)
 }
 
-fn order_per_aggregate(evidence: &Evidence) -> Finding {
+fn order_per_aggregate(evidence: &Evidence) -> Checked {
     let mut last: BTreeMap<(&str, &str, &str), i64> = BTreeMap::new();
     let mut known: BTreeSet<Uuid> = BTreeSet::new();
     let mut broken = Vec::new();
@@ -161,10 +204,10 @@ fn order_per_aggregate(evidence: &Evidence) -> Finding {
             ));
         }
     }
-    finding("order per aggregate: first occurrences by outbox id", last.len(), broken)
+    Checked::new(last.len(), broken)
 }
 
-fn effect_once(evidence: &Evidence) -> Finding {
+fn effect_once(evidence: &Evidence) -> Checked {
     let reads: [(&str, &[&str]); 3] = [
         ("order-service", &[topic::INVENTORY, topic::PAYMENTS]),
         ("inventory-service", &[topic::ORDERS]),
@@ -189,24 +232,25 @@ fn effect_once(evidence: &Evidence) -> Finding {
             processed.difference(&told).map(|id| format!("{consumer} applied {id}, not found in Kafka")),
         );
     }
-    broken.extend(told_twice(evidence));
-    finding("effect once: each event applied, each answer given once", looked_at, broken)
+
+    Checked::new(looked_at, broken)
 }
 
 /// Each event of an order is the one effect of one handler, and no order has two of a type: a second is work done
 /// twice, also where the business tables' keys have hidden it.
-fn told_twice(evidence: &Evidence) -> impl Iterator<Item = String> {
+fn no_repeated_answer(evidence: &Evidence) -> Checked {
     let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for row in evidence.rows.iter().filter(|row| row.event_type != "unknown") {
         *counts.entry((&row.aggregate, &row.event_type)).or_default() += 1;
     }
-    counts
+    let repeated = counts
         .into_iter()
         .filter(|(_, count)| *count > 1)
-        .map(|((order, event), count)| format!("{order} has {count} {event} events"))
+        .map(|((order, event), count)| format!("{order} has {count} {event} events"));
+    Checked::new(0, repeated.collect())
 }
 
-fn stock_adds_up(evidence: &Evidence) -> Finding {
+fn stock_adds_up(evidence: &Evidence) -> Checked {
     let broken = evidence.stock.iter().filter_map(|stock| {
         let there = stock.available + stock.taken;
         let wanted = stock.opening + stock.restocked;
@@ -217,10 +261,10 @@ fn stock_adds_up(evidence: &Evidence) -> Finding {
             )
         })
     });
-    finding("stock adds up: opening + restocked = available + taken", evidence.stock.len(), broken.collect())
+    Checked::new(evidence.stock.len(), broken.collect())
 }
 
-fn money_adds_up(evidence: &Evidence) -> Finding {
+fn money_adds_up(evidence: &Evidence) -> Checked {
     let none = Booked::default();
     let mut broken: Vec<String> = evidence
         .orders
@@ -240,19 +284,19 @@ fn money_adds_up(evidence: &Evidence) -> Finding {
     let known: BTreeSet<&str> = evidence.orders.iter().map(|order| order.id.as_str()).collect();
     let strangers = evidence.booked.keys().filter(|id| !known.contains(id.as_str()));
     broken.extend(strangers.map(|id| format!("the payment ledger has entries for unknown order {id}")));
-    finding("money adds up: taken is due, nothing is held", evidence.orders.len(), broken)
+    Checked::new(evidence.orders.len(), broken)
 }
 
-fn no_double_capture(evidence: &Evidence) -> Finding {
+fn no_double_capture(evidence: &Evidence) -> Checked {
     let broken =
         evidence.booked.iter().filter(|(_, booked)| booked.captures > 1 || booked.authorizations > 1);
     let broken = broken.map(|(id, booked)| {
         format!("{id}: {} authorizations, {} captures", booked.authorizations, booked.captures)
     });
-    finding("no double capture: one of each an order", evidence.booked.len(), broken.collect())
+    Checked::new(evidence.booked.len(), broken.collect())
 }
 
-fn none_stuck(evidence: &Evidence) -> Finding {
+fn none_stuck(evidence: &Evidence) -> Checked {
     let broken = evidence.orders.iter().filter_map(|order| {
         let reservation = evidence.reservations.get(&order.id).map_or("", String::as_str);
         let payment = evidence.payments.get(&order.id).map_or("", String::as_str);
@@ -262,17 +306,17 @@ fn none_stuck(evidence: &Evidence) -> Finding {
         (!allowed)
             .then(|| format!("{}: {}, stock {reservation:?}, payment {payment:?}", order.id, order.status))
     });
-    finding("none stuck: order, stock and payment agree at rest", evidence.orders.len(), broken.collect())
+    Checked::new(evidence.orders.len(), broken.collect())
 }
 
-fn drained(evidence: &Evidence) -> Finding {
+fn drained(evidence: &Evidence) -> Checked {
     let pending = evidence
         .rows
         .iter()
         .filter(|row| !row.published)
         .map(|row| format!("{} outbox row {} is not published", row.source, row.id));
     let broken = pending.chain(evidence.open_calls.iter().cloned()).collect();
-    finding("drained: no row pending, no call open", evidence.rows.len(), broken)
+    Checked::new(evidence.rows.len(), broken)
 }
 
 #[cfg(test)]

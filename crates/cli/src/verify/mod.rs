@@ -2,9 +2,12 @@
 //! invariant whether it holds. Shares no code with the services beyond the events. Run it when the shop is
 //! quiet, or have it wait for that.
 
+mod audit;
 mod evidence;
 mod invariants;
 mod rest;
+mod sources;
+mod spool;
 
 use std::{process::ExitCode, time::Duration};
 
@@ -15,8 +18,8 @@ use crate::{
     output::{line, table, verdict},
 };
 
-pub(crate) use evidence::Evidence;
-pub(crate) use invariants::{Finding, Verdict, check};
+pub(crate) use audit::{Totals, audit};
+pub(crate) use invariants::{Finding, Verdict};
 pub(crate) use rest::{Patience, at_rest};
 
 #[derive(clap::Args)]

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::local::State;
 
-use super::{Evidence, Finding, check};
+use super::{Finding, Totals, audit};
 
 /// Shortest pause between two looks. A look at much takes long, and is not to hold up what it waits for.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -21,31 +21,21 @@ pub(crate) struct Patience {
 }
 
 /// Looks until all holds, or patience ends; returns the last look.
-pub(crate) async fn at_rest(state: &State, patience: Patience) -> anyhow::Result<(Evidence, Vec<Finding>)> {
+pub(crate) async fn at_rest(state: &State, patience: Patience) -> anyhow::Result<(Totals, Vec<Finding>)> {
     let deadline = Instant::now() + patience.whole;
     let (mut seen, mut changed) = (None, Instant::now());
     loop {
         let began = Instant::now();
-        let evidence = Evidence::gather(state).await?;
+        let (totals, findings) = audit(state).await?;
         let pause = PAUSE.max(began.elapsed());
-        let findings = check(&evidence);
-        let now = extent(&evidence, &findings);
+        let now = (totals.clone(), findings.iter().map(|finding| finding.violations).collect::<Vec<_>>());
         if seen.as_ref() != Some(&now) {
             (seen, changed) = (Some(now), Instant::now());
         }
         let holds = findings.iter().all(Finding::holds);
         if holds || Instant::now() > deadline || changed.elapsed() > patience.quiet {
-            return Ok((evidence, findings));
+            return Ok((totals, findings));
         }
         tokio::time::sleep(pause).await;
     }
-}
-
-/// What grows or shrinks while anything still goes on.
-fn extent(evidence: &Evidence, findings: &[Finding]) -> Vec<usize> {
-    let marked = evidence.rows.iter().filter(|row| row.published).count();
-    let processed = evidence.processed.values().map(std::collections::BTreeSet::len).sum();
-    let mut extent = vec![evidence.rows.len(), marked, evidence.records.len(), processed];
-    extent.extend(findings.iter().map(|finding| finding.broken.len()));
-    extent
 }

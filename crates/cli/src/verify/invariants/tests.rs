@@ -32,7 +32,7 @@ fn sound() -> Evidence {
             id: row.id,
             event_id: Some(row.event_id),
             key: row.aggregate.clone(),
-            payload: row.event_id.as_bytes().to_vec(),
+            payload_hash: row.event_id.as_u64_pair().1,
         })
         .collect();
     let ids = |events: &[u128]| events.iter().map(|event| Uuid::from_u128(*event)).collect::<BTreeSet<_>>();
@@ -73,6 +73,14 @@ fn sound() -> Evidence {
     }
 }
 
+fn check(evidence: &Evidence) -> Vec<Finding> {
+    let mut findings = unchecked();
+    for grouping in [ByEvent, ByAggregate] {
+        check_bucket(&mut findings, grouping, evidence);
+    }
+    findings
+}
+
 /// The invariants that `wound` breaks.
 fn broken_by(wound: impl FnOnce(&mut Evidence)) -> Vec<&'static str> {
     let mut evidence = sound();
@@ -106,7 +114,7 @@ fn a_repeat_is_no_wound() {
             topic: first.topic.clone(),
             source: first.source.clone(),
             key: first.key.clone(),
-            payload: first.payload.clone(),
+
             ..*first
         };
         evidence.records.push(repeat);
