@@ -183,7 +183,7 @@ storm: ## Place ORDERS orders with KILLS crashes and MISBEHAVE % faulty payment 
 	@$(CARGO) build --quiet --workspace --bins && $(BREW) storm --orders $(ORDERS) --kills $(KILLS) --misbehave $(MISBEHAVE)
 
 load: ## Place RATE orders per second for DURATION, then verify (release build; run `make up` first)
-	@$(CARGO) build --release --workspace --bins && $(TARGET)/release/brew load --shop --rate $(RATE) --duration $(DURATION)
+	@$(CARGO) build --release --workspace --bins && $(TARGET)/release/brew load --shop --pgbench --rate $(RATE) --duration $(DURATION)
 
 # Options of `brew bench`: BENCH="--repeats 5 --backlog 10000000 --held-snapshot"
 BENCH ?=

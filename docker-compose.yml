@@ -226,6 +226,7 @@ services:
       - --max_connections=300
       - --max_replication_slots=100
       - --max_wal_senders=100
+      - --shared_preload_libraries=pg_stat_statements
       # `brew local up --fast` turns these off for tests, and raises the memory limits of Postgres and Kafka.
       - --fsync=${BREW_POSTGRES_DURABLE:-on}
       - --full_page_writes=${BREW_POSTGRES_DURABLE:-on}

@@ -17,6 +17,7 @@ mod order;
 mod outbox;
 mod output;
 mod reconcile;
+mod resources;
 mod shop;
 mod stock;
 mod topics;

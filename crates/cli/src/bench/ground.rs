@@ -112,7 +112,7 @@ impl Setting {
 /// Where a bench is run.
 pub(crate) struct Ground {
     profile: Profile,
-    state: State,
+    pub(super) state: State,
     /// Tells this run's databases and topics from any other's.
     run: String,
 }

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use procfs::{CurrentSI, KernelStats, process};
+use procfs::{CurrentSI, KernelStats};
 use serde::Serialize;
 use tokio_postgres::Client;
 
 use super::ground::Ground;
+pub(crate) use crate::resources::peak_resident_mb;
+use crate::resources::{cpu_s, family_cpu_s};
 
 /// A span in which the rest of the machine used more cores than this was disturbed.
 const QUIET_CORES: f64 = 0.3;
@@ -73,37 +74,6 @@ impl Reading {
             machine: busy as f64 / ticks,
         })
     }
-}
-
-/// User and system time of one process, in seconds.
-fn cpu_s(pid: i32) -> anyhow::Result<f64> {
-    let stat = process::Process::new(pid)
-        .and_then(|process| process.stat())
-        .with_context(|| format!("failed to read the CPU time of process {pid}"))?;
-    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
-}
-
-/// The same of a process, of its children, and of those that it has buried.
-fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
-    let mut ticks = 0;
-    for found in process::all_processes()? {
-        // One that has just ended is counted by its parent.
-        let Ok(stat) = found.and_then(|process| process.stat()) else { continue };
-        if stat.pid == pid {
-            ticks += stat.utime + stat.stime + u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
-        } else if stat.ppid == pid {
-            ticks += stat.utime + stat.stime;
-        }
-    }
-    Ok(ticks as f64 / procfs::ticks_per_second() as f64)
-}
-
-/// The most memory that a process has had resident so far, in megabytes.
-pub(crate) fn peak_resident_mb(pid: i32) -> anyhow::Result<f64> {
-    let status = process::Process::new(pid)
-        .and_then(|process| process.status())
-        .with_context(|| format!("failed to read the memory use of process {pid}"))?;
-    Ok(status.vmhwm.context("the process reports no peak memory (VmHWM)")? as f64 / 1024.0)
 }
 
 /// A span that has begun.
@@ -186,21 +156,4 @@ pub(crate) async fn wait_for_quiet(ground: &Ground, limit: Duration) -> anyhow::
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn this_process_has_used_the_cpu_and_has_memory() {
-        let pid = i32::try_from(std::process::id()).unwrap();
-        let before = family_cpu_s(pid).unwrap();
-        let began = Instant::now();
-        while began.elapsed() < Duration::from_millis(60) {
-            std::hint::black_box(fastrand::u64(..));
-        }
-        assert!(family_cpu_s(pid).unwrap() > before);
-        assert!(peak_resident_mb(pid).unwrap() > 1.0);
-    }
 }

@@ -16,6 +16,7 @@ mod replicas;
 mod report;
 mod running;
 mod seed;
+mod shop;
 mod traced;
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
@@ -52,6 +53,8 @@ enum Measure {
     PlaceOrder,
     /// Throughput of one and of four publishers, each with its link from Postgres capped at 0.5 MB/s.
     Replicas,
+    /// Completed orders per second, and time from placement to completion.
+    Shop,
 }
 
 #[derive(clap::Args)]
@@ -68,6 +71,12 @@ pub(crate) struct Args {
     /// Duration of each latency run (with and without NOTIFY), after a warm-up of at most 3 s.
     #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
     latency: Duration,
+    /// Duration of each run of the whole shop. The overload run takes six times as long.
+    #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
+    shop_duration: Duration,
+    /// Also measure the shop with this many orders stored. A million need about 6 GB of disk.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    stored_orders: Option<u32>,
     /// Also publish a backlog of this many events. Ten million events need 30 GB of disk.
     #[arg(long)]
     backlog: Option<u64>,
@@ -150,6 +159,10 @@ async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Figures> {
     if args.wants(Measure::Replicas) {
         note("replicas ...");
         figures.replicas = Some(replicas::measure(ground, args).await?);
+    }
+    if args.wants(Measure::Shop) {
+        note("the whole shop ...");
+        figures.shop = shop::measure(ground, args).await?;
     }
     if let Some(events) = args.backlog {
         note("backlog ...");

@@ -18,6 +18,7 @@ use super::{
     meter::Span,
     place_order::{Cost, Kind},
     replicas::ScaleOut,
+    shop::ShopRuns,
     traced::Traced,
 };
 
@@ -45,6 +46,7 @@ pub(crate) struct Figures {
     pub(crate) consumer: Option<Checked<Consumed>>,
     pub(crate) place_order: Option<Cost>,
     pub(crate) replicas: Option<Checked<ScaleOut>>,
+    pub(crate) shop: Option<Checked<ShopRuns>>,
     pub(crate) backlog: Option<Checked<Flatness>>,
 }
 
@@ -66,6 +68,7 @@ impl Figures {
             consumer: None,
             place_order: None,
             replicas: None,
+            shop: None,
             backlog: None,
         }
     }
@@ -87,6 +90,7 @@ impl Figures {
         checks.extend(latency.map(|(name, latency)| (name, &latency.check)));
         checks.extend(self.consumer.iter().map(|consumer| ("consumer", &consumer.check)));
         checks.extend(self.replicas.iter().map(|replicas| ("replicas", &replicas.check)));
+        checks.extend(self.shop.iter().map(|shop| ("shop", &shop.check)));
         checks.extend(self.backlog.iter().map(|backlog| ("backlog", &backlog.check)));
         checks
     }
@@ -153,6 +157,10 @@ pub(crate) fn show(figures: &Figures) {
         line(format_args!(
             "one: {one_replica:.0} events/s; four: {four_replicas:.0} events/s; ratio: {ratio:.2}"
         ));
+    }
+    if let Some(runs) = figures.shop.as_ref().and_then(|shop| shop.figures.as_ref()) {
+        line("\nthe whole shop");
+        runs.show();
     }
     if let Some(flatness) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
         let others = flatness.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));

@@ -25,6 +25,8 @@ use super::{
 };
 
 const USER: &str = "brew";
+/// `brew load` counts statements with it.
+const PRELOAD: &str = "shared_preload_libraries=pg_stat_statements";
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Postgres> {
     if let Ok(url) = std::env::var("DATABASE_URL") {
@@ -120,6 +122,9 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     command.args(["-c", "unix_socket_directories=", "-c", "max_connections=300"]);
     // Many tests at once, each with a replication slot.
     command.args(["-c", "wal_level=logical", "-c", "max_replication_slots=100", "-c", "max_wal_senders=100"]);
+    if can_count_statements(&bin, &data, user.as_ref()) {
+        command.args(["-c", PRELOAD]);
+    }
     if profile.fast {
         command.args(["-c", "fsync=off", "-c", "full_page_writes=off", "-c", "synchronous_commit=off"]);
     }
@@ -139,6 +144,13 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     let version = std::fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
     let what = format!("PostgreSQL {} from {} ({why_not_docker})", version.trim(), bin.display());
     Ok(Postgres { url, what, how: PostgresKind::System { data, bin, server } })
+}
+
+/// Some distributions package the library separately. Computing the shared memory size loads it.
+fn can_count_statements(bin: &Path, data: &Path, user: Option<&User>) -> bool {
+    let mut command = as_user(&bin.join("postgres"), user);
+    command.args(["-C", "shared_memory_size", "-c", PRELOAD, "-D"]).arg(data);
+    command.output().is_ok_and(|output| output.status.success())
 }
 
 fn make_cluster(bin: &Path, data: &Path, user: Option<&User>) -> anyhow::Result<()> {

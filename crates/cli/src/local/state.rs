@@ -167,6 +167,11 @@ impl State {
         self.jaeger.as_ref().context("Jaeger is not running; run `brew local up --jaeger`")
     }
 
+    /// Whether `brew` has started both Postgres and Kafka.
+    pub(crate) fn is_local(&self) -> bool {
+        self.postgres_pid() != Err(GIVEN) && self.kafka_pid() != Err(GIVEN)
+    }
+
     /// Whether anything is in Docker.
     pub(crate) fn in_docker(&self) -> bool {
         self.postgres.as_ref().is_some_and(|postgres| matches!(postgres.how, PostgresKind::Compose))

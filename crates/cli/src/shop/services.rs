@@ -130,6 +130,13 @@ impl Shop {
         self.running.len()
     }
 
+    pub(crate) fn process_ids(&self) -> Vec<(&'static str, i32)> {
+        self.running
+            .iter()
+            .filter_map(|(spec, child)| Some((spec.name, child.as_ref()?.id()? as i32)))
+            .collect()
+    }
+
     /// Waits until order-service answers.
     async fn answers(&mut self) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);

@@ -81,6 +81,7 @@ async fn the_lab_and_the_storms() {
     every_number_of_the_lab_comes_out(&lab).await;
     a_dead_letter_is_listed_shown_redriven_and_discarded(&lab).await;
     outbox::a_parked_row_is_listed_explained_and_decided_about(&lab).await;
+    load_reports_completed_orders(&lab).await;
     services_killed_at_random(&lab).await;
     a_provider_that_misbehaves(&lab).await;
     five_hundred_orders_for_a_hundred_cakes(&lab).await;
@@ -117,6 +118,19 @@ async fn storm(lab: &Lab, arguments: &str) -> String {
     assert_eq!(verified.matches("\"broken\": []").count(), 10, "{verified}");
     lab.brew("local reset").await;
     said
+}
+
+async fn load_reports_completed_orders(lab: &Lab) {
+    lab.brew("local up").await;
+    let load = "load --shop --rate 20 --duration 1s --provider-delay-ms 100 --stored-orders 5000 --json";
+    let figures: serde_json::Value = serde_json::from_str(&lab.brew(load).await).unwrap();
+    assert_eq!((&figures["accepted"], &figures["completion"]["completed"]), (&20.into(), &20.into()));
+    assert!(figures["completion"]["p50_ms"].as_f64().unwrap() >= 200.0, "an order takes two provider calls");
+
+    assert!(figures["usage"]["cpu_ms_per_order"]["order-service"].as_f64().unwrap() > 0.0);
+    // This many orders make `verify` use several buckets.
+    assert_eq!(figures["verify"][6]["looked_at"], 5020);
+    lab.brew("local reset").await;
 }
 
 async fn services_killed_at_random(lab: &Lab) {

@@ -1,0 +1,6 @@
+insert into reservations (order_id, status, version) select order_id, 'committed', 2 from seeded;
+
+insert into reservation_lines (order_id, sku, quantity) select order_id, 'latte', 1 from seeded;
+
+-- One delivery covers what these orders took.
+insert into restocks (idempotency_key, sku, quantity) select gen_random_uuid(), 'latte', count(*) from seeded;

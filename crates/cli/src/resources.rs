@@ -1,0 +1,54 @@
+//! CPU time and memory of local processes.
+
+use anyhow::Context;
+use procfs::process;
+
+/// User and system time of one process, in seconds.
+pub(crate) fn cpu_s(pid: i32) -> anyhow::Result<f64> {
+    let stat = process::Process::new(pid)
+        .and_then(|process| process.stat())
+        .with_context(|| format!("failed to read the CPU time of process {pid}"))?;
+    Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
+}
+
+/// Like [`cpu_s`], including running and ended child processes.
+pub(crate) fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
+    let mut ticks = 0;
+    for found in process::all_processes()? {
+        // One that has just ended is counted by its parent.
+        let Ok(stat) = found.and_then(|process| process.stat()) else { continue };
+        if stat.pid == pid {
+            ticks += stat.utime + stat.stime + u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
+        } else if stat.ppid == pid {
+            ticks += stat.utime + stat.stime;
+        }
+    }
+    Ok(ticks as f64 / procfs::ticks_per_second() as f64)
+}
+
+/// The most memory that a process has had resident so far, in megabytes.
+pub(crate) fn peak_resident_mb(pid: i32) -> anyhow::Result<f64> {
+    let status = process::Process::new(pid)
+        .and_then(|process| process.status())
+        .with_context(|| format!("failed to read the memory use of process {pid}"))?;
+    Ok(status.vmhwm.context("the process reports no peak memory (VmHWM)")? as f64 / 1024.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn this_process_has_used_the_cpu_and_has_memory() {
+        let pid = i32::try_from(std::process::id()).unwrap();
+        let before = family_cpu_s(pid).unwrap();
+        let began = Instant::now();
+        while began.elapsed() < Duration::from_millis(60) {
+            std::hint::black_box(fastrand::u64(..));
+        }
+        assert!(family_cpu_s(pid).unwrap() > before);
+        assert!(peak_resident_mb(pid).unwrap() > 1.0);
+    }
+}
