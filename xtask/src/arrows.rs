@@ -14,7 +14,10 @@ const ARROWS: [(&str, &[&str]); 11] = [
     ("inbox", &["database", "events", "telemetry"]),
     ("messaging", &["events", "telemetry"]),
     ("relay", &["events", "messaging", "outbox", "runtime", "telemetry"]),
-    ("cli", &["events", "inbox", "messaging", "outbox", "proto", "relay", "settings", "telemetry"]),
+    (
+        "cli",
+        &["database", "events", "inbox", "messaging", "outbox", "proto", "relay", "settings", "telemetry"],
+    ),
     ("testkit", &["database", "events", "inbox", "messaging", "outbox", "relay", "runtime", "telemetry"]),
     ("xtask", &[]),
 ];

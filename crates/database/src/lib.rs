@@ -1,7 +1,7 @@
 //! A service's own database: connecting, migrating with plain SQL, and telling whose fault an error is.
 
+mod connection_string;
 mod decider;
-mod driver_url;
 mod failure;
 mod figure;
 mod gate;
@@ -12,11 +12,12 @@ use std::{future::Future, pin::Pin, time::Duration};
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
 use sea_orm::{
     ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr,
-    sqlx::{self, Connection, PgConnection},
+    sqlx::{self, Connection, PgConnection, postgres::PgConnectOptions},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
+pub use connection_string::{ConnectionString, ConnectionStringError};
 pub use decider::Decider;
 pub use failure::{Failure, failure};
 pub use figure::keep_told;
@@ -32,8 +33,8 @@ pub enum Error {
     /// The URL is none. Said without it, since it may hold a password.
     #[error(
         "the database URL (`database.url`, `sources.<name>.url`) must be \
-         postgres://user:password@host:port/name; in the password, write %2F for `/`, %3F for `?`, %23 for \
-         `#` and %40 for `@`"
+         postgres://user:password@host:port/name with one host; in the password, write %2F for `/`, %3F for `?`, \
+         %23 for `#` and %40 for `@`"
     )]
     Url,
     /// [`await_schema`] has waited for long enough.
@@ -54,6 +55,7 @@ pub enum Error {
 #[serde(deny_unknown_fields)]
 pub struct Options {
     /// `postgres://user:password@host:port/name`
+    #[serde(deserialize_with = "ConnectionString::checked")]
     pub url: SecretString,
     /// At most this many connections.
     pub max_connections: u32,
@@ -81,7 +83,12 @@ async fn open(
     options: &Options,
     settings: &'static [(&'static str, &'static str)],
 ) -> Result<DatabaseConnection, Error> {
-    let url = driver_url::checked(options.url.expose_secret())?;
+    let parsed: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
+    for parameter in parsed.ignored() {
+        tracing::warn!(parameter, "ignoring an unsupported parameter in the database URL");
+    }
+    // The driver's own error would quote the URL.
+    let url = parsed.sqlx_url().filter(|url| url.parse::<PgConnectOptions>().is_ok()).ok_or(Error::Url)?;
     let timeout = OPENING.max(Duration::from_millis(options.acquire_timeout_ms));
     let mut connect = ConnectOptions::new(url);
     connect

@@ -81,7 +81,9 @@ impl Session {
     /// The URL is invalid, the server is unreachable, or the outbox has not been migrated.
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
-        let statements = Box::new(Statements::new(&client, options.prepared).await?);
+        let names_pooler =
+            options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
+        let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
         // A mark that a Postgres crash loses causes a duplicate and no loss, so commits need not wait for the disk.
         // tcp_user_timeout ends the claim of a publisher that freezes while the server is sending it rows.
         let mut local_settings = format!(

@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, pin::Pin};
 
-use percent_encoding::percent_decode_str;
+use database::{ConnectionString, ConnectionStringError};
 use pgwire_replication::{SslMode, TlsConfig};
 use postgres_native_tls::{MakeTlsConnector, TlsConnector, TlsStream};
 use tokio::sync::OnceCell;
@@ -17,42 +17,26 @@ use crate::Error;
 /// Reads `url`. What it says of TLS is returned apart, since tokio-postgres knows neither a file of authorities nor
 /// that a certificate need not be checked.
 pub(crate) fn read(url: &str) -> Result<(Config, TlsConfig), Error> {
-    // tokio-postgres reads any other text as `keyword=value` pairs, and its error would quote the first keyword.
-    let keyword = url.split('=').next().unwrap_or_default().trim();
-    let is_url = url.starts_with("postgres://") || url.starts_with("postgresql://");
-    if !is_url && !keyword.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_') {
-        return Err(Error::Invalid {
-            field: "the database URL",
-            rule: "start with postgres:// or postgresql://",
-        });
-    }
-    let mut mode = None;
-    let mut tls = TlsConfig::disabled();
-    let mut others = Vec::new();
-    // A password may have a question mark.
-    let credentials = url.find('@').unwrap_or_default();
-    let query = url[credentials..].find('?').map(|at| credentials + at);
-    let (base, query) = query.map_or((url, ""), |at| (&url[..at], &url[at + 1..]));
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let value = percent_decode_str(value).decode_utf8_lossy();
-        match name {
-            "sslmode" => mode = Some(mode_of(&value)?),
-            "sslrootcert" => tls.ca_pem_path = Some(PathBuf::from(&*value)),
-            "sslcert" => tls.client_cert_pem_path = Some(PathBuf::from(&*value)),
-            "sslkey" => tls.client_key_pem_path = Some(PathBuf::from(&*value)),
-            _ => others.push(pair),
-        }
-    }
-    if tls.client_cert_pem_path.is_some() != tls.client_key_pem_path.is_some() {
-        return Err(Error::ClientCertificate);
-    }
-    let separator = if others.is_empty() { "" } else { "?" };
-    let mut config: Config = format!("{base}{separator}{}", others.join("&")).parse()?;
-    tls.mode = match (mode.unwrap_or_else(|| mode_in(&config)), &tls.ca_pem_path) {
-        // "For backward compatibility", says libpq.
-        (SslMode::Require, Some(_)) => SslMode::VerifyCa,
-        (mode, _) => mode,
+    let refused = |error| match error {
+        ConnectionStringError::SslMode(mode) => Error::SslMode(mode),
+        ConnectionStringError::ClientCertificate => Error::ClientCertificate,
+        ConnectionStringError::Malformed(rule) => Error::Invalid { field: "the database URL", rule },
+        _ => Error::Invalid { field: "the database URL", rule: "be a libpq connection string" },
+    };
+    let parsed: ConnectionString = url.parse().map_err(refused)?;
+    let mut config = parsed.tokio_postgres().map_err(refused)?;
+    let tls = TlsConfig {
+        mode: match parsed.get("sslmode") {
+            Some("disable") => SslMode::Disable,
+            Some("prefer") => SslMode::Prefer,
+            Some("require") => SslMode::Require,
+            Some("verify-ca") => SslMode::VerifyCa,
+            _ => SslMode::VerifyFull,
+        },
+        ca_pem_path: parsed.get("sslrootcert").map(PathBuf::from),
+        client_cert_pem_path: parsed.get("sslcert").map(PathBuf::from),
+        client_key_pem_path: parsed.get("sslkey").map(PathBuf::from),
+        ..TlsConfig::disabled()
     };
     config.ssl_mode(match tls.mode {
         SslMode::Disable => config::SslMode::Disable,
@@ -60,26 +44,6 @@ pub(crate) fn read(url: &str) -> Result<(Config, TlsConfig), Error> {
         SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => config::SslMode::Require,
     });
     Ok((config, tls))
-}
-
-fn mode_of(value: &str) -> Result<SslMode, Error> {
-    Ok(match value {
-        "disable" => SslMode::Disable,
-        "allow" | "prefer" => SslMode::Prefer,
-        "require" => SslMode::Require,
-        "verify-ca" => SslMode::VerifyCa,
-        "verify-full" => SslMode::VerifyFull,
-        other => return Err(Error::SslMode(other.to_owned())),
-    })
-}
-
-/// Of text that is no URL (`host=... sslmode=...`).
-fn mode_in(config: &Config) -> SslMode {
-    match config.get_ssl_mode() {
-        config::SslMode::Disable => SslMode::Disable,
-        config::SslMode::Require => SslMode::Require,
-        _ => SslMode::Prefer,
-    }
 }
 
 /// Encrypts a session. None where the URL says that nothing is encrypted: whoever makes one reads the file of all the

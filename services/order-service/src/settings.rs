@@ -42,6 +42,7 @@ pub struct RelaySettings {
     /// Whether this service publishes its own outbox.
     pub in_process: bool,
     /// Of the service's database, past a pooler; empty: `database.url`.
+    #[serde(deserialize_with = "database::ConnectionString::checked")]
     pub direct_url: SecretString,
     /// How many workers it has.
     pub workers: usize,

@@ -31,10 +31,12 @@ pub struct Settings {
 #[serde(deny_unknown_fields)]
 pub struct SourceSettings {
     /// Of its database.
+    #[serde(deserialize_with = "database::ConnectionString::checked")]
     pub url: SecretString,
     /// Whether to listen for wake-ups.
     pub listen: bool,
     /// Of the same database, past a pooler; empty: `url`.
+    #[serde(deserialize_with = "database::ConnectionString::checked")]
     pub direct_url: SecretString,
     /// Whether statements are prepared.
     pub prepared_statements: bool,

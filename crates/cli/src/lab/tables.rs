@@ -70,10 +70,21 @@ pub(crate) async fn open(state: &State, database: &str) -> anyhow::Result<Client
 
 /// `url` with another database.
 pub(crate) fn database_url(url: &str, database: &str) -> anyhow::Result<String> {
-    let (base, query) = url.split_once('?').unwrap_or((url, ""));
-    let (server, _) = base.rsplit_once('/').context("the Postgres URL has no database name")?;
-    let mark = if query.is_empty() { "" } else { "?" };
-    Ok(format!("{server}/{database}{mark}{query}"))
+    let url = url.trim();
+    let parsed: ::database::ConnectionString = url.parse()?;
+    let old = format!("/{}", parsed.get("dbname").unwrap_or_default());
+    // A later `dbname` overrides an earlier one in any syntax. The first form keeps a plain URL plain.
+    let forms = [
+        url.replace(&old, &format!("/{database}")),
+        format!("{url}?dbname={database}"),
+        format!("{url}&dbname={database}"),
+        format!("{url} dbname={database}"),
+    ];
+    let wanted = parsed.with_database(database);
+    forms
+        .into_iter()
+        .find(|form| form.parse().as_ref() == Ok(&wanted))
+        .context("cannot change the database in the URL")
 }
 
 pub(crate) async fn connect(url: &str) -> anyhow::Result<Client> {
@@ -107,6 +118,8 @@ mod tests {
     fn only_the_database_is_changed() {
         let url = |text| database_url(text, "orders").unwrap();
         assert_eq!(url("postgres://u:p@h:1/postgres"), "postgres://u:p@h:1/orders");
+        assert_eq!(url("host=h dbname=x"), "host=h dbname=x dbname=orders");
+        assert_eq!(url("postgres://x:a?b@h/x"), "postgres://x:a?b@h/x?dbname=orders");
         let query = "?sslmode=verify-full&sslrootcert=/etc/brew/ca.crt";
         assert_eq!(url(&format!("postgres://u:p@h:1/x{query}")), format!("postgres://u:p@h:1/orders{query}"));
     }

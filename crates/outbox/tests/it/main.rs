@@ -4,6 +4,7 @@
 mod append;
 mod blocked;
 mod claim;
+mod connection_strings;
 mod marks;
 mod plan;
 mod schema;

@@ -30,8 +30,7 @@ async fn misspelt_settings_stop_the_start_and_are_all_named() {
 /// It may hold a password: half of all that are random have a character that a URL must not have.
 #[tokio::test]
 async fn a_url_that_is_none_is_not_said() {
-    for url in ["postgres://u:hunter2/x@h/d", "postgres://u:hunter2#x@h/d", "'postgres://u:hunter2@h/d'", ""]
-    {
+    for url in ["postgres://u:a@b/hunter2@h/d", "postgres://u:hunter2/d", "'postgres://u:hunter2@h/d'", ""] {
         for command in [&[][..], &["migrate"], &["await-schema"]] {
             let output = run_to_end(PROGRAM, command, &[("BREW__DATABASE__URL", url)]).await;
             let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -1,0 +1,301 @@
+//! The one parser for connection strings. It feeds all three Postgres clients, so a string works in all or in none.
+//!
+//! It follows [libpq](https://www.postgresql.org/docs/current/libpq-connect.html), and also accepts the spellings of
+//! Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
+
+mod syntax;
+
+use std::{collections::BTreeMap, str::FromStr};
+
+use sea_orm::sqlx::{ConnectOptions, postgres::PgConnectOptions};
+use secrecy::{ExposeSecret, SecretString};
+use serde::{Deserialize, Deserializer, de::Error as _};
+
+use ConnectionStringError::Malformed;
+
+const MAX_BYTES: usize = 64 * 1024;
+
+/// Parameters that both sqlx and tokio-postgres take.
+const COMMON: [&str; 8] =
+    ["host", "hostaddr", "port", "user", "password", "dbname", "options", "application_name"];
+const TLS: [&str; 4] = ["sslmode", "sslrootcert", "sslcert", "sslkey"];
+const TOKIO_POSTGRES_ONLY: [&str; 10] = [
+    "channel_binding",
+    "connect_timeout",
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_retries",
+    "load_balance_hosts",
+    "sslnegotiation",
+    "target_session_attrs",
+    "tcp_user_timeout",
+];
+const SQLX_ONLY: [&str; 1] = ["statement-cache-capacity"];
+const INTERPRETED: [&str; 4] = ["gssencmode", "pgbouncer", "schema", "ssl"];
+
+/// Variables that supply a parameter which the string lacks.
+const VARIABLES: [(&str, &str); 9] = [
+    ("host", "PGHOST"),
+    ("port", "PGPORT"),
+    ("user", "PGUSER"),
+    ("password", "PGPASSWORD"),
+    ("dbname", "PGDATABASE"),
+    ("sslmode", "PGSSLMODE"),
+    ("sslrootcert", "PGSSLROOTCERT"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslkey", "PGSSLKEY"),
+];
+
+/// Why a connection string was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectionStringError {
+    /// The text completes the sentence "the database URL must".
+    #[error("the database URL must {0}")]
+    Malformed(&'static str),
+    /// An unknown `sslmode`.
+    #[error("sslmode `{0}` must be one of disable, allow, prefer, require, verify-ca, verify-full")]
+    SslMode(String),
+    /// Only one of `sslcert` and `sslkey` is set.
+    #[error("sslcert and sslkey must be set together")]
+    ClientCertificate,
+}
+
+/// A checked connection string, completed from the `PG*` environment variables.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ConnectionString(BTreeMap<String, String>);
+
+impl FromStr for ConnectionString {
+    type Err = ConnectionStringError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.len() > MAX_BYTES || text.contains('\0') || text.contains("%00") {
+            return Err(Malformed("have at most 65536 bytes, and no NUL"));
+        }
+        let mut parsed = Self(BTreeMap::new());
+        for (name, value) in syntax::split(text)? {
+            parsed.add(&name, value)?;
+        }
+
+        for (name, variable) in VARIABLES {
+            if let (None, Ok(value)) = (parsed.get(name), std::env::var(variable)) {
+                parsed.add(name, value)?;
+            }
+        }
+        if parsed.is_on("ssl") && matches!(parsed.get("sslmode"), None | Some("allow" | "prefer")) {
+            // pgJDBC verifies the server in this case, and libpq does not.
+            let verifies =
+                text.trim_start().starts_with("jdbc:") || parsed.get("sslrootcert") == Some("system");
+            parsed.add("sslmode", if verifies { "verify-full" } else { "require" }.to_owned())?;
+        }
+        parsed.resolve_tls()?;
+        parsed.config_from_parameters()?;
+        Ok(parsed)
+    }
+}
+
+impl ConnectionString {
+    /// A parameter by its libpq name. `sslmode` is always set. `schema` is the schema of Brew's tables.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The same server and login, with another database.
+    #[must_use]
+    pub fn with_database(mut self, name: &str) -> Self {
+        self.0.insert("dbname".to_owned(), name.to_owned());
+        self
+    }
+
+    /// Whether the string has `pgbouncer=true`, which asks for no prepared statements.
+    #[must_use]
+    pub fn names_pooler(&self) -> bool {
+        self.is_on("pgbouncer")
+    }
+
+    /// The parameters that no client uses.
+    pub fn ignored(&self) -> impl Iterator<Item = &str> {
+        let known = [&COMMON[..], &TLS, &TOKIO_POSTGRES_ONLY, &SQLX_ONLY, &INTERPRETED].concat();
+        self.0.keys().map(String::as_str).filter(move |name| !known.contains(name))
+    }
+
+    /// The settings for tokio-postgres, apart from TLS. Without a password, this reads `~/.pgpass`.
+    ///
+    /// # Errors
+    /// None after a successful parse.
+    pub fn tokio_postgres(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {
+        let mut config = self.config_from_parameters()?;
+        // sqlx implements libpq's defaults and the password file.
+        if let Some(defaults) = self.sqlx_url().and_then(|url| url.parse::<PgConnectOptions>().ok()) {
+            config.user(defaults.get_username());
+            if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
+                config.host(defaults.get_host());
+            }
+            if config.get_password().is_none()
+                && let Some(password) = defaults.host("host").username("user").to_url_lossy().password()
+            {
+                config.password(percent_encoding::percent_decode_str(password).collect::<Vec<u8>>());
+            }
+        }
+        // Only this schema, so that a missing table is never found in another outbox.
+        if let Some(options) = self.options_with_search_path("") {
+            config.options(options);
+        }
+        Ok(config)
+    }
+
+    /// For `#[serde(deserialize_with)]`, so that an error names its setting. An empty string means "not set".
+    ///
+    /// # Errors
+    /// The string cannot be parsed.
+    pub fn checked<'de, D: Deserializer<'de>>(setting: D) -> Result<SecretString, D::Error> {
+        let text = SecretString::deserialize(setting)?;
+        if !text.expose_secret().is_empty() {
+            text.expose_secret().parse::<Self>().map_err(D::Error::custom)?;
+        }
+        Ok(text)
+    }
+
+    /// `None` if the string names several servers, because sqlx takes only one.
+    pub(crate) fn sqlx_url(&self) -> Option<String> {
+        if self.get("host").is_some_and(|hosts| hosts.contains(',')) {
+            return None;
+        }
+        let mut query = url::form_urlencoded::Serializer::new(String::new());
+        let names = COMMON.iter().chain(&TLS).chain(&SQLX_ONLY).filter(|name| **name != "options");
+        query.extend_pairs(names.filter_map(|name| Some((name, self.get(name)?))));
+        // A pool also serves the application's own tables.
+        query.extend_pairs(
+            self.options_with_search_path(",\"$user\",public").map(|options| ("options", options)),
+        );
+        Some(format!("postgres://?{}", query.finish()))
+    }
+
+    fn add(&mut self, name: &str, value: String) -> Result<(), ConnectionStringError> {
+        if let Some(setting) = name.strip_prefix("options[").and_then(|name| name.strip_suffix(']')) {
+            return self.add("options", startup_option(setting, &value));
+        }
+        let name = match name {
+            "ssl-mode" => "sslmode",
+            "ssl-ca" | "ssl-root-cert" => "sslrootcert",
+            "ssl-cert" => "sslcert",
+            "ssl-key" => "sslkey",
+            "currentSchema" => "schema",
+            "keepalives_count" => "keepalives_retries",
+            "gssencmode" if value == "require" => {
+                return Err(Malformed("not have gssencmode=require; use sslmode"));
+            }
+            // The rest of a password has become a parameter name.
+            _ if name.contains('@') => return Err(Malformed(syntax::ESCAPE_PASSWORD)),
+            _ => name,
+        };
+        match self.0.get_mut(name) {
+            Some(options) if name == "options" => *options += &format!(" {value}"),
+            _ if value.is_empty() => {}
+            _ => self.0.extend([(name.to_owned(), value)]),
+        }
+        Ok(())
+    }
+
+    fn resolve_tls(&mut self) -> Result<(), ConnectionStringError> {
+        if self.get("sslcert").is_some() != self.get("sslkey").is_some() {
+            return Err(ConnectionStringError::ClientCertificate);
+        }
+        let given = self.get("sslmode").map(str::to_lowercase);
+        let mode = match (given.as_deref(), self.get("sslrootcert")) {
+            (None | Some("verify-full"), Some("system")) => {
+                self.0.remove("sslrootcert");
+                "verify-full"
+            }
+            (_, Some("system")) => return Err(Malformed("have sslmode=verify-full with sslrootcert=system")),
+            (Some("require"), Some(_)) => "verify-ca",
+            (None | Some("allow"), _) => "prefer",
+            (Some(mode @ ("disable" | "prefer" | "require" | "verify-ca" | "verify-full")), _) => mode,
+            // A mistyped separator can append the next parameter.
+            (Some(other), _) => {
+                return Err(ConnectionStringError::SslMode(
+                    other.chars().take_while(|c| *c != '=').collect(),
+                ));
+            }
+        };
+        self.0.insert("sslmode".to_owned(), mode.to_owned());
+        Ok(())
+    }
+
+    fn config_from_parameters(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {
+        let pair = |name: &&str| {
+            Some(format!("{name}='{}' ", self.get(name)?.replace('\\', "\\\\").replace('\'', "\\'")))
+        };
+        let keywords: String = COMMON.iter().chain(&TOKIO_POSTGRES_ONLY).filter_map(pair).collect();
+        keywords
+            .parse()
+            .map_err(|_| Malformed("have a valid port, and values that libpq accepts for its parameters"))
+    }
+
+    /// `schema=public` adds nothing, because poolers reject start-up options.
+    fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
+        let schema = self.get("schema").filter(|schema| *schema != "public");
+        let path = schema.map(|schema| format!("\"{}\"{further_schemas}", schema.replace('"', "\"\"")));
+        let options = self.get("options").map(str::to_owned).into_iter();
+        options
+            .chain(path.map(|path| startup_option("search_path", &path)))
+            .reduce(|all, next| format!("{all} {next}"))
+    }
+
+    fn is_on(&self, name: &str) -> bool {
+        self.get(name)
+            .is_some_and(|value| ["true", "1", "on", "yes", "require"].contains(&&*value.to_lowercase()))
+    }
+}
+
+fn startup_option(name: &str, value: &str) -> String {
+    format!("-c {name}={}", value.replace('\\', "\\\\").replace(' ', "\\ "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_spelling_gives_the_parameter_that_libpq_would() {
+        for (text, name, expected) in [
+            ("postgres://u:Sec@ret9@h/d", "password", "Sec@ret9"),
+            ("postgres://u:a#b/c?d@h/d", "password", "a#b/c?d"),
+            ("postgres://u:a%40+b@h/d", "password", "a@+b"),
+            ("postgres://h:1/d?user=ada@corp", "user", "ada@corp"),
+            ("postgres://u:p@h?application_name=a@b", "host", "h"),
+            (" postgresql+psycopg://u@h/d \n", "dbname", "d"),
+            ("jdbc:postgresql://h/d?currentSchema=app", "schema", "app"),
+            ("postgres://[::1]:5,two:6/d", "host", "::1,two"),
+            ("postgres://%2Frun%2Fpg/d", "host", "/run/pg"),
+            (r"host = h password='it\'s a b' dbname=d", "password", "it's a b"),
+            ("postgres://h/d?ssl=true", "sslmode", "require"),
+            ("jdbc:postgresql://h/d?ssl=true", "sslmode", "verify-full"),
+            ("host=h sslrootcert=system", "sslmode", "verify-full"),
+            ("postgres://h/d?options=-c+a%3D1&options[b]=2", "options", "-c a=1 -c b=2"),
+        ] {
+            let parsed: ConnectionString = text.parse().unwrap();
+            assert_eq!(parsed.get(name), Some(expected), "{text}");
+            assert!(parsed.tokio_postgres().is_ok(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_cause_and_no_secret() {
+        for (text, cause) in [
+            ("mysql://u:Secret9@h/d", "postgres://"),
+            ("Host=h;Password=Secret9", "keyword=value"),
+            ("password='Secret9", "keyword=value"),
+            ("postgres://u:Secret9/d", "port"),
+            ("postgres://u:a@b/Secret9@h/d", "%40"),
+            ("postgres://h/d?sslmode=require;password=Secret9", "sslmode"),
+            ("postgres://h/d?sslrootcert=system&sslmode=require", "verify-full"),
+            ("postgres://h/d?gssencmode=require", "gssencmode"),
+        ] {
+            let error = text.parse::<ConnectionString>().err().unwrap().to_string();
+            assert!(error.contains(cause) && !error.contains("ecret9"), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Splits a URL or a `keyword=value` string into libpq's parameters.
+
+use percent_encoding::percent_decode_str;
+
+use super::ConnectionStringError::{self, Malformed};
+
+type Parameters = Vec<(String, String)>;
+
+const EXPECTED_FORM: &str = "be postgres://user:password@host:port/name, or keyword=value pairs";
+pub(super) const ESCAPE_PASSWORD: &str = "have %40 for `@`, %2F for `/` and %3F for `?` in the password";
+
+pub(super) fn split(text: &str) -> Result<Parameters, ConnectionStringError> {
+    let text = text.trim();
+    match text.split_once("://").filter(|(scheme, _)| !scheme.contains('=')) {
+        // SQLAlchemy adds `+driver` to the scheme.
+        Some((scheme, rest)) => match scheme.to_lowercase().trim_start_matches("jdbc:").split('+').next() {
+            Some("postgres" | "postgresql") => url(rest),
+            _ => Err(Malformed(EXPECTED_FORM)),
+        },
+        None if text.is_empty() => Err(Malformed(EXPECTED_FORM)),
+        None => keywords(text).ok_or(Malformed(EXPECTED_FORM)),
+    }
+}
+
+fn url(rest: &str) -> Result<Parameters, ConnectionStringError> {
+    let (login, rest) = login_end(rest).map_or(("", rest), |at| (&rest[..at], &rest[at + 1..]));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (servers, dbname) = rest.split_once('/').unwrap_or((rest, ""));
+    if dbname.contains('@') && dbname.contains(['/', ':']) {
+        return Err(Malformed(ESCAPE_PASSWORD));
+    }
+    let (hosts, ports): (Vec<&str>, Vec<&str>) = servers.split(',').map(host_and_port).unzip();
+    let (hosts, ports) = (hosts.join(","), ports.join(","));
+    let parts =
+        [("user", user), ("password", password), ("host", &hosts), ("port", &ports), ("dbname", dbname)];
+    let query = query
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let decoded = |(name, value): (&str, &str)| match name {
+        // Form encoders write `-c+name=value`.
+        "options" => (name.to_owned(), decode(&value.replace("-c+", "-c ").replace("+-", " -"))),
+        _ => (decode(name), decode(value)),
+    };
+    Ok(parts.into_iter().chain(query).map(decoded).collect())
+}
+
+/// The position of the `@` before the host. A password may contain `@`, `/`, `?` and `#`, and a query may contain `@`.
+fn login_end(rest: &str) -> Option<usize> {
+    let first = rest.find('@')?;
+    if let Some((before_query, query)) = rest[..first].split_once('?') {
+        let servers = before_query.split('/').next().unwrap_or_default();
+        let is_server = |server| host_and_port(server).1.bytes().all(|byte| byte.is_ascii_digit());
+        if query.contains('=') && servers.split(',').all(is_server) {
+            return None;
+        }
+    }
+    let servers_end = rest[first..].find(['/', '?']).map_or(rest.len(), |at| first + at);
+    rest[..servers_end].rfind('@')
+}
+
+fn host_and_port(server: &str) -> (&str, &str) {
+    match server.strip_prefix('[').and_then(|ipv6| ipv6.split_once(']')) {
+        Some((host, port)) => (host, port.trim_start_matches(':')),
+        None => server.split_once(':').unwrap_or((server, "")),
+    }
+}
+
+fn keywords(mut text: &str) -> Option<Parameters> {
+    let mut parameters = Vec::new();
+    while !text.is_empty() {
+        let (name, rest) = text.split_once('=')?;
+        let name = name.trim_end();
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') {
+            return None;
+        }
+        let quoted = rest.trim_start().strip_prefix('\'');
+        let (mut value, mut characters) = (String::new(), quoted.unwrap_or(rest.trim_start()).chars());
+        loop {
+            match (characters.next(), quoted.is_some()) {
+                (Some('\\'), _) => value.push(characters.next()?),
+                (None, true) => return None,
+                (None, false) | (Some('\''), true) => break,
+                (Some(space), false) if space.is_whitespace() => break,
+                (Some(other), _) => value.push(other),
+            }
+        }
+        parameters.push((name.to_owned(), value));
+        text = characters.as_str().trim_start();
+    }
+    Some(parameters)
+}

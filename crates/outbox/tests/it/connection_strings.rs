@@ -1,0 +1,45 @@
+//! Each form of connection string works in the pool, the relay's session and the replication connection.
+
+use outbox::{Changes, Session, migrations};
+use sea_orm::ConnectionTrait;
+use testkit::{TestDatabase, server_of, session_options};
+
+#[tokio::test]
+async fn every_client_accepts_the_same_forms() {
+    let database = testkit::database(migrations("shop")).await;
+    let (server, name) = (server_of(&database.url), database.url.rsplit('/').next().unwrap());
+    let (host, port) = server.split_once(':').unwrap();
+    let admin = database.client().await;
+    admin.batch_execute(&format!("create role {name} superuser login")).await.unwrap();
+    let url = |password: &str, rest: &str| format!("postgres://{name}:{password}@{server}/{name}{rest}");
+    for (password, url) in [
+        ("p", url("p", "?pgbouncer=true&schema=public&gssencmode=disable&connection_limit=1")),
+        ("p", url("p", " ")),
+        ("Sec@ret9", url("Sec@ret9", "")),
+        ("a#b/c?d", url("a#b/c?d", "?sslmode=disable")),
+        ("a b+c", format!("host={host} port={port} dbname={name} user={name} password='a b+c'")),
+        ("p", format!("jdbc:postgresql://{server}/{name}?user={name}&password=p")),
+    ] {
+        admin.batch_execute(&format!("alter role {name} password '{password}'")).await.unwrap();
+        let options = session_options(&url);
+        Session::connect(&options).await.expect(&url).poll().await.expect(&url);
+        Changes::check_connection(&options).await.expect(&url);
+        TestDatabase { url }.pool().await.execute_unprepared("table outbox").await.expect(&options.url);
+    }
+}
+
+#[tokio::test]
+async fn a_service_migrates_into_the_named_schema_and_never_beside_existing_tables() {
+    let in_schema = async |installed| TestDatabase {
+        url: format!("{}?schema=shop", testkit::database(installed).await.url),
+    };
+    let new = in_schema(Vec::new()).await;
+    for _ in 0..2 {
+        database::migrate_at(&new.options(), migrations("shop")).await.unwrap();
+    }
+    Session::connect(&session_options(&new.url)).await.unwrap();
+
+    let existing = in_schema(migrations("shop")).await.options();
+    let error = database::migrate_at(&existing, migrations("shop")).await.unwrap_err();
+    assert!(telemetry::chain(&error).contains("remove `schema`"));
+}
