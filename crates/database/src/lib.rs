@@ -95,14 +95,34 @@ async fn open(
         .max_connections(options.max_connections)
         .acquire_timeout(timeout)
         .connect_lazy(true)
-        .map_sqlx_postgres_opts(|server| server.options(settings.iter().copied()))
+        .map_sqlx_postgres_opts(|server| {
+            let name = server.get_application_name().unwrap_or("brew-service").to_owned();
+            // Poolers reject this start-up parameter. Its default is exact since Postgres 12.
+            server.extra_float_digits(None).application_name(&name)
+        })
         .map_sqlx_postgres_pool_opts(|pool| {
-            pool.after_release(|connection, _| Box::pin(responds(connection)))
+            pool.after_connect(|connection, _| Box::pin(configure(connection, settings)))
+                .after_release(|connection, _| Box::pin(responds(connection)))
         })
         .sqlx_logging(false);
     let db = Database::connect(connect).await?;
     tell(&db);
     Ok(db)
+}
+
+/// Applies `settings` to a direct connection. Behind a pooler, other clients would inherit them. A pooler is recognised by
+/// `application_name`, which it cannot pass on in the start-up packet.
+async fn configure(
+    connection: &mut PgConnection,
+    settings: &'static [(&str, &str)],
+) -> Result<(), sqlx::Error> {
+    let calls: Vec<String> =
+        settings.iter().map(|(name, value)| format!("set_config('{name}', '{value}', false)")).collect();
+    let sql = format!(
+        "select {} from pg_settings where name = 'application_name' and source = 'client'",
+        calls.join(", ")
+    );
+    sqlx::Executor::execute(connection, sqlx::AssertSqlSafe(sql)).await.map(drop)
 }
 
 /// How long a connection that returns to the pool has to respond. An abandoned statement may first have to wait out

@@ -237,3 +237,15 @@ async fn a_relay_without_direct_url_leaves_no_setting_on_the_poolers_connections
         clients.push(client);
     }
 }
+
+/// This PgBouncer has no `ignore_startup_parameters`.
+#[tokio::test]
+async fn a_pool_connects_without_startup_options_and_leaves_no_setting() {
+    use sea_orm::ConnectionTrait;
+    let database = testkit::database(Vec::new()).await;
+    let pooler = Pooler::start(&database).await;
+    for (url, expected) in [(pooler.url(&database), "0"), (database.url, "5s")] {
+        let check = format!("do $$ begin assert current_setting('lock_timeout') = '{expected}'; end $$");
+        TestDatabase { url }.pool().await.execute_unprepared(&check).await.unwrap();
+    }
+}
