@@ -2,12 +2,13 @@
 
 use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext, error::KafkaError};
 
-/// We use a setting that it calls experimental, for a reason (`docs/decisions/0003`): no news for who reads the log.
-const NO_NEWS: &str = "enable.gapless.guarantee is experimental";
+/// Expected warnings. Brew needs that setting, and `kafka.client` applies to producers and consumers alike.
+const EXPECTED: [&str; 2] =
+    ["enable.gapless.guarantee is experimental", "property and will be ignored by this"];
 
 /// One line of the library's log.
 pub(crate) fn line(level: RDKafkaLogLevel, facility: &str, message: &str) {
-    if message.contains(NO_NEWS) {
+    if EXPECTED.iter().any(|expected| message.contains(expected)) {
         return;
     }
     match level {

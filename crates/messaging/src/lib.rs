@@ -29,7 +29,7 @@ pub use embedded::EmbeddedBroker;
 pub use ends::Ends;
 pub use group::{Committed, Group, Offsets};
 pub use headers::Headers;
-pub use options::KafkaOptions;
+pub use options::{KafkaOptions, parse_brokers};
 pub use partition::partition_of;
 pub use processing::Processing;
 pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReason, SendOutcome};

@@ -11,30 +11,81 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 #[serde(deny_unknown_fields)]
 pub struct KafkaOptions {
     /// `host:port`, several separated by commas.
+    #[serde(deserialize_with = "checked_brokers")]
     pub brokers: String,
     /// Largest record, key, value and headers together, in bytes; the topics are declared with it.
     pub max_message_bytes: usize,
     /// How many partitions each event topic has. Frozen: a change moves aggregates between partitions.
     pub partitions: usize,
-    /// How to log in, as librdkafka names it, with `_` for `.`: `security_protocol`, `sasl_username`,
-    /// `ssl_ca_location`. Nothing else: order and acks rest on the rest.
-    #[serde(deserialize_with = "logins")]
+    /// librdkafka properties, with `_` for `.`: `security_protocol`, `sasl_username`, `compression_type`. Those that
+    /// Brew's guarantees rest on cannot be set.
+    #[serde(deserialize_with = "checked_properties")]
     pub client: BTreeMap<String, SecretString>,
 }
 
-/// How the names begin of what may be set.
-const LOGIN: [&str; 6] = ["security_", "sasl_", "ssl_", "enable_ssl_", "enable_sasl_", "broker_address_"];
+/// Properties, with their aliases, that ordering, acks, offsets and size limits depend on.
+const FIXED: &str = "
+    acks request.required.acks enable.idempotence enable.gapless.guarantee max.in.flight
+    max.in.flight.requests.per.connection retries message.send.max.retries message.timeout.ms delivery.timeout.ms
+    partitioner queuing.strategy delivery.report.only.error message.max.bytes batch.size transactional.id
+    transaction.timeout.ms bootstrap.servers metadata.broker.list allow.auto.create.topics group.id group.instance.id
+    group.protocol partition.assignment.strategy enable.auto.commit auto.commit.enable enable.auto.offset.store
+    offset.store.method auto.offset.reset isolation.level enable.partition.eof statistics.interval.ms
+    test.mock.num.brokers";
 
-fn is_login(name: &str) -> bool {
-    LOGIN.iter().any(|begin| name.starts_with(begin))
+/// The librdkafka name of a `kafka.client` key, or `None` if it is fixed. An alias becomes the name that Brew sets.
+fn property(key: &str) -> Option<String> {
+    let name = key.replace('_', ".");
+    match name.trim_start_matches("topic.") {
+        "log.level" => Some("log_level".to_owned()),
+        "compression.codec" => Some("compression.type".to_owned()),
+        "queue.buffering.max.ms" => Some("linger.ms".to_owned()),
+        "max.partition.fetch.bytes" => Some("fetch.message.max.bytes".to_owned()),
+        plain if FIXED.split_whitespace().any(|fixed| fixed == plain) => None,
+        _ => Some(name),
+    }
 }
 
-fn logins<'de, D: Deserializer<'de>>(settings: D) -> Result<BTreeMap<String, SecretString>, D::Error> {
+fn checked_properties<'de, D: Deserializer<'de>>(
+    settings: D,
+) -> Result<BTreeMap<String, SecretString>, D::Error> {
     let settings = BTreeMap::<String, SecretString>::deserialize(settings)?;
-    match settings.keys().find(|name| !is_login(name)) {
-        Some(name) => Err(D::Error::custom(format!("`{name}` must start with one of {}", LOGIN.join(", ")))),
-        None => Ok(settings),
+    for (key, value) in &settings {
+        let refuse = |why| D::Error::custom(format!("`{key}` {why}"));
+        let name =
+            property(key).ok_or_else(|| refuse("cannot be changed, because Brew's guarantees rest on it"))?;
+        let accepted = ClientConfig::new().set(name, value.expose_secret()).create_native_config();
+        accepted.map_err(|_| refuse("is not a librdkafka property, or has an invalid value"))?;
     }
+    Ok(settings)
+}
+
+/// Turns a list of brokers into librdkafka's form. Commas, semicolons and spaces all separate.
+///
+/// # Errors
+/// The list is empty, or an entry is not `host` or `host:port`.
+pub fn parse_brokers(text: &str) -> Result<String, &'static str> {
+    const RULE: &str =
+        "expected host:port, or several separated by commas; TLS and logins go in `kafka.client`";
+    let mut brokers = Vec::new();
+    for entry in text.split([',', ';', ' ', '\t', '\r', '\n']).filter(|entry| !entry.is_empty()) {
+        let entry = entry.trim_start_matches("kafka://").trim_start_matches("tcp://").trim_end_matches('/');
+        // librdkafka checks a listener prefix against `security.protocol`.
+        let (listener, address) = entry.split_once("://").unwrap_or(("plaintext", entry));
+        let (host, port) =
+            address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "9092"));
+        let is_valid = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"]
+            .contains(&&*listener.to_lowercase())
+            && !address.is_empty()
+            && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-:[]%".contains(c))
+            && port.parse::<u16>().is_ok();
+        brokers.push(is_valid.then_some(entry).ok_or(RULE)?);
+    }
+    if brokers.is_empty() { Err(RULE) } else { Ok(brokers.join(",")) }
+}
+
+fn checked_brokers<'de, D: Deserializer<'de>>(setting: D) -> Result<String, D::Error> {
+    parse_brokers(&String::deserialize(setting)?).map_err(D::Error::custom)
 }
 
 impl KafkaOptions {
@@ -53,11 +104,9 @@ impl KafkaOptions {
 
     pub(crate) fn client(&self, client_id: &str) -> ClientConfig {
         let mut config = ClientConfig::new();
-        for (name, value) in self.client.iter().filter(|(name, _)| is_login(name)) {
-            config.set(name.replace('_', "."), value.expose_secret());
-        }
+
         config
-            .set("bootstrap.servers", &self.brokers)
+            .set("bootstrap.servers", parse_brokers(&self.brokers).as_ref().unwrap_or(&self.brokers))
             .set("client.id", client_id)
             .set("allow.auto.create.topics", "false")
             // Else each request is entered into histograms for brokers that might ask (docs/decisions/0021).
@@ -65,11 +114,20 @@ impl KafkaOptions {
             .set("socket.keepalive.enable", "true")
             .set("socket.nagle.disable", "true")
             .set("reconnect.backoff.max.ms", "2000");
+        self.with_overrides(config)
+    }
+
+    /// Applies `kafka.client` on top of Brew's defaults.
+    pub(crate) fn with_overrides(&self, mut config: ClientConfig) -> ClientConfig {
+        config.extend(
+            self.client
+                .iter()
+                .filter_map(|(key, value)| Some((property(key)?, value.expose_secret().to_owned()))),
+        );
         config
     }
 
-    /// The producer's settings of `docs/decisions/0003`: all of them are needed for "nothing overtakes a failed
-    /// record, and an ack is true".
+    /// docs/design/producer.md explains why an ack is true and nothing overtakes a failed record with these settings.
     pub(crate) fn producer(&self, client_id: &str) -> ClientConfig {
         let mut config = self.client(client_id);
         let fixed: BTreeMap<&str, String> = BTreeMap::from([
@@ -90,6 +148,45 @@ impl KafkaOptions {
         for (key, value) in fixed {
             config.set(key, value);
         }
-        config
+        self.with_overrides(config)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::{IntoDeserializer, value};
+
+    use super::*;
+
+    #[test]
+    fn broker_lists_are_accepted_where_they_are_unambiguous() {
+        for text in ["a:1 b", "a:1;b", "kafka://a:1, kafka://b/\n"] {
+            assert_eq!(parse_brokers(text).as_deref(), Ok("a:1,b"));
+        }
+        for text in ["[::1]:9092", "[::1]", "SASL_SSL://a:1"] {
+            assert_eq!(parse_brokers(text).as_deref(), Ok(text));
+        }
+        for text in ["", " , ", "a:port", "https://a", "user:secret@a:1", "[\"a:1\"]"] {
+            assert!(parse_brokers(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn any_property_can_be_set_except_those_behind_the_guarantees() {
+        let checked = |key: &str, value: &str| -> Result<_, value::Error> {
+            checked_properties(BTreeMap::from([(key, value)]).into_deserializer())
+        };
+        for key in ["compression_type", "compression_codec"] {
+            let options = KafkaOptions { client: checked(key, "none").unwrap(), ..KafkaOptions::new("a") };
+            assert_eq!(
+                options.producer("test").create_native_config().unwrap().get("compression.codec").unwrap(),
+                "none"
+            );
+        }
+        for key in
+            ["acks", "topic_request_required_acks", "max_in_flight", "no_such_thing", "compression_type"]
+        {
+            assert!(checked(key, "1").unwrap_err().to_string().contains(key));
+        }
     }
 }

@@ -74,7 +74,14 @@ fn join(path: &str, key: &str) -> String {
 fn coerce(pattern: &Value, given: &Value) -> Option<Value> {
     match (pattern, given) {
         (Value::Number(_), Value::String(text)) => text.trim().parse::<i64>().ok().map(Value::from),
-        (Value::Bool(_), Value::String(text)) => text.trim().parse::<bool>().ok().map(Value::from),
+        (Value::Bool(_), Value::String(text)) => match &*text.trim().to_lowercase() {
+            "true" | "yes" | "on" | "1" => Some(true.into()),
+            "false" | "no" | "off" | "0" => Some(false.into()),
+            _ => None,
+        },
+        (Value::Bool(_), Value::Number(_)) | (Value::String(_), Value::Bool(_)) => {
+            coerce(pattern, &given.to_string().into())
+        }
         (Value::Array(_), Value::String(text)) => {
             Some(text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect())
         }

@@ -123,6 +123,14 @@ mod tests {
     }
 
     #[test]
+    fn booleans_take_their_usual_spellings() {
+        for (text, expected) in [("TRUE", true), ("yes", true), ("1", true), (" Off", false), ("0", false)] {
+            assert_eq!(load_value(&[("BREW__FLAGS__VERBOSE", text)]).unwrap()["flags"]["verbose"], expected);
+        }
+        assert!(load_value(&[("BREW__FLAGS__VERBOSE", "2")]).is_err());
+    }
+
+    #[test]
     fn environment_overrides_and_takes_the_kind_of_the_default() {
         let loaded = load_value(&[
             ("BREW__DATABASE__MAX_CONNECTIONS", "3"),

@@ -60,7 +60,7 @@ impl Source {
             .set("fetch.queue.backoff.ms", "5")
             .set("fetch.wait.max.ms", "100")
             .set("statistics.interval.ms", "5000");
-        let inner = config.create_with_context(Lag::new(name));
+        let inner = kafka.with_overrides(config).create_with_context(Lag::new(name));
         let inner: StreamConsumer<Lag> = inner.map_err(Error::kafka("failed to create a consumer"))?;
         let topics: Vec<&str> = options.topics.iter().map(String::as_str).collect();
         inner.subscribe(&topics).map_err(Error::kafka("failed to subscribe"))?;
