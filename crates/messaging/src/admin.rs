@@ -18,6 +18,9 @@ use crate::{Error, KafkaOptions, client_log::Plain, dead_letter::EXTRA_BYTES};
 /// Before a partition without a leader is asked again.
 const LEADER_PAUSE: Duration = Duration::from_millis(50);
 
+/// Apache Kafka's default of one week. A longer broker default would keep records beyond the inbox's retention.
+const SEGMENT_MS: &str = "604800000";
+
 /// A topic as it should be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSpec {
@@ -123,7 +126,7 @@ async fn make(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -
             let kept = if spec.compacted {
                 topic.set("cleanup.policy", "compact").set("min.compaction.lag.ms", retention)
             } else {
-                topic.set("retention.ms", retention)
+                topic.set("retention.ms", retention).set("segment.ms", SEGMENT_MS)
             };
             kept.set("max.message.bytes", max_bytes).set("min.insync.replicas", min_in_sync)
         })

@@ -176,3 +176,16 @@ async fn a_partition_without_anything_committed_is_read_to_its_end() {
     aborted.retire().await;
     assert_eq!(read_all(&kafka(), &topic, TIMEOUT).await.unwrap().len(), 0);
 }
+
+#[tokio::test]
+async fn a_new_topic_does_not_inherit_segment_ms_from_the_broker() {
+    use rdkafka::admin::{AdminClient, AdminOptions, ConfigSource, ResourceSpecifier};
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let admin: AdminClient<_> =
+        rdkafka::ClientConfig::new().set("bootstrap.servers", kafka.brokers).create().unwrap();
+    let found =
+        admin.describe_configs(&[ResourceSpecifier::Topic(&topic)], &AdminOptions::new()).await.unwrap();
+    let segment = found[0].as_ref().unwrap().get("segment.ms").unwrap();
+    assert_eq!((&segment.source, segment.value.as_deref()), (&ConfigSource::DynamicTopic, Some("604800000")));
+}
