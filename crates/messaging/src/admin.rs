@@ -98,7 +98,7 @@ pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) 
     let found = topics(options, timeout).await?;
     for name in names {
         match found.get(name) {
-            None => return Err(Error::NoTopic(name.clone())),
+            None => return Err(unlisted(options, name, timeout).await),
             Some(count) if *count != options.partitions => {
                 let (topic, declared) = (name.clone(), options.partitions);
                 return Err(Error::PartitionCount { topic, found: *count, declared });
@@ -139,6 +139,12 @@ async fn make(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -
     for result in results {
         match result {
             Ok(_) | Err((_, RDKafkaErrorCode::TopicAlreadyExists)) => {}
+            Err((topic, RDKafkaErrorCode::TopicAuthorizationFailed)) => {
+                return Err(Error::Configuration {
+                    topic,
+                    problem: "not authorized to create it".to_owned(),
+                });
+            }
             Err((_, code)) => {
                 let source = rdkafka::error::KafkaError::AdminOp(code);
                 return Err(Error::Kafka { context: "failed to create a topic", source });
@@ -189,7 +195,7 @@ pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -
 /// # Errors
 /// [`Error::BrokerAway`] after `timeout`.
 pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMap<String, usize>, Error> {
-    let metadata = metadata(options, timeout).await?;
+    let metadata = metadata(options, None, timeout).await?;
     let usable =
         metadata.topics().iter().filter(|topic| topic.error().is_none() && !topic.partitions().is_empty());
     Ok(usable.map(|topic| (topic.name().to_owned(), topic.partitions().len())).collect())
@@ -200,14 +206,45 @@ pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMa
 /// # Errors
 /// [`Error::BrokerAway`] after `timeout`.
 pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<usize, Error> {
-    Ok(metadata(options, timeout).await?.brokers().len())
+    Ok(metadata(options, None, timeout).await?.brokers().len())
 }
 
-async fn metadata(options: &KafkaOptions, timeout: Duration) -> Result<Metadata, Error> {
+/// Whether the ACLs hide `topic` from this login. The list of all topics omits such a topic without an error.
+///
+/// # Errors
+/// As [`topics`].
+pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
+    let metadata = metadata(options, Some(topic.to_owned()), timeout).await?;
+    let mut errors = metadata.topics().iter().filter_map(|topic| topic.error());
+    Ok(errors.any(|error| RDKafkaErrorCode::from(error) == RDKafkaErrorCode::TopicAuthorizationFailed))
+}
+
+/// Explains why [`topics`] does not list `topic`.
+async fn unlisted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Error {
+    match is_denied(options, topic, timeout).await {
+        Ok(true) => Error::Configuration {
+            topic: topic.to_owned(),
+            problem: "not authorized; check the ACLs".to_owned(),
+        },
+        _ => Error::NoTopic(topic.to_owned()),
+    }
+}
+
+async fn metadata(
+    options: &KafkaOptions,
+    topic: Option<String>,
+    timeout: Duration,
+) -> Result<Metadata, Error> {
     let options = options.clone();
     tokio::task::spawn_blocking(move || {
-        let fetched = metadata_client(&options)?.fetch_metadata(None, timeout);
-        fetched.map_err(|_| Error::BrokerAway(options.brokers))
+        let client = metadata_client(&options)?;
+        client.fetch_metadata(topic.as_deref(), timeout).map_err(|_| {
+            // The request only times out. The cause is among the client's events, and each poll takes one of them.
+            let mut errors = (0..1000).filter_map(|_| client.poll(Duration::ZERO)?.err());
+            errors
+                .find_map(|error| Error::refused_connection(&error))
+                .unwrap_or(Error::BrokerAway(options.brokers))
+        })
     })
     .await?
 }
@@ -222,12 +259,10 @@ pub async fn offsets(
     topic: &str,
     timeout: Duration,
 ) -> Result<Vec<Range<i64>>, Error> {
-    let partitions = topics(options, timeout)
-        .await?
-        .get(topic)
-        .copied()
-        .ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
-    ends_of(options, topic, partitions, timeout).await
+    match topics(options, timeout).await?.get(topic) {
+        Some(partitions) => ends_of(options, topic, *partitions, timeout).await,
+        None => Err(unlisted(options, topic, timeout).await),
+    }
 }
 
 async fn ends_of(

@@ -18,7 +18,7 @@ mod received;
 mod redrive;
 mod retention;
 
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 pub use consumer::{
     ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, HeldBack, wait_for_topics,
@@ -93,6 +93,19 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error to report if `event` shows that a broker was reached and refused the connection.
+    pub(crate) fn refused_connection(event: &KafkaError) -> Option<Self> {
+        let code = event.rdkafka_error_code()?;
+        let context = match code {
+            RDKafkaErrorCode::Authentication => {
+                "SASL authentication failed; check the sasl_ settings in `kafka.client`"
+            }
+            RDKafkaErrorCode::SSL => "the TLS handshake failed; check the ssl_ settings in `kafka.client`",
+            _ => return None,
+        };
+        Some(Self::Kafka { context, source: KafkaError::Global(code) })
+    }
+
     pub(crate) fn kafka(context: &'static str) -> impl FnOnce(KafkaError) -> Self {
         move |source| {
             let source = match source {

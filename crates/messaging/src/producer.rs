@@ -149,7 +149,12 @@ impl Producer {
             let counted = there.map(|topic| (topic.name().to_owned(), topic.partitions().len()));
             Ok::<Vec<_>, rdkafka::error::KafkaError>(counted.collect())
         });
-        let found = asked.await?.map_err(|_| Error::BrokerAway(self.options.brokers.clone()))?;
+        let found = asked.await?.map_err(|_| {
+            self.tend();
+            self.acks
+                .take_refused_connection()
+                .unwrap_or_else(|| Error::BrokerAway(self.options.brokers.clone()))
+        })?;
         self.topics.found(found);
         Ok(())
     }

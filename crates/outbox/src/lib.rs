@@ -37,7 +37,7 @@ pub use operate::{Action, Parked, decide, parked, pause};
 pub use replicas::{Replica, replicas};
 pub use republish::{Selection, republish};
 pub use session::{Pending, Session, SessionOptions};
-pub use status::{Gauges, Status, gauges, has_pending_older_than, status};
+pub use status::{Gauges, Status, denied_topics, gauges, has_pending_older_than, status};
 pub use stream::{
     Batch, Begin, Begun, Change, Changes, Found, Keeper, Look, Mark, Marks, Mode, PUBLICATION, SlotState,
     check as check_stream, mode, remove as remove_stream, set_mode, setup as setup_stream, streams, way,

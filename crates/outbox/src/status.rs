@@ -90,3 +90,14 @@ pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> R
     tx.commit().await?;
     Ok(found.is_some())
 }
+
+/// The topics whose rows are being retried because the broker's ACLs refuse them.
+///
+/// # Errors
+/// The database's.
+pub async fn denied_topics(client: &tokio_postgres::Client) -> Result<Vec<String>, Error> {
+    let sql = "
+        select array(select distinct topic from outbox_blocked
+                      where retry_at is not null and reason like '%not authorized%' order by topic limit 20)";
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+}

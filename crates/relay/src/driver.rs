@@ -33,7 +33,7 @@ pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Er
     });
     let gauges = (setup.mode == Mode::Forever).then(|| {
         let session = options.direct_session(source);
-        tokio::spawn(gauges::watch(source.name.clone(), session, done.clone()))
+        tokio::spawn(gauges::watch(source.name.clone(), session, setup.health.clone(), done.clone()))
     });
     let report = follow_mode(&setup, &shutdown).await;
     done.cancel();

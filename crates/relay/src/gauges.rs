@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use opentelemetry::{KeyValue, metrics::Gauge};
 use outbox::SessionOptions;
+use runtime::Health;
 use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
@@ -18,15 +19,20 @@ const SHARE: u32 = 20;
 
 /// Asks until `shutdown`. A database that is away leaves the last figures as they are; whether the relay is ready is
 /// told elsewhere.
-pub(crate) async fn watch(source: String, session: SessionOptions, shutdown: CancellationToken) {
+pub(crate) async fn watch(
+    source: String,
+    session: SessionOptions,
+    health: Health,
+    shutdown: CancellationToken,
+) {
     tokio::select! {
-        () = look(&source, &session) => {}
+        () = look(&source, &session, &health) => {}
         () = search(&source, &session) => {}
         () = shutdown.cancelled() => {}
     }
 }
 
-async fn look(source: &str, session: &SessionOptions) {
+async fn look(source: &str, session: &SessionOptions, health: &Health) {
     let label = [KeyValue::new("source", source.to_owned())];
     let pending = metrics::gauge(&catalogue::OUTBOX_PENDING);
     let oldest = metrics::gauge(&catalogue::OUTBOX_OLDEST);
@@ -37,6 +43,11 @@ async fn look(source: &str, session: &SessionOptions) {
         let began = Instant::now();
         let found = async {
             let mut client = outbox::connect(session).await?;
+            let part = format!("topics of {source}");
+            match outbox::denied_topics(&client).await?.as_slice() {
+                [] => health.ready(part),
+                denied => health.not_ready(part, format!("not authorized to write to {}", denied.join(", "))),
+            }
             Ok::<_, outbox::Error>((
                 outbox::gauges(&mut client).await?,
                 outbox::notify_queue_usage(&client).await?,

@@ -44,7 +44,7 @@ impl<'a> Tracker<'a> {
         let source = &self.setup.source.name;
         metrics::failed(source, error);
         tracing::warn!(source, error = telemetry::chain(error), ?wait, "relay iteration failed; retrying");
-        self.setup.health.not_ready(self.setup.health_part(), error.to_string());
+        self.setup.health.not_ready(self.setup.health_part(), telemetry::chain(error));
         wait
     }
 }

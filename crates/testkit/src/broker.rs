@@ -91,11 +91,21 @@ impl Broker {
     /// # Panics
     /// As [`second`](Self::second).
     pub async fn guarded(&self) -> (Second, String) {
+        self.with_login("").await
+    }
+
+    /// Like [`Self::guarded`], but the broker enforces ACLs and `ada` has none.
+    pub async fn without_acls(&self) -> (Second, String) {
+        let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+        self.with_login(&format!("authorizer.class.name={authorizer}\nsuper.users=User:ANONYMOUS")).await
+    }
+
+    async fn with_login(&self, more: &str) -> (Second, String) {
         let (open, guarded) = (crate::free_address(), crate::free_address());
         let listeners = format!("listeners=PLAINTEXT://{open},SASL_PLAINTEXT://{guarded}");
         // The last of two settings counts.
         let settings = format!(
-            "{listeners}\nadvertised.{listeners}
+            "{more}\n{listeners}\nadvertised.{listeners}
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
              sasl.enabled.mechanisms=PLAIN
              listener.name.sasl_plaintext.plain.sasl.jaas.config=\

@@ -51,6 +51,7 @@ struct Batch {
     /// Nobody waits for a report on these any more.
     given_up: BTreeSet<usize>,
     reports: usize,
+    refused_connection: Option<crate::Error>,
 }
 
 impl Acks {
@@ -100,6 +101,10 @@ impl Acks {
         self.batch().reports
     }
 
+    pub(super) fn take_refused_connection(&self) -> Option<crate::Error> {
+        self.batch().refused_connection.take()
+    }
+
     pub(super) fn so_far(&self) -> Vec<Option<Ack>> {
         self.batch().acks.clone()
     }
@@ -117,6 +122,9 @@ impl ClientContext for Acks {
 
     fn error(&self, error: KafkaError, reason: &str) {
         self.batch().reports += 1;
+        if let Some(refusal) = crate::Error::refused_connection(&error) {
+            self.batch().refused_connection = Some(refusal);
+        }
         client_log::error(&error, reason);
     }
 }

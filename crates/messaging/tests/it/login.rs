@@ -21,9 +21,13 @@ async fn who_logs_in_is_let_in() {
     };
     let found = admin::topics(&login("lovelace"), Duration::from_secs(20)).await;
     assert!(found.is_ok(), "{found:?}");
-    for refused in [open.clone(), login("byron")] {
-        let found = admin::topics(&refused, Duration::from_secs(2)).await;
-        assert!(matches!(found, Err(Error::BrokerAway(_))), "{found:?}");
+    let found = admin::topics(&open, Duration::from_secs(2)).await;
+    assert!(matches!(found, Err(Error::BrokerAway(_))), "{found:?}");
+    let (wrong, timeout) = (login("byron"), Duration::from_secs(5));
+    let (listed, producer) =
+        tokio::join!(admin::topics(&wrong, timeout), messaging::Producer::connect(&wrong, "test", timeout));
+    for error in [listed.err().unwrap(), producer.err().unwrap()] {
+        assert!(error.to_string().contains("SASL authentication failed"), "{error}");
     }
     assert!(!format!("{:?}", login("lovelace")).contains("lovelace"));
     let client = [("sasl_pasword".to_owned(), "lovelace".into())].into();

@@ -1,8 +1,9 @@
 //! A worker's producer, and the batch size and deadline that suit the broker at the moment.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use messaging::{Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome};
+use outbox::PendingRow;
 use tokio::time::Instant;
 
 use crate::{Options, Target, TurnError};
@@ -12,6 +13,10 @@ const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const ISOLATION_TIME: Duration = Duration::from_secs(10);
 /// The batch size during that time.
 const ISOLATION_ROWS: usize = 500;
+const ACL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const ACL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A check delays its batch, so checks of different topics are this far apart.
+const ACL_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct KafkaLink {
     options: Options,
@@ -23,6 +28,8 @@ pub(super) struct KafkaLink {
     max_rows: usize,
     deadline_ms: u64,
     isolate_until: Option<Instant>,
+    /// For recent unknown topics, whether the cause is an ACL and when that was checked.
+    denials: BTreeMap<String, (bool, Instant)>,
 }
 
 impl KafkaLink {
@@ -35,6 +42,7 @@ impl KafkaLink {
             max_rows: options.batch_size,
             deadline_ms: options.send_deadline_ms,
             isolate_until: None,
+            denials: BTreeMap::new(),
         }
     }
 
@@ -75,6 +83,30 @@ impl KafkaLink {
 
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.deadline_ms)
+    }
+
+    /// Returns the topics that are unknown because of an ACL. Checks at most one topic per batch.
+    pub(super) async fn denied_topics(
+        &mut self,
+        target: &Target,
+        rows: &[PendingRow<'_>],
+        outcome: &SendOutcome,
+    ) -> Vec<String> {
+        let unknown = outcome.refused.iter().filter(|(_, why)| *why == RefusedReason::UnknownTopic);
+        let is_due = |topic: &&str| {
+            self.denials.get(*topic).is_none_or(|(_, checked_at)| checked_at.elapsed() > ACL_CHECK_INTERVAL)
+        };
+        let has_rested = self.denials.values().all(|(_, checked_at)| checked_at.elapsed() > ACL_CHECK_PAUSE);
+        if has_rested
+            && let Some(topic) =
+                unknown.filter_map(|(position, _)| Some(rows.get(*position)?.topic)).find(is_due)
+        {
+            let denied =
+                messaging::admin::is_denied(&target.kafka, topic, ACL_CHECK_TIMEOUT).await.unwrap_or(false);
+            self.denials.insert(topic.to_owned(), (denied, Instant::now()));
+        }
+        self.denials.retain(|_, (_, checked_at)| checked_at.elapsed() < 10 * ACL_CHECK_INTERVAL);
+        self.denials.iter().filter(|(_, (denied, _))| *denied).map(|(topic, _)| topic.clone()).collect()
     }
 
     /// Ends a batch. After any failure the producer is closed, so that nothing can overtake the failed records.

@@ -99,9 +99,11 @@ impl<S: Strategy> Worker<S> {
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
         let acknowledged = report_acks(&self.setup, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
+        let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.target, &rows, &outcome)).await;
 
         // 4. Mark, and 5. commit. A crash before the commit makes the next holder send these rows again.
-        let Rejections { waiting, parked } = rejections::classify(&source.name, &rows, &outcome, options);
+        let Rejections { waiting, parked } =
+            rejections::classify(&source.name, &rows, &outcome, &denied, options);
         let settlement = Settlement {
             acknowledged: &acknowledged,
             waiting: &waiting,

@@ -78,6 +78,7 @@ pub(crate) fn classify(
     source: &str,
     rows: &[PendingRow<'_>],
     outcome: &SendOutcome,
+    denied_topics: &[String],
     options: &Options,
 ) -> Rejections {
     let mut rejections = Rejections::default();
@@ -87,7 +88,9 @@ pub(crate) fn classify(
             RefusedReason::TooLarge { .. } | RefusedReason::TopicName | RefusedReason::Rejected(_) => {
                 rejections.parked.push((*position, reason.to_string()))
             }
-            RefusedReason::UnknownTopic => unknown_topic(*position, row, options, &mut rejections),
+            RefusedReason::UnknownTopic => {
+                unknown_topic(*position, row, denied_topics, options, &mut rejections)
+            }
             RefusedReason::PartitionAway(_) => {
                 rejections.waiting.push((*position, reason.to_string(), retry_delay(row)))
             }
@@ -100,14 +103,22 @@ pub(crate) fn classify(
     rejections
 }
 
-fn unknown_topic(position: usize, row: &PendingRow<'_>, options: &Options, rejections: &mut Rejections) {
-    let waits = format!("topic {} is unknown to the broker", row.topic);
+fn unknown_topic(
+    position: usize,
+    row: &PendingRow<'_>,
+    denied_topics: &[String],
+    options: &Options,
+    rejections: &mut Rejections,
+) {
+    let is_denied = denied_topics.iter().any(|topic| topic == row.topic);
+    let state = if is_denied { "not authorized by the ACLs" } else { "unknown to the broker" };
+    let waits = format!("topic {} is {state}", row.topic);
     // Count only the time in which this reason held and a publisher was retrying.
     let age = row.blocked.filter(|blocked| blocked.reason == waits).map_or(Duration::ZERO, |blocked| {
         blocked.age.min(MAX_RETRY_DELAY * u32::try_from(blocked.attempts).unwrap_or_default())
     });
     if age >= Duration::from_millis(options.unknown_topic_grace_ms) {
-        let reason = format!("topic {} was unknown to the broker for {} s", row.topic, age.as_secs());
+        let reason = format!("topic {} was {state} for {} s", row.topic, age.as_secs());
         rejections.parked.push((position, reason));
     } else {
         rejections.waiting.push((position, waits, retry_delay(row)));
@@ -124,13 +135,14 @@ fn retry_delay(row: &PendingRow<'_>) -> Duration {
 fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate_waits: bool) {
     // One line covers all retries, because there may be thousands.
     if let Some((position, reason, pause)) = rejections.waiting.first()
-        && let Some(PendingRow { id, aggregate_id, .. }) = rows.get(*position)
+        && let Some(PendingRow { id, aggregate_id, topic, .. }) = rows.get(*position)
     {
         let others = rejections.waiting.len() - 1;
         tracing::warn!(
             source,
             outbox_id = id,
             aggregate_id,
+            topic,
             reason,
             ?pause,
             others,
