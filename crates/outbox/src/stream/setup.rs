@@ -63,7 +63,10 @@ impl Found {
             return not(what, "set wal_level = logical and restart the server".to_owned());
         }
         if !self.may_replicate {
-            let fix = format!("as an administrator, run ALTER ROLE \"{}\" REPLICATION", self.user);
+            let user = &self.user;
+            let fix = format!(
+                "run ALTER ROLE \"{user}\" REPLICATION, or on RDS GRANT rds_replication TO \"{user}\""
+            );
             return not(format!("the user {} lacks the REPLICATION attribute", self.user), fix);
         }
         if let Some(lacks) = self.publication_lacks {
@@ -83,7 +86,11 @@ impl Found {
 
 const LOOK: &str = "
     select current_setting('wal_level'),
-           (select rolreplication or rolsuper from pg_roles where rolname = session_user), session_user::text,
+           (select rolreplication or rolsuper from pg_roles where rolname = session_user)
+               -- RDS and Aurora grant replication through a role. The connection attempt then decides.
+               or exists (select from pg_roles
+                           where rolname = 'rds_replication' and pg_has_role(session_user, oid, 'member')),
+           session_user::text,
            current_setting('server_version_num')::int,
            'brew_outbox_' || (select oid from pg_database where datname = current_database())";
 const PUBLISHED: &str = "

@@ -57,3 +57,24 @@ async fn the_check_fails_and_polling_continues_when_replication_connections_are_
     assert!(String::from_utf8_lossy(&checked.stderr).contains("cannot open a replication connection"));
     publish_in_cdc_mode(&database).await;
 }
+
+/// This Postgres gives the role no meaning, so it refuses the connection that RDS would accept.
+#[tokio::test]
+async fn the_connection_attempt_decides_for_a_member_of_rds_replication() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    testkit::stream(&database).await;
+    let role = database.url.rsplit('/').next().unwrap();
+    let create = format!(
+        "do $$ begin create role rds_replication; exception when duplicate_object then end $$;
+         create role {role} login password 'brew' in role rds_replication, pg_read_all_data, pg_write_all_data"
+    );
+    database.client().await.batch_execute(&create).await.unwrap();
+    let database =
+        TestDatabase { url: format!("postgres://{role}:brew@{}/{role}", testkit::server_of(&database.url)) };
+    let checked = check(&database).await;
+    assert!(
+        String::from_utf8_lossy(&checked.stderr).contains("cannot open a replication connection"),
+        "{checked:?}"
+    );
+    publish_in_cdc_mode(&database).await;
+}
