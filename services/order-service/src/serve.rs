@@ -78,14 +78,16 @@ pub async fn serve_with(
 
     let (reporter, health_service) = tonic_health::server::health_reporter();
     reporter.set_serving::<OrderServiceServer<Orders>>().await;
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-        .build_v1()?;
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+    };
     tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let server = grpc::server(Duration::from_millis(settings.grpc.timeout_ms))
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
-        .add_service(reflection)
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
         .add_service(orders);
 
     if settings.orders.background {

@@ -120,14 +120,16 @@ async fn serve_grpc(
     tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
     let (reporter, health_service) = tonic_health::server::health_reporter();
     reporter.set_serving::<PaymentServiceServer<Payments>>().await;
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-        .build_v1()?;
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+    };
     let ending = grpc::ending::<PaymentServiceServer<Payments>>(reporter, shutdown);
     grpc::server(Duration::from_millis(settings.grpc.timeout_ms))
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
-        .add_service(reflection)
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?)
         .add_service(PaymentServiceServer::new(payments).max_decoding_message_size(grpc::MAX_REQUEST_BYTES))
         .serve_with_incoming_shutdown(grpc::incoming(listener), ending)
         .await?;

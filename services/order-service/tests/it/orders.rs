@@ -129,3 +129,17 @@ async fn open_watches_have_a_limit() {
     let mut again = shop.client.clone();
     testkit::until("room for another", async || again.watch_order(watch()).await.ok()).await;
 }
+
+#[tokio::test]
+async fn reflection_also_answers_v1alpha() {
+    use tonic_reflection::pb::v1alpha::{
+        ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
+        server_reflection_request::MessageRequest,
+    };
+    let shop = Shop::open().await;
+    let message_request = Some(MessageRequest::ListServices(String::new()));
+    let request = tokio_stream::once(ServerReflectionRequest { host: String::new(), message_request });
+    let answers =
+        ServerReflectionClient::new(shop.channel.clone()).server_reflection_info(request).await.unwrap();
+    assert!(format!("{:?}", answers.into_inner().next().await).contains("brew.order.v1.OrderService"));
+}
