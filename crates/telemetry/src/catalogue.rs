@@ -147,6 +147,9 @@ pub const ORDER_OPEN: Metric = gauge(
     "Age of the oldest order that is neither completed nor cancelled, or 0 if there is none.",
     &[],
 );
+/// Failed span exports.
+pub const EXPORT_FAILURES: Metric =
+    counter("brew_span_export_failures_total", "Batches of spans that did not reach the collector.", &[]);
 /// Calls of the payment provider.
 pub const GATEWAY_CALLS: Metric = histogram(
     "brew_gateway_call_seconds",
@@ -223,6 +226,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         RESTORE_CHECK,
         RESTORE_FINDINGS,
         PIPELINE_STALL,
+        EXPORT_FAILURES,
     ])
 }
 

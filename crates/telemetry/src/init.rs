@@ -6,10 +6,11 @@ use opentelemetry::{
     KeyValue, global,
     trace::{TraceContextExt, TracerProvider},
 };
-use opentelemetry_otlp::SpanExporter;
+
 use opentelemetry_sdk::{
     Resource,
     propagation::TraceContextPropagator,
+    resource::EnvResourceDetector,
     trace::{self, Sampler, SdkTracerProvider},
 };
 use tracing::{Subscriber, level_filters::LevelFilter};
@@ -18,7 +19,11 @@ use tracing_subscriber::{
 };
 use uuid::Uuid;
 
-use crate::{catalogue, metrics, spans};
+use crate::{
+    catalogue,
+    export::{exporter, variable},
+    metrics, spans,
+};
 
 /// Of the semantic conventions that names and attributes follow.
 const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
@@ -166,22 +171,13 @@ fn resource(service: &'static str) -> Resource {
         KeyValue::new("service.version", crate::version()),
         KeyValue::new("service.instance.id", Uuid::new_v4().to_string()),
     ];
-    Resource::builder().with_service_name(service).with_schema_url(attributes, SCHEMA_URL).build()
-}
-
-fn exporter() -> Result<Option<SpanExporter>, Error> {
-    let names = ["OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"];
-    if !names.iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty())) {
-        return Ok(None);
-    }
-    let protocol = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"]
-        .iter()
-        .find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()));
-    match protocol.as_deref() {
-        None | Some("grpc") => Ok(Some(SpanExporter::builder().with_tonic().build()?)),
-        Some("http/protobuf") => Ok(Some(SpanExporter::builder().with_http().build()?)),
-        Some(other) => Err(Error::Protocol(other.to_owned())),
-    }
+    // Later values win.
+    Resource::builder()
+        .with_service_name(service)
+        .with_schema_url(attributes, SCHEMA_URL)
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)))
+        .build()
 }
 
 fn logs<S>() -> Box<dyn Layer<S> + Send + Sync>

@@ -3,6 +3,7 @@
 
 pub mod catalogue;
 pub mod context;
+mod export;
 mod init;
 pub mod metrics;
 pub mod rpc;

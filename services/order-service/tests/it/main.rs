@@ -9,6 +9,7 @@ mod faults;
 mod idempotency;
 mod in_process;
 mod orders;
+mod otlp;
 mod permutations;
 mod process;
 mod saga;
