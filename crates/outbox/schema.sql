@@ -170,7 +170,7 @@ declare
         when length(outbox_append.topic) not between 1 and 249 or outbox_append.topic ~ '[^a-zA-Z0-9._-]' then
             format('topic must be 1 to 249 of a-z, A-Z, 0-9, dot, underscore and hyphen, and is "%s"',
                    outbox_append.topic)
-        when jsonb_typeof(outbox_append.headers) <> 'object' then
+        when jsonb_typeof(outbox_append.headers) not in ('object', 'null') then
             format('headers must be an object, and are of type %s', jsonb_typeof(outbox_append.headers))
         when pg_column_size(outbox_append.headers) > 16384 then
             format('headers must have at most 16384 bytes, and have %s', pg_column_size(outbox_append.headers))
@@ -179,14 +179,25 @@ begin
     if wrong is not null then
         raise exception using errcode = 'check_violation', message = 'outbox_append: ' || wrong;
     end if;
+    if jsonb_typeof(outbox_append.payload) = 'string' and outbox_append.payload #>> '{}' ~ '^\s*[{[]' then
+        raise warning 'outbox_append: the payload is a string that contains JSON, so it was probably encoded twice';
+    end if;
+    perform pg_advisory_xact_lock_shared(4711003, 'outbox'::regclass::oid::int);
     perform pg_advisory_xact_lock(hashtextextended(outbox_append.aggregate_id, 1));
     perform pg_current_xact_id();
     insert into outbox (aggregate_id, topic, payload, event_type, headers)
     values (outbox_append.aggregate_id, outbox_append.topic, outbox_append.payload,
-            outbox_append.event_type, coalesce(outbox_append.headers, '{}'))
+            -- Go and several ORMs send '' and JSON null for a missing value.
+            nullif(outbox_append.event_type, ''), coalesce(nullif(outbox_append.headers, 'null'), '{}'))
     returning id into new_id;
     return new_id;
 end
+$$;
+
+-- Locks every aggregate with one lock, until the transaction ends. A plain INSERT of any size then keeps commit order.
+create function outbox_lock_all_aggregates() returns void language sql
+set search_path = public, "$user", public, pg_temp as $$
+    select pg_advisory_xact_lock(4711003, 'outbox'::regclass::oid::int)
 $$;
 
 -- Sets the outbox name that new rows carry.

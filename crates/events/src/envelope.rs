@@ -89,6 +89,16 @@ impl Envelope {
     /// # Errors
     /// An unknown type, a payload that is not of that type, or one that is about another aggregate.
     pub fn decode(&self, payload: &[u8]) -> Result<Event, DecodeError> {
+        let not_an_object = match payload.trim_ascii_start() {
+            [b'"', b'{' | b'[', ..] => {
+                Some("it is a string that contains JSON, so it was probably encoded twice")
+            }
+            [b'{', ..] => None,
+            _ => Some("it is not a JSON object"),
+        };
+        if let Some(cause) = not_an_object {
+            return Err(DecodeError::Payload(serde::de::Error::custom(cause)));
+        }
         if !Event::knows(&self.event_type) {
             return Err(DecodeError::UnknownEventType(self.event_type.clone()));
         }

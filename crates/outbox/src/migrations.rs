@@ -89,5 +89,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0016_create_replicas.up.sql"),
             include_str!("../migrations/0016_create_replicas.down.sql"),
         ),
+        Migration::new(
+            "outbox_0017_bulk_append",
+            include_str!("../migrations/0017_bulk_append.up.sql"),
+            include_str!("../migrations/0017_bulk_append.down.sql"),
+        ),
     ]
 }

@@ -13,3 +13,4 @@ mod slot;
 mod tls;
 mod upkeep;
 mod wake;
+mod writers;
