@@ -72,7 +72,7 @@ pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
 WRITERS := $(TARGET)/writers
 writers: ## Test the psql, Python and Go writers from docs/writers.md
 	@test -x $(WRITERS)/bin/python || python3 -m venv $(WRITERS)
-	@$(WRITERS)/bin/python -c 'import psycopg' 2>/dev/null || $(WRITERS)/bin/pip install --quiet 'psycopg[binary]==3.2.*'
+	@$(WRITERS)/bin/pip install --quiet 'psycopg[binary]==3.2.*' 'confluent-kafka==2.*' 'protobuf==6.*'
 	@go build -C docs/writers/go -o $(abspath $(WRITERS))/append .
 	@$(CARGO) build $(TESTED) --bins
 	@PYTHON=$(abspath $(WRITERS))/bin/python GO_WRITER=$(abspath $(WRITERS))/append \
@@ -216,6 +216,8 @@ links: $(LINTERS)/ready ## Check the links and anchors in the Markdown files
 lint-scripts: $(LINTERS)/ready ## Run shellcheck, ruff and mypy on the CI and compatibility scripts
 	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh
 	@$(LINTERS)/ruff check --no-cache compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy compat
+	@$(LINTERS)/ruff check --no-cache docs/writers/protobuf.py
+	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/writers/protobuf.py
 
 tidy: ## Check the dependencies between crates and the source file rules
 	@$(CARGO) run --quiet --package xtask -- tidy

@@ -112,6 +112,8 @@ create table outbox_control (
     paused_by  text        null,
     paused_why text        null,
     mode       text        not null default 'polling' constraint outbox_control_mode check (mode in ('polling', 'cdc')),
+    -- Whether outbox_append_bytes may be called.
+    binary_payloads boolean not null default false,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
 );
 
@@ -126,7 +128,8 @@ create table outbox_decisions (
     why          text        not null,
     detail       text        null,
     constraint outbox_decisions_action
-        check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile'))
+        check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
+                          'enable-binary'))
 );
 
 -- Dropped partitions and their row counts.
@@ -198,6 +201,39 @@ $$;
 create function outbox_lock_all_aggregates() returns void language sql
 set search_path = public, "$user", public, pg_temp as $$
     select pg_advisory_xact_lock(4711003, 'outbox'::regclass::oid::int)
+$$;
+
+-- Runs as the owner, because writers have no access to outbox_control.
+create function outbox_binary_enabled() returns boolean language sql stable security definer
+set search_path = public, pg_temp as $$
+    select binary_payloads from outbox_control
+$$;
+
+-- Appends bytes, or a tombstone if the payload is null. The row holds them as a base64 string, and the publisher decodes it.
+create function outbox_append_bytes(
+    aggregate_id text,
+    topic text,
+    payload bytea,
+    content_type text default null,
+    event_type text default null,
+    headers jsonb default '{}'
+) returns bigint language plpgsql
+set search_path = public, "$user", public, pg_temp as $$
+begin
+    if not outbox_binary_enabled() then
+        raise exception using errcode = 'object_not_in_prerequisite_state',
+            message = 'outbox_append_bytes: binary payloads and tombstones are not enabled',
+            hint = 'Upgrade every publisher, then run `brew outbox enable-binary`.';
+    end if;
+    if octet_length(payload) > 700000 then
+        raise exception using errcode = 'check_violation',
+            message = format('outbox_append_bytes: payload must have at most 700000 bytes, and has %s', octet_length(payload));
+    end if;
+    return outbox_append(
+        aggregate_id, topic, coalesce(to_jsonb(replace(encode(payload, 'base64'), chr(10), '')), 'null'), event_type,
+        coalesce(nullif(headers, 'null'), '{}')
+            || jsonb_build_object('outbox-binary-content-type', coalesce(nullif(content_type, ''), 'application/octet-stream')));
+end
 $$;
 
 -- Sets the outbox name that new rows carry.

@@ -14,7 +14,9 @@ pub const EVENT_ID: &str = "event-id";
 pub const EVENT_TYPE: &str = "event-type";
 /// The outbox row's `created_at`, in RFC 3339. The record's own timestamp is the time of publishing.
 pub const CREATED_AT: &str = "outbox-created-at";
-/// Always [`JSON`].
+/// Present on a record whose value is null. It tells a tombstone from an empty value, also on a dead letter.
+pub const TOMBSTONE: &str = "outbox-tombstone";
+/// [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
 /// W3C trace context of the span that created the event.
 pub const TRACEPARENT: &str = "traceparent";

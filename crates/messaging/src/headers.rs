@@ -10,6 +10,8 @@ const USUAL: usize = 8;
 pub struct Headers {
     list: Option<OwnedHeaders>,
     bytes: usize,
+    /// With the tombstone header, an empty value is sent as null.
+    pub(crate) is_tombstone: bool,
 }
 
 impl Headers {
@@ -21,6 +23,7 @@ impl Headers {
         Self {
             list: Some(list.insert(Header { key: name, value: Some(value) })),
             bytes: self.bytes + name.len() + value.len(),
+            is_tombstone: self.is_tombstone || name == events::header::TOMBSTONE,
         }
     }
 

@@ -365,9 +365,7 @@ fn base_record<'a>(
     position: usize,
     at_ms: i64,
 ) -> BaseRecord<'a, [u8], [u8], usize> {
-    let base = BaseRecord::with_opaque_to(record.topic, position)
-        .key(record.key)
-        .payload(record.payload)
-        .timestamp(at_ms);
-    BaseRecord { headers: std::mem::take(&mut record.headers).into_list(), ..base }
+    let base = BaseRecord::with_opaque_to(record.topic, position).key(record.key).timestamp(at_ms);
+    let payload = Some(record.payload).filter(|payload| !(payload.is_empty() && record.headers.is_tombstone));
+    BaseRecord { payload, headers: std::mem::take(&mut record.headers).into_list(), ..base }
 }

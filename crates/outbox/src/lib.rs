@@ -33,7 +33,7 @@ pub use explain::{Explanation, explain};
 pub use lane::{LANES, Sent, lane_of};
 pub use late::recall_late;
 pub use migrations::migrations;
-pub use operate::{Action, Parked, decide, parked, pause};
+pub use operate::{Action, Parked, decide, enable_binary, parked, pause};
 pub use replicas::{Replica, replicas};
 pub use republish::{Selection, republish};
 pub use session::{Pending, Session, SessionOptions};

@@ -94,5 +94,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0017_bulk_append.up.sql"),
             include_str!("../migrations/0017_bulk_append.down.sql"),
         ),
+        Migration::new(
+            "outbox_0018_binary_payloads",
+            include_str!("../migrations/0018_binary_payloads.up.sql"),
+            include_str!("../migrations/0018_binary_payloads.down.sql"),
+        ),
     ]
 }

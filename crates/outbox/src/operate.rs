@@ -174,6 +174,31 @@ pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> R
     Ok(changed)
 }
 
+/// Allows binary payloads and tombstones. Every publisher must support them first. Returns false if they were allowed.
+///
+/// # Errors
+/// The database's.
+pub async fn enable_binary(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
+    let enable = "update outbox_control set binary_payloads = true where not binary_payloads";
+    audited(client, enable, "enable-binary", decider).await
+}
+
+/// Runs `update`, and records the decision if it has changed a row.
+pub(crate) async fn audited(
+    client: &mut Client,
+    update: &str,
+    action: &str,
+    decider: Decider<'_>,
+) -> Result<bool, Error> {
+    let tx = client.transaction().await?;
+    let changed = tx.execute(update, &[]).await? > 0;
+    if changed {
+        write_down(&tx, action, None, decider).await?;
+    }
+    tx.commit().await?;
+    Ok(changed)
+}
+
 pub(crate) async fn write_down(
     tx: &Transaction<'_>,
     action: &str,

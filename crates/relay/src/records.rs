@@ -1,12 +1,17 @@
 //! An outbox row as a Kafka record.
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use events::header;
 use messaging::{Headers, Record};
 use outbox::PendingRow;
 use time::format_description::well_known::Rfc3339;
 
+/// `outbox_append_bytes` marks its rows with this key in `headers`.
+const BINARY_CONTENT_TYPE: &str = "outbox-binary-content-type";
+
 /// What identifies the event comes from the row's columns alone.
-const RESERVED: [&str; 6] = [
+const RESERVED: [&str; 7] = [
+    BINARY_CONTENT_TYPE,
     header::OUTBOX_ID,
     header::AGGREGATE_ID,
     header::OUTBOX_SOURCE,
@@ -15,8 +20,37 @@ const RESERVED: [&str; 6] = [
     header::CONTENT_TYPE,
 ];
 
-/// Key, value and headers of `row`; the payload's bytes are passed on as they are.
-pub(crate) fn record<'c>(row: &'c PendingRow<'c>) -> Record<'c> {
+/// The payload of a row from `outbox_append_bytes`.
+struct Binary<'c> {
+    content_type: &'c str,
+    /// `None` for a tombstone.
+    bytes: Option<Vec<u8>>,
+}
+
+/// Rows with their binary payloads decoded.
+pub(crate) struct Decoded<'c>(Vec<(&'c PendingRow<'c>, Option<Binary<'c>>)>);
+
+impl<'c> Decoded<'c> {
+    pub(crate) fn new(rows: &'c [PendingRow<'c>]) -> Self {
+        Self(rows.iter().map(|row| (row, binary(row))).collect())
+    }
+
+    pub(crate) fn records(&self) -> Vec<Record<'_>> {
+        self.0.iter().map(|(row, binary)| record(row, binary.as_ref())).collect()
+    }
+}
+
+/// `None` for a row that is sent as JSON.
+fn binary<'c>(row: &'c PendingRow<'c>) -> Option<Binary<'c>> {
+    let content_type = row.headers.get(BINARY_CONTENT_TYPE)?;
+    let bytes = match row.payload {
+        "null" => None,
+        text => Some(BASE64_STANDARD.decode(text.strip_prefix('"')?.strip_suffix('"')?).ok()?),
+    };
+    Some(Binary { content_type, bytes })
+}
+
+fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>) -> Record<'c> {
     let mut event_id = [0; 36];
     let event_id: &str = row.event_id.hyphenated().encode_lower(&mut event_id);
     let headers = Headers::default()
@@ -25,7 +59,12 @@ pub(crate) fn record<'c>(row: &'c PendingRow<'c>) -> Record<'c> {
         .with(header::OUTBOX_SOURCE, row.source)
         .with(header::EVENT_ID, event_id)
         .with(header::EVENT_TYPE, row.event_type)
-        .with(header::CONTENT_TYPE, header::JSON);
+        .with(header::CONTENT_TYPE, binary.map_or(header::JSON, |binary| binary.content_type));
+    let (payload, headers) = match binary.map(|binary| binary.bytes.as_deref()) {
+        None => (row.payload.as_bytes(), headers),
+        Some(Some(bytes)) => (bytes, headers),
+        Some(None) => (&[][..], headers.with(header::TOMBSTONE, "true")),
+    };
     // A writer that already sends a header of this name keeps its own value.
     let headers = match row.created_at.format(&Rfc3339) {
         Ok(created_at) if !row.headers.contains_key(header::CREATED_AT) => {
@@ -37,7 +76,7 @@ pub(crate) fn record<'c>(row: &'c PendingRow<'c>) -> Record<'c> {
     Record {
         topic: row.topic,
         key: row.aggregate_id.as_bytes(),
-        payload: row.payload.as_bytes(),
+        payload,
         headers: further.fold(headers, |headers, (name, value)| headers.with(name, value)),
     }
 }

@@ -64,6 +64,10 @@ pub(crate) enum Command {
     Pause(parked::Why),
     /// Resume publishing.
     Resume(parked::Why),
+    /// Allow binary payloads and tombstones. Upgrade every publisher first.
+    ///
+    /// A publisher of the first release, or Debezium, would send such a row as JSON.
+    EnableBinary(parked::Why),
     /// Show or set the publish mode.
     ///
     /// Publishers switch within seconds. No event is lost, and each aggregate's events stay in order.
@@ -159,6 +163,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Republish(args) => republish::run(args).await,
         Command::Pause(why) => parked::pause(true, &why).await,
         Command::Resume(why) => parked::pause(false, &why).await,
+        Command::EnableBinary(why) => parked::enable_binary(&why).await,
         Command::Mode { mode, why } => parked::mode(mode, &why).await,
         Command::Selftest(args) => selftest::run(&args).await,
     }

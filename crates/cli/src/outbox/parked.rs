@@ -167,3 +167,9 @@ pub(super) async fn mode(way: Option<Way>, why: &Why) -> anyhow::Result<ExitCode
     line(format_args!("{}{}", mode.as_str(), if changed { "" } else { " (unchanged)" }));
     Ok(ExitCode::SUCCESS)
 }
+
+pub(super) async fn enable_binary(why: &Why) -> anyhow::Result<ExitCode> {
+    let changed = ::outbox::enable_binary(&mut why.which.open().await?, why.because.decider()).await?;
+    line(if changed { "binary payloads are now enabled" } else { "binary payloads were already enabled" });
+    Ok(ExitCode::SUCCESS)
+}

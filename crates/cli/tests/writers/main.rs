@@ -102,3 +102,18 @@ async fn an_outbox_that_is_not_as_it_should_be_is_said() {
         assert!(said.contains(expected) && said.contains("the writer was not run"), "{change}: {said}");
     }
 }
+
+#[tokio::test]
+async fn python_reads_protobuf_byte_for_byte_and_a_tombstone_as_null() {
+    let (database, kafka) = (outbox().await, testkit::kafka());
+    let brew = PathBuf::from(env!("CARGO_BIN_EXE_brew"));
+    let settings = [("DATABASE_URL", database.url.as_str()), ("KAFKA_BROKERS", &kafka.brokers)];
+    let enable = ["outbox", "enable-binary", "--url", &database.url, "--why", "upgraded"];
+    assert!(testkit::run_to_end(brew.to_str().unwrap(), &enable, &[]).await.status.success());
+    let topic = testkit::topic(&kafka, None).await;
+    let _publisher =
+        testkit::Service::start(brew.with_file_name("outbox-publisher").to_str().unwrap(), &[], &settings);
+    let python = std::env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
+    let read = testkit::run_to_end(&python, &["../../docs/writers/protobuf.py", &topic], &settings).await;
+    assert!(read.status.success(), "{read:?}");
+}

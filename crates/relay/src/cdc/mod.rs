@@ -22,7 +22,7 @@ use crate::{
     gauges::StreamGauges,
     metrics::BatchMetrics,
     publish::{self, Worker, refresh_unknown_topics},
-    records::record,
+    records::Decoded,
     tracker::Tracker,
 };
 pub(crate) use handover::effective_mode;
@@ -303,13 +303,13 @@ impl Stream<'_> {
     async fn send(&mut self, flow: &mut Flow, changes: &[Change]) -> Result<(), TurnError> {
         let options = &self.setup.options;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
-        let records: Vec<_> = rows.iter().map(record).collect();
+        let decoded = Decoded::new(&rows);
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let began = SystemTime::now();
         let Flow { producer, changes: stream, .. } = flow;
         // What comes in the meantime is the next batch: the larger, the less it costs a row.
         let outcome = tokio::select! {
-            outcome = producer.send(records, deadline) => outcome,
+            outcome = producer.send(decoded.records(), deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},
         };
         refresh_unknown_topics(producer, &outcome, &mut flow.topics_refreshed_at, options.connect_timeout())

@@ -6,7 +6,7 @@ use messaging::{Producer, RefusedReason, SendOutcome};
 use outbox::{Claim, PendingRow, Session};
 use tokio::time::Instant;
 
-use crate::{Setup, Turn, TurnError, records::record};
+use crate::{Setup, Turn, TurnError, records::Decoded};
 
 /// What a worker does in this iteration.
 pub(crate) enum Choice {
@@ -32,7 +32,7 @@ pub(crate) struct Batch<'a> {
 
 impl Batch<'_> {
     pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
-        producer.send_but(self.skip, self.rows.iter().map(record).collect(), self.deadline).await
+        producer.send_but(self.skip, Decoded::new(self.rows).records(), self.deadline).await
     }
 }
 

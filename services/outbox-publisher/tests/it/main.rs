@@ -1,6 +1,7 @@
 //! The publisher as a process: its crash, several sources, its end.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
+mod binary;
 #[path = "../common/mod.rs"]
 mod common;
 mod crash_points;
