@@ -114,6 +114,8 @@ create table outbox_control (
     mode       text        not null default 'polling' constraint outbox_control_mode check (mode in ('polling', 'cdc')),
     -- Whether outbox_append_bytes may be called.
     binary_payloads boolean not null default false,
+    -- The highest id of an adopted table. No partition with rows up to it is pruned.
+    keep_through_id bigint  null,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
 );
 
@@ -129,7 +131,7 @@ create table outbox_decisions (
     detail       text        null,
     constraint outbox_decisions_action
         check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                          'enable-binary'))
+                          'enable-binary', 'prune-adopted'))
 );
 
 -- Dropped partitions and their row counts.
@@ -223,7 +225,7 @@ begin
     if not outbox_binary_enabled() then
         raise exception using errcode = 'object_not_in_prerequisite_state',
             message = 'outbox_append_bytes: binary payloads and tombstones are not enabled',
-            hint = 'Upgrade every publisher, then run `brew outbox enable-binary`.';
+            hint = 'Upgrade every publisher, then run `brewctl outbox enable-binary`.';
     end if;
     if octet_length(payload) > 700000 then
         raise exception using errcode = 'check_violation',

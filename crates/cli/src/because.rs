@@ -6,8 +6,8 @@ use outbox::Decider;
 
 #[derive(Args)]
 pub(crate) struct Because {
-    /// The reason, recorded with the decision. Required for `discard` and `skip-head`. `republish`, `release` and
-    /// `reconcile` need it unless --dry-run is set.
+    /// The reason, recorded with the decision. Required for `discard`, `skip-head` and `prune-adopted`.
+    /// `republish`, `release` and `reconcile` need it unless --dry-run is set.
     #[arg(long, default_value = "")]
     why: String,
     /// The operator's name, recorded with the decision.

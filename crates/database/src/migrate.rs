@@ -10,9 +10,10 @@ use sea_orm_migration::{
     MigrationName, MigrationTrait, SchemaManager, async_trait, migrator::MigratorTraitSelf, seaql_migrations,
 };
 
+use secrecy::ExposeSecret;
 use tokio::time::Instant;
 
-use crate::{Error, Failure, Options, failure, open};
+use crate::{ConnectionString, Error, Failure, Options, failure, open};
 
 /// One change of the schema, with its way back.
 #[derive(Debug, Clone)]
@@ -58,11 +59,13 @@ pub async fn migrate(db: &DatabaseConnection, migrations: Vec<Migration>) -> Res
     }
 }
 
-async fn migrate_once(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), DbErr> {
+async fn migrate_once(db: &DatabaseConnection, mut migrations: Vec<Migration>) -> Result<(), DbErr> {
     let tx = db.begin().await?;
     // Any number will do, as long as every migrator of this database takes the same.
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
-    if !missing(&tx, &migrations).await?.is_empty() {
+    let missing = missing(&tx, &migrations).await?;
+    migrations.retain(|migration| missing.contains(&migration.name));
+    if !migrations.is_empty() {
         tx.execute_unprepared("set local lock_timeout = '2s'").await?;
         Migrator(migrations).up(&tx, None).await?;
     }
@@ -75,8 +78,41 @@ async fn migrate_once(db: &DatabaseConnection, migrations: Vec<Migration>) -> Re
 /// As [`migrate`].
 pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result<(), Error> {
     let db = open(options, &[]).await?;
+    let url: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
+    if let Some(schema) = url.get("schema") {
+        create_schema(&db, schema, &migrations).await?;
+    }
     migrate(&db, migrations).await?;
     Ok(db.close().await?)
+}
+
+/// Creates the schema that the URL names, unless the tables already exist elsewhere. The first release ignored that
+/// parameter, and a second set of tables would hide the data in the first.
+async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
+    let name = format!("\"{}\"", schema.replace('"', "\"\""));
+    let exists = async |sql| {
+        Ok::<_, DbErr>(
+            db.query_one_raw(Statement::from_sql_and_values(
+                DbBackend::Postgres,
+                sql,
+                [name.as_str().into()],
+            ))
+            .await?
+            .is_some(),
+        )
+    };
+    let has_history = "
+        select 1 from pg_class
+         where relnamespace = to_regnamespace($1) and relname in ('seaql_migrations', 'outbox_migrations')";
+    if !exists(has_history).await? && missing(db, migrations).await?.len() < migrations.len() {
+        return Err(DbErr::Migration(format!(
+            "the tables exist outside the schema {name}; remove `schema` from `database.url`"
+        )));
+    }
+    if !exists("select 1 where to_regnamespace($1) is not null").await? {
+        db.execute_unprepared(&format!("create schema if not exists {name}")).await?;
+    }
+    Ok(())
 }
 
 /// Waits until all of `migrations` are applied, by whomever, for 5 minutes; a database that is away is waited for, too.
@@ -107,12 +143,14 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
 
 /// Those of `migrations` that are not applied.
 async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<Vec<&'static str>, DbErr> {
-    let rows = |sql| db.query_all_raw(Statement::from_string(DbBackend::Postgres, sql));
-    let there = rows("select 1 from pg_class where oid = to_regclass('seaql_migrations')").await?;
+    let rows = |sql: String| db.query_all_raw(Statement::from_string(DbBackend::Postgres, sql));
     let mut applied = HashSet::new();
-    if !there.is_empty() {
-        for row in rows("select version from seaql_migrations").await? {
-            applied.insert(row.try_get_by_index::<String>(0)?);
+    // `outbox-publisher migrate` keeps its history in the second table.
+    for table in ["seaql_migrations", "outbox_migrations"] {
+        if !rows(format!("select 1 where to_regclass('{table}') is not null")).await?.is_empty() {
+            for row in rows(format!("select version from {table}")).await? {
+                applied.insert(row.try_get_by_index::<String>(0)?);
+            }
         }
     }
     Ok(migrations.iter().map(|one| one.name).filter(|name| !applied.contains(*name)).collect())

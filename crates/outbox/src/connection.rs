@@ -1,7 +1,9 @@
 //! Connections to an outbox's database.
 
+use std::time::Duration;
+
 use postgres_native_tls::TlsStream;
-use tokio_postgres::{Client, Config, Connection, Socket};
+use tokio_postgres::{Client, Config, Connection, Socket, config::TargetSessionAttrs};
 
 use crate::{Error, SessionOptions, tls};
 
@@ -11,6 +13,24 @@ use crate::{Error, SessionOptions, tls};
 /// A URL that cannot be read, a server that is away or refuses.
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
     let (client, connection) = connection(options).await?;
+    tokio::spawn(drive(connection));
+    Ok(client)
+}
+
+/// Connects to the first server in `url` that accepts writes, for [`install`](crate::install()).
+///
+/// # Errors
+/// As [`connect`].
+pub async fn connect_to_primary(url: &str) -> Result<Client, Error> {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let connecting = connect_to(url, |config| {
+        config
+            .connect_timeout(TIMEOUT / 6)
+            .target_session_attrs(TargetSessionAttrs::ReadWrite)
+            .application_name("brew");
+    });
+    let (client, connection) =
+        tokio::time::timeout(TIMEOUT, connecting).await.map_err(|_| Error::Silent(TIMEOUT))??;
     tokio::spawn(drive(connection));
     Ok(client)
 }

@@ -5,11 +5,13 @@
 //! work, [locks shards](Session::lock_shards), [fetches](Claim::fetch) their rows and [settles](Claim::settle) them.
 //! [`migrations`] makes the tables.
 
+pub mod adopt;
 mod append;
 mod claim;
 mod compat;
 mod connection;
 mod explain;
+mod install;
 mod lane;
 mod late;
 mod migrations;
@@ -27,9 +29,10 @@ mod wake;
 pub use append::{NewEvent, append, append_all};
 pub use claim::{Blocked, Claim, PendingRow, Settlement};
 pub use compat::ClaimLimits;
-pub use connection::{connect, connect_to};
+pub use connection::{connect, connect_to, connect_to_primary};
 pub use database::Decider;
 pub use explain::{Explanation, explain};
+pub use install::{install, install_sql, missing_migrations};
 pub use lane::{LANES, Sent, lane_of};
 pub use late::recall_late;
 pub use migrations::migrations;

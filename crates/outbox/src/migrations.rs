@@ -99,5 +99,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0018_binary_payloads.up.sql"),
             include_str!("../migrations/0018_binary_payloads.down.sql"),
         ),
+        Migration::new(
+            "outbox_0019_keep_adopted_rows",
+            include_str!("../migrations/0019_keep_adopted_rows.up.sql"),
+            include_str!("../migrations/0019_keep_adopted_rows.down.sql"),
+        ),
     ]
 }

@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 /// Publishes outbox rows to Kafka, at least once and in order per aggregate. Any number of replicas can run.
 ///
 /// Environment variables such as BREW__SOURCES__ORDERS__URL override the --config file, which overrides the
-/// built-in defaults.
+/// built-in defaults. A single outbox needs only DATABASE_URL and KAFKA_BROKERS.
 #[derive(Parser)]
 #[command(version)]
 pub(crate) struct Args {
@@ -30,11 +30,7 @@ pub(crate) struct Args {
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Create or upgrade the outbox tables in every source database, for writers that do not migrate them.
-    Migrate {
-        /// The name of a new outbox. Its records carry it in the `outbox-source` header.
-        #[arg(long)]
-        name: String,
-    },
+    Migrate(outbox_publisher::MigrateOptions),
     /// Wait until the outbox migrations have been applied in every source database, then exit.
     AwaitSchema,
     /// Prepare every source database for CDC mode, then exit.

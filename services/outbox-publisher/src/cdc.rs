@@ -1,14 +1,8 @@
 //! Makes, checks and removes what the CDC mode needs in the sources' databases.
 
-use std::{io::Write, time::Duration};
-
 use outbox::{Found, PUBLICATION, SessionOptions, SlotState};
 
-use crate::{
-    Error,
-    publish::{check as check_settings, of_settings},
-    settings::Settings,
-};
+use crate::{Error, output::say, publish::check as check_settings, settings::Settings};
 
 /// Makes publication and slot in every source's database, and says what there is; with `check` it makes nothing, with
 /// `remove` it drops them.
@@ -18,15 +12,7 @@ use crate::{
 pub async fn setup_cdc(settings: Settings, check: bool, remove: bool) -> Result<(), Error> {
     check_settings(&settings)?;
     for (name, source) in &settings.sources {
-        let source = of_settings(name, source);
-        let options = SessionOptions {
-            url: source.direct_url,
-            connect_timeout: Duration::from_millis(settings.relay.connect_timeout_ms),
-            idle_in_transaction_timeout: Duration::from_millis(settings.relay.idle_in_transaction_timeout_ms),
-            keepalive: Duration::from_millis(settings.relay.keepalive_ms),
-            prepared: true,
-            pooled: false,
-        };
+        let options = settings.direct_session(source);
         one(name, &options, check, remove).await.map_err(|error| Error::Cdc(name.clone(), error))?;
     }
     Ok(())
@@ -36,12 +22,12 @@ async fn one(name: &str, options: &SessionOptions, check: bool, remove: bool) ->
     let client = outbox::connect(options).await?;
     if remove {
         let there = outbox::remove_stream(&client).await?;
-        say(&format!("{name}: {}", if there { "removed" } else { "there was nothing to remove" }));
+        say(format_args!("{name}: {}", if there { "removed" } else { "there was nothing to remove" }));
         return Ok(());
     }
     let found =
         if check { outbox::check_stream(&client).await? } else { outbox::setup_stream(&client).await? };
-    say(&format!("{name}: {}", described(&found)));
+    say(format_args!("{name}: {}", described(&found)));
     found.usable()?;
     outbox::Changes::check_connection(options).await
 }
@@ -67,9 +53,4 @@ fn described(found: &Found) -> String {
         "wal_level {}, publication {PUBLICATION} {publication}, replication slot {} {slot}",
         found.wal_level, found.slot_name
     )
-}
-
-fn say(text: &str) {
-    // A reader that has gone away changes nothing.
-    let _gone = writeln!(std::io::stdout().lock(), "{text}");
 }

@@ -4,8 +4,9 @@ pub mod settings;
 
 mod cdc;
 mod migrate;
+mod output;
 mod publish;
 
 pub use cdc::setup_cdc;
-pub use migrate::{await_schema, migrate};
+pub use migrate::{MigrateOptions, await_schema, migrate, migrate_with};
 pub use publish::{Error, Options, publish};

@@ -5,7 +5,7 @@ mod args;
 use anyhow::Context;
 use args::{Args, Command};
 use clap::Parser;
-use outbox_publisher::{Options, await_schema, migrate, publish, settings, setup_cdc};
+use outbox_publisher::{Options, await_schema, migrate_with, publish, settings, setup_cdc};
 
 // One thread: workers mostly wait, and hopping between threads costs more than a second one brings.
 #[tokio::main(flavor = "current_thread")]
@@ -21,7 +21,7 @@ async fn main() -> anyhow::Result<()> {
 
     let options = Options { exit_when_drained: args.exit_when_drained, print_records: args.print_records };
     let end = match args.command {
-        Some(Command::Migrate { name }) => migrate(settings, &name).await,
+        Some(Command::Migrate(options)) => migrate_with(settings, &options).await,
         Some(Command::SetupCdc { check, remove }) => setup_cdc(settings, check, remove).await,
         Some(Command::AwaitSchema) => await_schema(settings).await,
         Some(Command::Healthcheck) => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),

@@ -1,81 +1,160 @@
-//! Makes the outbox's tables, for services that do not do so themselves, or waits for those that do.
+//! Creates, adopts or waits for the outbox tables of every source.
 
-use database::Options;
-use futures::{FutureExt, future::select_ok};
+use std::time::Duration;
+
+use database::{ConnectionString, Migration};
+use outbox::adopt::Table;
+use secrecy::ExposeSecret;
+use tokio::time::Instant;
 
 use crate::{
     Error,
-    publish::{check, of_settings},
+    output::say,
+    publish::check,
     settings::{Settings, SourceSettings},
 };
 
-/// Brings the outbox in the database of every source to this version's schema; `name` is stored in those that are new.
+const SCHEMA_POLL: Duration = Duration::from_millis(500);
+const SCHEMA_WAIT: Duration = Duration::from_secs(300);
+
+/// The arguments of `outbox-publisher migrate`.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[non_exhaustive]
+pub struct MigrateOptions {
+    /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Take over an existing table `outbox (id, aggregate_id, topic, payload, created_at, published_at)`.
+    ///
+    /// Stop its old relay first. Writers can keep running, and wait for two seconds at most. An interrupted run can be
+    /// repeated.
+    #[arg(long)]
+    pub adopt: bool,
+    /// Also create the inbox tables, which a consumer needs.
+    #[arg(long)]
+    pub inbox: bool,
+    /// Show what would be done, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Print the migrations as one repeatable SQL script, without connecting.
+    #[arg(long, conflicts_with_all = ["adopt", "dry_run"])]
+    pub sql: bool,
+}
+
+impl MigrateOptions {
+    fn outbox_name(&self, source: &str) -> String {
+        self.name.clone().unwrap_or_else(|| source.to_lowercase().replace('_', "-"))
+    }
+
+    fn migrations(&self, source: &str) -> Vec<Migration> {
+        let mut all = outbox::migrations(&self.outbox_name(source));
+        all.extend(inbox::migrations().into_iter().filter(|_| self.inbox));
+        all
+    }
+}
+
+/// Brings the outbox of every source to this version's schema. `name` is stored in those that are new.
 ///
 /// # Errors
-/// Sources without a URL; the database's, after which nothing has changed in it; a name that is none.
+/// As [`migrate_with`].
 pub async fn migrate(settings: Settings, name: &str) -> Result<(), Error> {
+    migrate_with(settings, &MigrateOptions { name: Some(name.to_owned()), ..MigrateOptions::default() }).await
+}
+
+/// Runs `outbox-publisher migrate`.
+///
+/// # Errors
+/// Invalid settings, a table that cannot be adopted, or the database's.
+pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Result<(), Error> {
+    if options.sql {
+        let first = settings.sources.first_key_value();
+        let migrations = options.migrations(first.map_or(crate::settings::DEFAULT_SOURCE, |(name, _)| name));
+        say(outbox::install_sql(&migrations, first.and_then(|(_, source)| schema(source)).as_deref()));
+        return Ok(());
+    }
     check(&settings)?;
-    for source in settings.sources.values() {
-        // One may be a standby, or away. The first says what is wrong if none can.
-        let mut failed = None;
-        for server in options(&settings, source) {
-            match database::migrate_at(&server, outbox::migrations(name)).await {
-                Ok(()) => {
-                    failed = None;
-                    break;
-                }
-                Err(error) => failed = failed.or(Some(error)),
-            }
+    for (name, source) in &settings.sources {
+        let failed = |why: &str| {
+            database::Error::Database(sea_orm::DbErr::Migration(format!("sources.{name}: {why}")))
+        };
+        let differences = migrate_source(&settings, name, source, options)
+            .await
+            .map_err(|error| failed(&telemetry::chain(&error)))?;
+        if !differences.is_empty() {
+            return Err(failed(&format!(
+                "the table outbox cannot be adopted:\n  {}",
+                differences.join("\n  ")
+            ))
+            .into());
         }
-        failed.map_or(Ok(()), Err)?;
     }
     Ok(())
 }
 
-/// Waits until the outbox in the database of every source has this version's schema.
+/// Returns the differences that prevent an adoption.
+async fn migrate_source(
+    settings: &Settings,
+    name: &str,
+    source: &SourceSettings,
+    options: &MigrateOptions,
+) -> Result<Vec<String>, outbox::Error> {
+    let client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
+    let migrations = options.migrations(name);
+    if options.adopt {
+        let (found, verb) = match options.dry_run {
+            true => (outbox::adopt::inspect(&client).await?, "would adopt"),
+            false => (outbox::adopt::adopt(&client, &options.outbox_name(name)).await?, "adopted"),
+        };
+        match found {
+            Table::Unsuitable(differences) => return Ok(differences),
+            Table::Adoptable { rows, pending, .. } => say(format_args!(
+                "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as outbox_before_adoption"
+            )),
+            _ => say(format_args!("{name}: the outbox is already Brew's")),
+        }
+    }
+    if options.dry_run {
+        let missing = outbox::missing_migrations(&client, &migrations).await?;
+        say(format_args!("{name}: would apply {} migration(s)", missing.len()));
+    } else {
+        outbox::install(&client, &migrations, schema(source).as_deref()).await?;
+    }
+    Ok(Vec::new())
+}
+
+fn schema(source: &SourceSettings) -> Option<String> {
+    source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
+}
+
+/// Waits until the outbox of every source has this version's schema.
 ///
 /// # Errors
-/// Sources without a URL; one that has waited for too long.
+/// Invalid settings, or five minutes have passed for one source.
 pub async fn await_schema(settings: Settings) -> Result<(), Error> {
     check(&settings)?;
+    // The names of the migrations are the same for every outbox.
+    let migrations = outbox::migrations("any");
     for source in settings.sources.values() {
-        // The names of migrations are the same for every outbox.
-        let any = outbox::migrations("any");
-        let any = &any;
-        let waiting = options(&settings, source)
-            .map(|server| async move { database::await_schema(&server, any).await }.boxed());
-        // The first that has it.
-        select_ok(waiting).await?;
+        let (session, began, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
+        loop {
+            let why = match async {
+                outbox::missing_migrations(&outbox::connect(&session).await?, &migrations).await
+            }
+            .await
+            {
+                Ok(missing) if missing.is_empty() => break,
+                Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
+                Err(error) => telemetry::chain(&error),
+            };
+            if began.elapsed() > SCHEMA_WAIT {
+                return Err(database::Error::NoSchema { why, waited_s: SCHEMA_WAIT.as_secs() }.into());
+            }
+            if why != logged {
+                tracing::info!(why, "waiting for the database's schema");
+                logged = why;
+            }
+            tokio::time::sleep(SCHEMA_POLL).await;
+        }
     }
     Ok(())
-}
-
-/// For each server that the URL names.
-fn options(settings: &Settings, source: &SourceSettings) -> impl Iterator<Item = Options> {
-    // Past a pooler, which refuses what this client sets as it connects.
-    let url = of_settings("", source).direct_url;
-    let acquire_timeout_ms = settings.relay.connect_timeout_ms;
-    let urls = each_server(&url).into_iter();
-    urls.map(move |url| Options { url: url.into(), max_connections: 1, acquire_timeout_ms })
-}
-
-/// `postgres://user@one,two:5433/name` as two URLs: the pool's driver takes one server.
-fn each_server(url: &str) -> Vec<String> {
-    let authority = url.find("://").map_or(0, |scheme| scheme + 3);
-    let end = url[authority..].find(['/', '?']).map_or(url.len(), |end| authority + end);
-    let hosts = url[..end].rfind('@').map_or(authority, |at| at + 1);
-    url[hosts..end].split(',').map(|host| format!("{}{host}{}", &url[..hosts], &url[end..])).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::each_server;
-
-    #[test]
-    fn a_url_names_one_server_or_several() {
-        assert_eq!(each_server("postgres://u:p@one/d"), ["postgres://u:p@one/d"]);
-        let two = ["postgres://u:p@one:1/d?sslmode=require", "postgres://u:p@two:2/d?sslmode=require"];
-        assert_eq!(each_server("postgres://u:p@one:1,two:2/d?sslmode=require"), two);
-        assert_eq!(each_server("none"), ["none"]);
-    }
 }

@@ -26,7 +26,7 @@ pub struct Options {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is nothing to do.
-    #[error("no outbox to publish: set sources.<name>.url, for example BREW__SOURCES__ORDERS__URL")]
+    #[error("no outbox to publish: set DATABASE_URL, or sources.<name>.url as in BREW__SOURCES__ORDERS__URL")]
     NoSources,
     /// A source without a database.
     #[error("sources.{0}.url is empty")]

@@ -68,6 +68,8 @@ pub(crate) enum Command {
     ///
     /// A publisher of the first release, or Debezium, would send such a row as JSON.
     EnableBinary(parked::Why),
+    /// Let publishers prune the rows that `migrate --adopt` took over, once `upkeep.retention_hours` has passed.
+    PruneAdopted(parked::Why),
     /// Show or set the publish mode.
     ///
     /// Publishers switch within seconds. No event is lost, and each aggregate's events stay in order.
@@ -164,6 +166,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Pause(why) => parked::pause(true, &why).await,
         Command::Resume(why) => parked::pause(false, &why).await,
         Command::EnableBinary(why) => parked::enable_binary(&why).await,
+        Command::PruneAdopted(why) => parked::prune_adopted(&why).await,
         Command::Mode { mode, why } => parked::mode(mode, &why).await,
         Command::Selftest(args) => selftest::run(&args).await,
     }

@@ -173,3 +173,14 @@ pub(super) async fn enable_binary(why: &Why) -> anyhow::Result<ExitCode> {
     line(if changed { "binary payloads are now enabled" } else { "binary payloads were already enabled" });
     Ok(ExitCode::SUCCESS)
 }
+
+pub(super) async fn prune_adopted(why: &Why) -> anyhow::Result<ExitCode> {
+    why.because.must_be_told()?;
+    let changed = ::outbox::adopt::allow_pruning(&mut why.which.open().await?, why.because.decider()).await?;
+    line(if changed {
+        "adopted rows will now be pruned like any others"
+    } else {
+        "no adopted rows are being kept"
+    });
+    Ok(ExitCode::SUCCESS)
+}

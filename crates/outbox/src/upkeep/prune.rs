@@ -41,7 +41,7 @@ pub(super) async fn prune(
     for row in client.query(include_str!("../../sql/partitions.sql"), &[]).await? {
         let table: String = row.try_get(0)?;
         // Its day must have ended so long ago, too.
-        if table >= name(before.to_offset(UtcOffset::UTC).date()) {
+        if table >= name(before.to_offset(UtcOffset::UTC).date()) || has_adopted_rows(client, &table).await? {
             continue;
         }
         let Some(rows) = settled_rows(client, &table, before).await? else { continue };
@@ -54,6 +54,15 @@ pub(super) async fn prune(
         }
     }
     Ok(())
+}
+
+/// The column is read through JSON, because a publisher may run before the migration that adds it.
+async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, tokio_postgres::Error> {
+    let sql = format!(
+        "select from outbox_control c
+          where (to_jsonb(c) ->> 'keep_through_id')::bigint >= (select min(id) from {table})"
+    );
+    Ok(client.query_opt(&sql, &[]).await?.is_some())
 }
 
 fn none_is_unsettled(table: &str) -> String {

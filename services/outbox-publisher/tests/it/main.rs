@@ -1,10 +1,12 @@
 //! The publisher as a process: its crash, several sources, its end.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
+mod adopt;
 mod binary;
 #[path = "../common/mod.rs"]
 mod common;
 mod crash_points;
+mod install;
 mod lanes;
 mod others;
 mod replication_login;

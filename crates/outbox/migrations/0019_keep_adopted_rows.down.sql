@@ -1,0 +1,6 @@
+alter table outbox_control drop column keep_through_id;
+alter table outbox_decisions
+    drop constraint outbox_decisions_action,
+    add constraint outbox_decisions_action
+        check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
+                          'enable-binary')) not valid;

@@ -1,0 +1,33 @@
+    callers_path text := current_setting('search_path');
+    applied text[] := '{}';
+    history text := 'seaql_migrations';
+    record_version text;
+begin
+-- Every migrator of this database takes the same lock.
+perform pg_advisory_xact_lock(4711001);
+set local lock_timeout = '2s';
+
+if own_schema is not null then
+    if to_regnamespace(quote_ident(own_schema)) is null then
+        execute format('create schema %I', own_schema);
+    end if;
+    perform set_config('search_path', quote_ident(own_schema), true);
+end if;
+
+if has_table_privilege(to_regclass('seaql_migrations'), 'select') then
+    applied := array(select version from seaql_migrations);
+end if;
+if 'outbox_0001_create_outbox' <> all (applied) then
+    history := 'outbox_migrations';
+    if to_regclass(history) is null then
+        create table outbox_migrations (version text primary key, applied_at bigint not null);
+    end if;
+    applied := applied || array(select version from outbox_migrations);
+end if;
+record_version := format('insert into %I (version, applied_at) values ($1, extract(epoch from now()))', history);
+
+if 'outbox_0001_create_outbox' <> all (applied)
+    and to_regclass(quote_ident(current_schema) || '.outbox') is not null then
+    raise exception 'a table named outbox exists, and Brew did not create it'
+        using hint = 'Take it over with `outbox-publisher migrate --adopt`, or add ?schema=brew to the database URL.';
+end if;

@@ -1,0 +1,116 @@
+//! Takes over an existing six-column `outbox` table while its writers keep running.
+//!
+//! 1. **Prepare.** Brew's outbox is installed in the staging schema `brew_adopt`. A trigger on the old table starts
+//!    logging the ids of changed rows.
+//! 2. **Copy.** The old rows are copied in batches, then the logged rows again.
+//! 3. **Swap.** One short transaction locks the old table, copies the last logged rows, renames it to
+//!    `outbox_before_adoption` and moves the new tables into its place.
+//!
+//! Each step commits its progress, so an interrupted run can be repeated. `drop schema brew_adopt cascade` undoes
+//! everything before the swap.
+
+use tokio_postgres::Client;
+
+use crate::{Decider, Error, install::retry_on_locks, install_sql, migrations, operate::audited};
+
+const BATCH_ROWS: i64 = 20_000;
+/// The swap begins once the change log is shorter than this.
+const SWAP_BELOW_ROWS: i64 = 5_000;
+
+/// Writers wait for at most `statement_timeout`. The first lock outwaits autovacuum on tables that no writer uses yet.
+const SWAP: &str = "
+    set transaction isolation level read committed;
+    lock table brew_adopt.outbox;
+    set local lock_timeout = '500ms';
+    set local statement_timeout = '1800ms';";
+
+/// What the table named `outbox` is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Table {
+    /// Brew's own.
+    Installed,
+    /// A table that can be adopted.
+    #[non_exhaustive]
+    Adoptable {
+        /// All its rows.
+        rows: i64,
+        /// Those without `published_at`.
+        pending: i64,
+    },
+    /// Anything else, with one sentence for each difference.
+    Unsuitable(Vec<String>),
+}
+
+/// Examines the table and its rows. Changes nothing.
+///
+/// # Errors
+/// The database's.
+pub async fn inspect(client: &Client) -> Result<Table, Error> {
+    let is_ours =
+        "select from pg_constraint where conrelid = to_regclass('outbox') and conname = 'outbox_one_state'";
+    if !client.query_typed(is_ours, &[]).await?.is_empty() {
+        return Ok(Table::Installed);
+    }
+    for check in [include_str!("../sql/adopt/check_table.sql"), include_str!("../sql/adopt/check_rows.sql")] {
+        let differences = client.query_typed(check, &[]).await?;
+        if !differences.is_empty() {
+            return Ok(Table::Unsuitable(
+                differences.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?,
+            ));
+        }
+    }
+    let counts = "select count(*) as rows, count(*) - count(published_at) as pending from outbox";
+    let counts = client.query_typed_one(counts, &[]).await?;
+    Ok(Table::Adoptable { rows: counts.try_get("rows")?, pending: counts.try_get("pending")? })
+}
+
+/// Adopts the table if [`inspect`] allows it, and returns what that found. `source` names the new outbox. The table's
+/// old relay must be stopped.
+///
+/// # Errors
+/// The database's. The old table is then still in use, and the call can be repeated.
+pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
+    let found = inspect(client).await?;
+    let Table::Adoptable { rows, .. } = found else { return Ok(found) };
+
+    let number = async |sql: &str| client.query_typed_one(sql, &[]).await?.try_get::<_, i64>(0);
+    if number("select count(to_regclass('brew_adopt.progress'))").await? == 0 {
+        let install = install_sql(&migrations(source), Some("brew_adopt"));
+        let prepare = [
+            include_str!("../sql/adopt/become_owner.sql"),
+            &install,
+            include_str!("../sql/adopt/prepare.sql"),
+        ];
+        let prepare = prepare.concat();
+        retry_on_locks(|| client.batch_execute(&prepare)).await?;
+    }
+    let mut copied = 0;
+    while let batch @ 1.. = number(&format!("select brew_adopt.copy_batch({BATCH_ROWS})")).await? {
+        copied += batch;
+        tracing::info!(copied, rows, "copying the old outbox");
+    }
+    client.batch_execute("analyze brew_adopt.outbox").await?;
+
+    // The table may have been altered during the copy.
+    let found = inspect(client).await?;
+    if !matches!(found, Table::Adoptable { .. }) {
+        return Ok(found);
+    }
+    let swap = format!("{SWAP}{}", include_str!("../sql/adopt/swap.sql"));
+    retry_on_locks(|| async {
+        while number(&format!("select brew_adopt.copy_changes({BATCH_ROWS})")).await? >= SWAP_BELOW_ROWS {}
+        client.batch_execute(&swap).await
+    })
+    .await?;
+    Ok(found)
+}
+
+/// Lets partition maintenance prune the adopted rows like any others. Returns false if it already could.
+///
+/// # Errors
+/// The database's.
+pub async fn allow_pruning(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
+    let allow = "update outbox_control set keep_through_id = null where keep_through_id is not null";
+    audited(client, allow, "prune-adopted", decider).await
+}

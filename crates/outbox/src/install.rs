@@ -1,0 +1,98 @@
+//! Installs Brew's tables in a database that belongs to another application.
+//!
+//! The migrations run as one SQL script that skips those already applied. The same script works behind a pooler, and in
+//! Flyway or any other migration tool. It records its history in `outbox_migrations`, because SeaORM stops at entries
+//! in `seaql_migrations` that it does not know. An outbox whose history is already in that table keeps it there.
+
+use std::time::Duration;
+
+use database::Migration;
+use tokio::time::Instant;
+use tokio_postgres::{Client, error::SqlState};
+
+use crate::Error;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_LIMIT: Duration = Duration::from_secs(300);
+
+/// The script that applies `migrations`, all or none. It creates `schema` if one is given.
+#[must_use]
+pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
+    let step = |Migration { name, up, .. }: &Migration| {
+        format!(
+            "\nif '{name}' <> all (applied) then\nexecute {};\nexecute record_version using '{name}';\nend if;\n",
+            quoted(&format!("\n{up}"))
+        )
+    };
+    let body = format!(
+        "\ndeclare\n    own_schema text := {};\n{}{}\nperform set_config('search_path', callers_path, true);\nend\n",
+        schema.map_or("null".to_owned(), quoted),
+        include_str!("../sql/install_prelude.sql"),
+        migrations.iter().map(step).collect::<String>(),
+    );
+    format!("do {};\n", quoted(&body))
+}
+
+/// Runs [`install_sql`]. A table that is in use is waited for two seconds at a time, for up to five minutes.
+///
+/// # Errors
+/// The database's. Nothing has changed then.
+pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&str>) -> Result<(), Error> {
+    let sql = install_sql(migrations, schema);
+    retry_on_locks(|| client.batch_execute(&sql)).await
+}
+
+/// The names of those `migrations` that have not been applied.
+///
+/// # Errors
+/// The database's.
+pub async fn missing_migrations(
+    client: &Client,
+    migrations: &[Migration],
+) -> Result<Vec<&'static str>, Error> {
+    let mut applied: Vec<String> = Vec::new();
+    for table in ["outbox_migrations", "seaql_migrations"] {
+        let readable = format!("select where has_table_privilege(to_regclass('{table}'), 'select')");
+        if !client.query_typed(&readable, &[]).await?.is_empty() {
+            let versions = format!("select array(select version::text from {table})");
+            applied.extend(client.query_typed_one(&versions, &[]).await?.try_get::<_, Vec<String>>(0)?);
+        }
+    }
+    Ok(migrations
+        .iter()
+        .map(|migration| migration.name)
+        .filter(|name| !applied.iter().any(|done| done == name))
+        .collect())
+}
+
+/// Repeats `transaction` after each timeout or deadlock.
+pub(crate) async fn retry_on_locks<F>(transaction: impl Fn() -> F) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), tokio_postgres::Error>>,
+{
+    let (began, retried) = (
+        Instant::now(),
+        [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED],
+    );
+    loop {
+        match transaction().await {
+            Err(error)
+                if error.code().is_some_and(|code| retried.contains(code))
+                    && began.elapsed() < RETRY_LIMIT =>
+            {
+                tracing::info!("the migration could not lock a table that is in use; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            ended => return Ok(ended?),
+        }
+    }
+}
+
+/// A dollar-quoted literal, with a tag that `text` does not contain.
+fn quoted(text: &str) -> String {
+    let mut tag = "$brew".to_owned();
+    while text.contains(&tag) {
+        tag.push('_');
+    }
+    format!("{tag}${text}{tag}$")
+}

@@ -1,0 +1,152 @@
+//! `migrate --adopt`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::future::join_all;
+use testkit::{Service, TestDatabase, history, until};
+use tokio_util::sync::CancellationToken;
+
+use crate::{PROGRAM, install::run};
+
+const OLD_TABLE: &str = "
+    create table outbox (
+        id bigserial primary key, aggregate_id text not null, topic varchar(255) not null, payload jsonb not null,
+        created_at timestamptz not null default now(), published_at timestamptz);
+    create index outbox_pending on outbox (id) where published_at is null;";
+
+async fn old_outbox(sql: &str) -> TestDatabase {
+    let database = testkit::database(Vec::new()).await;
+    database.client().await.batch_execute(&format!("{OLD_TABLE}{sql}")).await.unwrap();
+    database
+}
+
+/// Inserts with one prepared statement until `stop`, and returns the ids. A wait of two seconds fails the write.
+async fn write(
+    database: &TestDatabase,
+    role: &str,
+    aggregate: &str,
+    topic: &str,
+    stop: &CancellationToken,
+) -> Vec<i64> {
+    let client = database.client().await;
+    client.batch_execute(&format!("set role {role}; set lock_timeout = '2s'")).await.unwrap();
+    let insert = "insert into outbox (aggregate_id, topic, payload) values ($1, $2, '{}') returning id";
+    let insert = client.prepare(insert).await.unwrap();
+    let (mut ids, mut pace) = (Vec::new(), tokio::time::interval(Duration::from_millis(10)));
+    while stop.run_until_cancelled(pace.tick()).await.is_some() {
+        ids.push(client.query_one(&insert, &[&aggregate, &topic]).await.unwrap().get(0));
+    }
+    assert!(ids.is_sorted());
+    ids
+}
+
+#[tokio::test]
+async fn a_million_rows_are_adopted_under_writes_and_after_an_interruption() {
+    let (topic, role) =
+        (testkit::topic(&testkit::kafka(), None).await, format!("writer_{}", fastrand::u64(..)));
+    let database = old_outbox(&format!(
+        "insert into outbox (aggregate_id, topic, payload, created_at, published_at)
+         select 'a' || n % 7, '{topic}', to_jsonb(n), now() - (1000000 - n) * interval '1 minute',
+                case when n % 1000 > 0 then now() end
+           from generate_series(1, 1000000) n;
+         create role {role};
+         grant insert, select (id) on outbox to {role};
+         grant usage on outbox_id_seq to {role}"
+    ))
+    .await;
+    let (client, stop) = (database.client().await, CancellationToken::new());
+    let adopt = async {
+        let interrupted =
+            Service::start(PROGRAM, &["migrate", "--adopt"], &[("DATABASE_URL", &database.url)]);
+        until("a copied batch", async || {
+            client.query_one("select from brew_adopt.outbox limit 1", &[]).await.ok()
+        })
+        .await;
+        drop(interrupted);
+        // These rows have been copied already.
+        let changes =
+            "update outbox set published_at = now() where id = 1000; delete from outbox where id = 2000";
+        client.batch_execute(changes).await.unwrap();
+        run(&database.url, "migrate --adopt").await.unwrap();
+        let new_rows = "
+            select count(distinct aggregate_id) from outbox where id > (select max(id) from outbox_before_adoption)";
+        until("writes to the new table", async || (database.number(new_rows).await == 3).then_some(())).await;
+        stop.cancel();
+    };
+    let writers =
+        join_all(["a0", "a1", "a2"].map(|aggregate| write(&database, &role, aggregate, &topic, &stop)));
+    let (written, ()) = tokio::join!(writers, adopt);
+
+    let checksum = async |table| {
+        database
+            .number(&format!(
+                "select sum(hashtext((id, aggregate_id, topic, payload, created_at, published_at)::text))
+               from {table} where id <= (select max(id) from outbox_before_adoption)"
+            ))
+            .await
+    };
+    assert_eq!(checksum("outbox").await, checksum("outbox_before_adoption").await);
+    let appended = database.number(&format!("select outbox_append('a0', '{topic}', '{{}}')")).await;
+    assert!(run(&database.url, "migrate --adopt").await.unwrap().contains("already"));
+    run(&database.url, "--exit-when-drained").await.unwrap();
+
+    let expected: BTreeSet<i64> =
+        (3000..=1_000_000).step_by(1000).chain(written.concat()).chain([appended]).collect();
+    let history = history(&testkit::read(&topic).await);
+    assert_eq!(history.ids.symmetric_difference(&expected).count(), 0);
+    assert_eq!((history.out_of_order().len(), history.repeats), (0, 0));
+}
+
+#[tokio::test]
+async fn a_dry_run_and_any_other_shape_change_nothing() {
+    for (change, difference) in [
+        ("alter table outbox add tenant text", "column tenant is not one of the six"),
+        ("alter table outbox drop topic", "column topic is missing"),
+        ("alter table outbox alter payload type text", "column payload is text instead of jsonb"),
+        ("alter table outbox drop constraint outbox_pkey", "the primary key is not id"),
+        ("create view late as table outbox", "view late depends on it"),
+        ("create table sent (id bigint references outbox)", "sent_id_fkey"),
+        ("create table outbox_control ()", "already has outbox_control"),
+        ("insert into outbox values (7, 'a', 't', '1', 'infinity')", "row 7 has a created_at"),
+        ("create publication dbz for all tables", "publication dbz"),
+        ("alter sequence outbox_id_seq increment 50", "increments by 50"),
+        ("create function outbox_append(text) returns int return 1", "function outbox_append(text)"),
+        ("drop table outbox", "there is no table"),
+    ] {
+        let database = old_outbox("").await;
+        assert!(
+            run(&database.url, "migrate --adopt --dry-run").await.unwrap().contains("would adopt 0 rows")
+        );
+        database.client().await.batch_execute(change).await.unwrap();
+        let error = run(&database.url, "migrate --adopt").await.unwrap_err();
+        assert!(error.contains(difference), "{change}: {error}");
+        assert_eq!(database.number("select count(*) from pg_class where relname = 'outbox_shard'").await, 0);
+    }
+}
+
+#[tokio::test]
+async fn an_owner_adopts_its_table_and_the_history_is_pruned_only_on_request() {
+    let database =
+        old_outbox("insert into outbox values (1, 'a', 't', '1', '2020-01-01', '2020-01-01')").await;
+    let (mut client, owner) = (database.client().await, database.url.rsplit('/').next().unwrap());
+    let own = format!(
+        "create role {owner} login password 'p';
+         alter database {owner} owner to {owner};
+         alter table outbox owner to {owner}"
+    );
+    client.batch_execute(&own).await.unwrap();
+    run(&format!("{}?user={owner}&password=p", database.url), "migrate --adopt").await.unwrap();
+
+    let timeout = Duration::from_secs(10);
+    let upkeep = outbox::Upkeep {
+        days_ahead: 2,
+        retention: Some(Duration::ZERO),
+        lock_timeout: timeout,
+        statement_timeout: timeout,
+    };
+    assert_eq!(outbox::keep(&mut client, upkeep).await.unwrap().pruned, []);
+    outbox::adopt::allow_pruning(&mut client, outbox::Decider { who: "a test", why: "archived" })
+        .await
+        .unwrap();
+    assert_eq!(outbox::keep(&mut client, upkeep).await.unwrap().pruned[0].1, 1);
+}
