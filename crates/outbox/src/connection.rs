@@ -79,7 +79,10 @@ pub async fn connect_to(
 ///
 /// Postgres records where each setting came from. Brew sends its `application_name` in the startup packet. A pooler
 /// opens the server connection itself, so it has to drop that name or apply it with `SET`.
-async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
+///
+/// # Errors
+/// The database's.
+pub async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
     let sql =
         "select source = 'client' and setting like 'brew%' from pg_settings where name = 'application_name'";
     client.query_typed_one(sql, &[]).await?.try_get(0)

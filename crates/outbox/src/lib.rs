@@ -29,7 +29,7 @@ mod wake;
 pub use append::{NewEvent, append, append_all};
 pub use claim::{Blocked, Claim, PendingRow, Settlement};
 pub use compat::ClaimLimits;
-pub use connection::{connect, connect_to, connect_to_primary};
+pub use connection::{connect, connect_to, connect_to_primary, is_direct};
 pub use database::Decider;
 pub use explain::{Explanation, explain};
 pub use install::{install, install_sql, missing_migrations};

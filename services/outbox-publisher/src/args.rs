@@ -31,6 +31,18 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Create or upgrade the outbox tables in every source database, for writers that do not migrate them.
     Migrate(outbox_publisher::MigrateOptions),
+    /// Check the settings, connections, schema, privileges, pooler, topics, ACLs and CDC setup.
+    ///
+    /// Prints each problem with its fix, and then exits with 1. It writes no record, so a missing Write permission on a
+    /// visible topic shows only after a publisher has tried it.
+    Doctor {
+        /// Also check this topic, beside those of recent rows. Can be repeated.
+        #[arg(long)]
+        topic: Vec<String>,
+        /// Print JSON, for scripts.
+        #[arg(long)]
+        json: bool,
+    },
     /// Wait until the outbox migrations have been applied in every source database, then exit.
     AwaitSchema,
     /// Prepare every source database for CDC mode, then exit.

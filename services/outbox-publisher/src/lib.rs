@@ -3,10 +3,12 @@
 pub mod settings;
 
 mod cdc;
+mod doctor;
 mod migrate;
 mod output;
 mod publish;
 
 pub use cdc::setup_cdc;
+pub use doctor::doctor;
 pub use migrate::{MigrateOptions, await_schema, migrate, migrate_with};
 pub use publish::{Error, Options, publish};

@@ -5,12 +5,18 @@ mod args;
 use anyhow::Context;
 use args::{Args, Command};
 use clap::Parser;
-use outbox_publisher::{Options, await_schema, migrate_with, publish, settings, setup_cdc};
+use outbox_publisher::{Options, await_schema, doctor, migrate_with, publish, settings, setup_cdc};
 
 // One thread: workers mostly wait, and hopping between threads costs more than a second one brings.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
+    // The doctor reports invalid settings itself.
+    if let Some(Command::Doctor { topic, json }) = &args.command {
+        let problems = doctor(args.config.as_deref(), topic, *json).await;
+        anyhow::ensure!(problems == 0, "{problems} problem(s) found");
+        return Ok(());
+    }
     let mut settings = settings::load(args.config.as_deref())?;
     settings.relay.batch_size = args.batch_size.unwrap_or(settings.relay.batch_size);
     let telemetry = telemetry::init("outbox-publisher")?;
@@ -25,6 +31,7 @@ async fn main() -> anyhow::Result<()> {
         Some(Command::SetupCdc { check, remove }) => setup_cdc(settings, check, remove).await,
         Some(Command::AwaitSchema) => await_schema(settings).await,
         Some(Command::Healthcheck) => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
+        Some(Command::Doctor { .. }) => Ok(()),
         None => publish(settings, options, shutdown).await,
     };
 

@@ -6,6 +6,7 @@ mod binary;
 #[path = "../common/mod.rs"]
 mod common;
 mod crash_points;
+mod doctor;
 mod install;
 mod lanes;
 mod others;

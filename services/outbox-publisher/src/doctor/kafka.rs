@@ -1,0 +1,58 @@
+//! The doctor's checks of the brokers and the topics.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use events::topic;
+use messaging::admin;
+
+use super::{Level::Problem, Report};
+use crate::settings::Settings;
+
+pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report: &mut Report) {
+    let (kafka, timeout) = (&settings.kafka, Duration::from_millis(settings.relay.connect_timeout_ms));
+    let existing = match admin::topics(kafka, timeout).await {
+        Ok(existing) => existing,
+        Err(error) => {
+            return report.add(Problem, error, "check KAFKA_BROKERS or `kafka.brokers`, and `kafka.client`");
+        }
+    };
+    report.ok(format_args!("connected to {}", kafka.brokers));
+    for name in topics {
+        let outbox = name.strip_prefix(&topic::progress(""));
+        let expected = outbox
+            .map(|_| topic::PROGRESS_PARTITIONS)
+            .or(topic::ALL.contains(&name.as_str()).then_some(kafka.partitions));
+        match (existing.get(name), expected) {
+            (Some(found), Some(expected)) if *found != expected => report.add(
+                Problem,
+                format_args!("topic {name} has {found} partitions instead of {expected}"),
+                "correct `kafka.partitions`, or create the topic again",
+            ),
+            // This asks the partitions' leaders, at the addresses that they advertise.
+            (Some(_), _) => match admin::offsets(kafka, name, timeout).await {
+                Ok(_) => report.ok(format_args!("topic {name} exists")),
+                Err(error) => report.add(
+                    Problem,
+                    format_args!("topic {name}: {}", telemetry::chain(&error)),
+                    "check the partitions' leaders and the brokers' advertised.listeners",
+                ),
+            },
+            _ if !topic::is_name(name) => {
+                report.add(Problem, format_args!("{name:?} is not a valid topic name"), "correct the writer")
+            }
+            _ if admin::is_denied(kafka, name, timeout).await.unwrap_or(false) => report.add(
+                Problem,
+                format_args!("not authorized for topic {name}"),
+                "grant this login Write on the topic",
+            ),
+            _ => {
+                let option = outbox.map_or(format!("--topic {name}"), |outbox| format!("--outbox {outbox}"));
+                report.add(
+                    Problem,
+                    format_args!("topic {name} does not exist"),
+                    format_args!("brewctl topics {option}"),
+                );
+            }
+        }
+    }
+}

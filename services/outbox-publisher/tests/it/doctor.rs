@@ -1,0 +1,65 @@
+//! `doctor` names each problem, and its fix removes it.
+
+use testkit::{Service, asked, run_to_end, until};
+
+use crate::{PROGRAM, install::run};
+
+async fn first_fix(url: &str) -> String {
+    let output = run(url, "doctor").await.unwrap_err();
+    output.lines().find_map(|line| line.trim().strip_prefix("fix: ")).unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn following_the_fixes_leads_to_a_clean_report() {
+    let database = testkit::database(Vec::new()).await;
+    let (client, name) = (database.client().await, database.url.rsplit('/').next().unwrap());
+    let url = format!("{}?user={name}&password=p", database.url);
+    assert!(first_fix("mysql://127.0.0.1").await.contains("settings"));
+    assert!(first_fix(&url).await.contains("login"));
+    client.batch_execute(&format!("create role {name} login password 'p'")).await.unwrap();
+    assert_eq!(first_fix(&url).await, "outbox-publisher migrate");
+    run(&database.url, "migrate").await.unwrap();
+    client.batch_execute(&first_fix(&url).await).await.unwrap();
+    assert!(first_fix(&url).await.contains("upkeep.enabled"));
+    client
+        .batch_execute(&format!(
+            "alter table outbox owner to {name}; select outbox_append('a', '{name}', '1')"
+        ))
+        .await
+        .unwrap();
+    assert_eq!(first_fix(&url).await, format!("brewctl topics --topic {name}"));
+    testkit::make_topic(&testkit::kafka(), name).await;
+    run(&url, "doctor --json").await.unwrap();
+    run(&url, "--exit-when-drained").await.unwrap();
+    assert_eq!(testkit::read(name).await.len(), 1);
+
+    client.batch_execute("update outbox_control set mode = 'cdc'").await.unwrap();
+    assert!(first_fix(&url).await.contains("REPLICATION"));
+}
+
+#[tokio::test]
+async fn the_doctor_and_readyz_name_a_wrong_password_and_a_missing_acl() {
+    let broker = testkit::Broker::start().await;
+    let topic = testkit::topic(&broker.options(), None).await;
+    let (_second, address) = broker.without_acls().await;
+    let database = crate::filled("shop", &topic, 1).await;
+    for (password, cause) in
+        [("byron", ["SASL", "authentication failed"]), ("lovelace", ["not authorized", &topic])]
+    {
+        let admin = testkit::free_address();
+        let settings = [
+            ("DATABASE_URL", database.url.as_str()),
+            ("KAFKA_BROKERS", &address),
+            ("BREW__ADMIN__ADDRESS", &admin),
+            ("BREW__KAFKA__CLIENT__SECURITY_PROTOCOL", "SASL_PLAINTEXT"),
+            ("BREW__KAFKA__CLIENT__SASL_MECHANISM", "PLAIN"),
+            ("BREW__KAFKA__CLIENT__SASL_USERNAME", "ada"),
+            ("BREW__KAFKA__CLIENT__SASL_PASSWORD", password),
+        ];
+        let names_cause = |text: &String| cause.iter().all(|part| text.contains(part));
+        let report = String::from_utf8(run_to_end(PROGRAM, &["doctor"], &settings).await.stdout).unwrap();
+        assert!(names_cause(&report) && !report.contains(password), "{report}");
+        let _publisher = Service::start(PROGRAM, &[], &settings);
+        until(cause[0], async || asked(&admin, "/readyz").await.filter(names_cause)).await;
+    }
+}
