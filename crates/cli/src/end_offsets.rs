@@ -1,30 +1,38 @@
 //! How far the topics have come.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use serde_json::json;
 
 use crate::{
     lab,
-    local::{Profile, State},
     output::{align_numbers, line, table},
+    target::Target,
 };
+
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    profile: Profile,
+    target: Target,
+    /// Show this topic instead of the shop's. Can be repeated.
+    #[arg(long)]
+    topic: Vec<String>,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let state = State::running(&args.profile)?;
+    let (kafka, mut topics) = (args.target.kafka(args.topic.is_empty())?, args.topic);
+    if topics.is_empty() {
+        topics.extend(lab::topic_specs().into_iter().map(|spec| spec.name));
+    }
     let mut ends = Vec::new();
-    for spec in lab::topic_specs() {
-        let partitions = lab::end_offsets(&state, &spec.name).await?;
-        ends.push((spec.name, partitions));
+    for topic in topics {
+        let ranges = messaging::admin::offsets(&kafka, &topic, TIMEOUT).await?;
+        ends.push((topic, ranges.into_iter().map(|range| range.end).collect::<Vec<_>>()));
     }
     if args.json {
         let all: Vec<_> =

@@ -20,6 +20,7 @@ mod reconcile;
 mod resources;
 mod shop;
 mod stock;
+mod target;
 mod topics;
 mod trace;
 mod verify;

@@ -6,8 +6,9 @@ use messaging::Error;
 use tokio::time::Instant;
 
 use crate::{
-    lab,
+    lab::{self, TopicNames},
     output::{line, note},
+    target::Target,
 };
 
 /// Between two tries while the broker is away.
@@ -15,13 +16,25 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Kafka bootstrap servers, as a comma-separated list of host:port.
+    /// Kafka bootstrap servers, as a comma-separated list of host:port. --config takes precedence.
     #[arg(long, env = "KAFKA_BROKERS", default_value = "127.0.0.1:9092")]
+    #[arg(value_parser = messaging::parse_brokers)]
     brokers: String,
-    /// Partitions per topic. Must match `kafka.partitions` in the services and publishers.
-    #[arg(long, env = "BREW__KAFKA__PARTITIONS", default_value_t = 6)]
+    #[command(flatten)]
+    target: Target,
+    /// Create this topic instead of the shop's. Can be repeated.
+    #[arg(long, value_parser = topic_name)]
+    topic: Vec<String>,
+    /// Also create this consumer's dead letter topic for each --topic. Can be repeated.
+    #[arg(long, requires = "topic", value_parser = topic_name)]
+    consumer: Vec<String>,
+    /// Create the progress topic that exactly-once delivery needs for the outbox of this name. Can be repeated.
+    #[arg(long, value_parser = topic_name)]
+    outbox: Vec<String>,
+    /// Partitions per topic, 6 by default. Must match `kafka.partitions` in the services and publishers.
+    #[arg(long, env = "BREW__KAFKA__PARTITIONS")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    partitions: u16,
+    partitions: Option<u16>,
     /// Replication factor, at most the number of brokers. min.insync.replicas is set to one less, but at least 1.
     /// The default is the number of brokers, up to 3.
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=10))]
@@ -31,12 +44,39 @@ pub(crate) struct Args {
     wait: Duration,
 }
 
+fn topic_name(name: &str) -> Result<String, &'static str> {
+    events::topic::is_name(name)
+        .then(|| name.to_owned())
+        .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
+}
+
 /// Exit codes: 0 all are there as they should be; else 1: the broker is away or refuses, or a topic has another number
 /// of partitions, which is not changed (docs/runbook.md says how).
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let kafka = if args.target.config.is_some() {
+        args.target.kafka(false)?
+    } else {
+        lab::kafka_options(&args.brokers)
+    };
+    let [events, consumers, outboxes] = [&args.topic, &args.consumer, &args.outbox]
+        .map(|names| names.iter().map(String::as_str).collect::<Vec<_>>());
+    let pairs: Vec<_> =
+        events.iter().flat_map(|topic| consumers.iter().map(|consumer| (*topic, *consumer))).collect();
+    let names = if events.is_empty() && outboxes.is_empty() {
+        TopicNames::SHOP
+    } else {
+        TopicNames { events: &events, consumers: &pairs, outboxes: &outboxes }
+    };
     let deadline = Instant::now() + args.wait;
     loop {
-        match lab::make_topics(&args.brokers, args.partitions.into(), args.replication).await {
+        match lab::make_topics(
+            &kafka,
+            &names,
+            args.partitions.map_or(kafka.partitions, usize::from),
+            args.replication,
+        )
+        .await
+        {
             Ok(lines) => {
                 lines.into_iter().for_each(line);
                 return Ok(ExitCode::SUCCESS);

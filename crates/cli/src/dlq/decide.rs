@@ -6,14 +6,14 @@ use anyhow::{Context, bail};
 use clap::Args;
 use events::Envelope;
 use inbox::{Action, LetterAt};
-use messaging::{KafkaOptions, Letter};
+use messaging::Letter;
 
 use crate::{
     because::Because,
     output::{line, note},
 };
 
-use super::{TIMEOUT, Tray, Which, kafka, spot};
+use super::{TIMEOUT, Tray, Which, spot};
 
 /// So many are sent before they are written down. A crash in between sends them again.
 const CHUNK: usize = 500;
@@ -73,7 +73,7 @@ impl Decision {
             let event = event(letter).filter(|event| !tray.others.contains(&event.event_id));
             let (origin, first_place) = (&letter.origin, &letter.first_place);
             let letter = LetterAt { place: &place, origin, first_place, event: event.as_ref() };
-            inbox::decide(&mut tray.client, tray.consumer, action, letter, self.because.decider())
+            inbox::decide(&mut tray.client, &tray.consumer, action, letter, self.because.decider())
                 .await
                 .context("failed to record the decision")?;
         }
@@ -87,13 +87,12 @@ fn event(letter: &Letter) -> Option<Envelope> {
 }
 
 pub(super) async fn redrive(decision: Decision) -> anyhow::Result<ExitCode> {
-    let kafka = kafka(&decision.which.profile)?;
     for mut one in decision.open().await? {
         let letters = std::mem::take(&mut one.letters);
         let letters: Vec<&Letter> = letters.iter().collect();
         for chunk in letters.chunks(CHUNK) {
             if !decision.dry_run {
-                send(&kafka, &decision, &mut one, chunk).await?;
+                send(&decision, &mut one, chunk).await?;
             }
             tell(&decision, "redrive", &one.topic, chunk);
         }
@@ -102,13 +101,8 @@ pub(super) async fn redrive(decision: Decision) -> anyhow::Result<ExitCode> {
 }
 
 /// Puts the records of `letters` back, and writes down which of them the broker has.
-async fn send(
-    kafka: &KafkaOptions,
-    decision: &Decision,
-    tray: &mut Tray,
-    letters: &[&Letter],
-) -> anyhow::Result<()> {
-    let outcome = messaging::redrive(kafka, letters, TIMEOUT).await?;
+async fn send(decision: &Decision, tray: &mut Tray, letters: &[&Letter]) -> anyhow::Result<()> {
+    let outcome = messaging::redrive(&tray.kafka, letters, TIMEOUT).await?;
     let sent = letters.iter().zip(&outcome.acks).filter(|(_, ack)| ack.is_some());
     let sent: Vec<&Letter> = sent.map(|(letter, _)| *letter).collect();
     decision.write_down(tray, Action::Redrive, &sent).await?;

@@ -9,11 +9,11 @@ use messaging::{Letter, read_all};
 use serde_json::json;
 
 use crate::{
-    local::Profile,
     output::{line, note, table},
+    target::Target,
 };
 
-use super::{TIMEOUT, Tray, Which, kafka, spot};
+use super::{TIMEOUT, Tray, Which, spot};
 
 pub(super) async fn list(which: &Which, json: bool) -> anyhow::Result<ExitCode> {
     let trays = which.open().await?;
@@ -88,8 +88,13 @@ fn as_json(one: &Tray, letter: &Letter) -> serde_json::Value {
     })
 }
 
-pub(super) async fn show(profile: &Profile, topic: &str, at: &str, json: bool) -> anyhow::Result<ExitCode> {
-    let records = read_all(&kafka(profile)?, topic, TIMEOUT).await?;
+pub(super) async fn show(target: &Target, topic: &str, at: &str, json: bool) -> anyhow::Result<ExitCode> {
+    let records = read_all(
+        &target.kafka(events::topic::ALL.iter().any(|shop| topic.starts_with(shop)))?,
+        topic,
+        TIMEOUT,
+    )
+    .await?;
     let found = records.into_iter().find(|record| spot(&record.place()) == at);
     let found = found.with_context(|| format!("no record at position {at} (partition:offset) in {topic}"))?;
     let letter = Letter::read(found).with_context(|| format!("{topic} {at} is not a Brew dead letter"))?;

@@ -15,15 +15,16 @@ use clap::{Args, Subcommand};
 use events::{EventId, Place, topic};
 use inbox::{decided, waiting};
 use messaging::{KafkaOptions, Letter, dead_letters};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, error::SqlState};
 
 use crate::{
     lab,
-    local::{Profile, State},
+    target::{Database, Databases, Target},
 };
 
 /// For reading a dead letter topic whole.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -38,7 +39,7 @@ pub(crate) enum Command {
     /// Show a dead letter's reason, headers and payload.
     Show {
         #[command(flatten)]
-        profile: Profile,
+        target: Target,
         /// The dead letter topic.
         topic: String,
         /// The position in that topic (partition:offset), as shown by `list`.
@@ -61,21 +62,28 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct Which {
     #[command(flatten)]
-    profile: Profile,
+    target: Target,
     /// Select only this consumer, for example inventory-service.
     #[arg(long)]
     of: Option<String>,
     /// Select only this dead letter topic, for example brew.orders.v1.inventory-service.dlq.
     #[arg(long)]
     topic: Option<String>,
+    /// URL of the consumer's database, which holds its inbox.
+    #[arg(long, env = "BREW_INBOX_URL", hide_env_values = true)]
+    url: Option<String>,
+    /// The source in --config whose database holds the inbox.
+    #[arg(long, requires = "config", conflicts_with = "url")]
+    source: Option<String>,
 }
 
 /// A dead letter topic, its consumer's database, and what there is in both.
 struct Tray {
     topic: String,
     /// The topic that the dead letters came from.
-    events: &'static str,
-    consumer: &'static str,
+    events: String,
+    consumer: String,
+    kafka: KafkaOptions,
     client: Client,
     letters: Vec<Letter>,
     /// Events of letters that a decision is not about.
@@ -84,43 +92,103 @@ struct Tray {
     waiting: BTreeMap<String, i64>,
 }
 
-fn kafka(profile: &Profile) -> anyhow::Result<KafkaOptions> {
-    Ok(lab::kafka_options(State::running(profile)?.brokers()?))
-}
+/// The consumers that use an inbox. The recursion reads one index entry for each.
+const CONSUMERS: &str = "
+    with recursive known (consumer) as (
+        select min(consumer) from processed_outbox_ids
+         union all
+        select (select min(p.consumer) from processed_outbox_ids p where p.consumer > known.consumer)
+          from known where consumer is not null)
+    select array(select consumer from known where consumer is not null union select consumer from dead_letter_waits)";
 
 impl Which {
-    /// The dead letter topics that are asked for, read whole.
+    /// Reads the selected dead letter topics whole.
     async fn open(&self) -> anyhow::Result<Vec<Tray>> {
-        let state = State::running(&self.profile)?;
-        let kafka = kafka(&self.profile)?;
-        let mut trays = Vec::new();
-        for (events, consumer) in lab::CONSUMERS {
-            let topic = topic::dead_letter(events, consumer);
-            let asked = self.of.as_deref().is_none_or(|of| of == consumer)
-                && self.topic.as_deref().is_none_or(|asked| asked == topic);
-            if !asked {
-                continue;
+        let databases = match (&self.url, &self.source) {
+            (Some(url), _) => Databases::Own(vec![Database::at(url).context("--url")?]),
+            (None, Some(source)) => {
+                Databases::Own(vec![self.target.databases().await?.select(Some(source), "--source")?])
             }
-            let client = lab::open(&state, database(consumer)?).await?;
-            let settled = decided(&client, &topic).await.context("failed to read decisions")?;
-            let letters = dead_letters(&kafka, &topic, &settled, TIMEOUT).await?;
-            let waiting = waiting(&client, consumer, events).await?.into_iter().collect();
-            trays.push(Tray { topic, events, consumer, client, letters, others: BTreeSet::new(), waiting });
+            (None, None) => self.target.databases().await?,
+        };
+        let is_shop = matches!(databases, Databases::Shop(_));
+        let (databases, kafka) = (databases.all(), self.target.kafka(is_shop)?);
+        let topics = messaging::admin::topics(&kafka, CONNECT_TIMEOUT).await?;
+        let mut trays = Vec::new();
+        for database in &databases {
+            let mut consumers = if is_shop {
+                vec![database.name.clone()]
+            } else {
+                self.consumers(database, databases.len() == 1).await?
+            };
+            consumers.retain(|consumer| self.of.as_ref().is_none_or(|of| of == consumer));
+            for consumer in consumers {
+                for topic in
+                    topics.keys().filter(|topic| self.topic.as_ref().is_none_or(|asked| asked == *topic))
+                {
+                    let Some(events) = topic.strip_suffix(&topic::dead_letter("", &consumer)) else {
+                        continue;
+                    };
+                    if !is_shop || lab::CONSUMERS.contains(&(events, &consumer)) {
+                        trays.push(Tray::read(database, &kafka, events, &consumer).await?);
+                    }
+                }
+            }
         }
         if trays.is_empty() {
-            let known = lab::CONSUMERS.map(|(events, consumer)| topic::dead_letter(events, consumer));
-            bail!("no dead letter topic matches; the topics are {}", known.join(", "));
+            let known: Vec<String> = topics.into_keys().filter(|topic| topic.ends_with(".dlq")).collect();
+            bail!("no dead letter topic matches (see --of and --topic); the topics are {}", known.join(", "));
         }
+        // The shop's topics keep their released order.
+        trays.sort_by_key(|tray| {
+            lab::CONSUMERS.iter().position(|known| *known == (&tray.events, &tray.consumer))
+        });
         Ok(trays)
+    }
+
+    /// A consumer that has applied nothing yet is missing from its inbox. The options can name it, if the database is
+    /// the only one.
+    async fn consumers(&self, database: &Database, is_only: bool) -> anyhow::Result<Vec<String>> {
+        let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) && !is_only => {
+                return Ok(Vec::new());
+            }
+            found => {
+                found.with_context(|| format!("cannot read the inbox in {}", database.name))?.try_get(0)?
+            }
+        };
+        let in_topic =
+            || self.topic.as_ref()?.strip_suffix(".dlq")?.rsplit('.').next().filter(|_| known.is_empty());
+        let named = self
+            .of
+            .as_deref()
+            .or_else(in_topic)
+            .map(str::to_owned)
+            .filter(|named| is_only && !known.contains(named));
+        known.extend(named);
+        Ok(known)
     }
 }
 
-fn database(consumer: &str) -> anyhow::Result<&'static str> {
-    match consumer {
-        "order-service" => Ok(lab::ORDERS),
-        "inventory-service" => Ok(lab::INVENTORY),
-        "payment-service" => Ok(lab::PAYMENTS),
-        other => bail!("no database is known for consumer {other}"),
+impl Tray {
+    async fn read(
+        database: &Database,
+        kafka: &KafkaOptions,
+        events: &str,
+        consumer: &str,
+    ) -> anyhow::Result<Self> {
+        let (client, topic) = (database.open().await?, topic::dead_letter(events, consumer));
+        let settled = decided(&client, &topic).await.context("failed to read decisions")?;
+        Ok(Self {
+            letters: dead_letters(kafka, &topic, &settled, TIMEOUT).await?,
+            waiting: waiting(&client, consumer, events).await?.into_iter().collect(),
+            others: BTreeSet::new(),
+            events: events.to_owned(),
+            consumer: consumer.to_owned(),
+            kafka: kafka.clone(),
+            topic,
+            client,
+        })
     }
 }
 
@@ -132,7 +200,7 @@ fn spot(place: &Place) -> String {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { which, json } => look::list(&which, json).await,
-        Command::Show { profile, topic, at, json } => look::show(&profile, &topic, &at, json).await,
+        Command::Show { target, topic, at, json } => look::show(&target, &topic, &at, json).await,
         Command::Redrive(decision) => decide::redrive(decision).await,
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,

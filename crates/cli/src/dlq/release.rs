@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, process::ExitCode};
 
-use super::{TIMEOUT, Which, kafka};
+use super::{TIMEOUT, Which};
 use crate::{
     because::Because,
     output::{line, note},
@@ -28,14 +28,13 @@ pub(super) async fn run(Args { which, key, dry_run, because }: Args) -> anyhow::
     }
     let mut released = 0;
     for tray in which.open().await?.iter().filter(|tray| tray.waiting.contains_key(&key)) {
-        let mut expired = inbox::waited_for(&tray.client, tray.consumer, tray.events, &key).await?;
+        let mut expired = inbox::waited_for(&tray.client, &tray.consumer, &tray.events, &key).await?;
         // Read after the waits, and with the redriven dead letters, so that none in flight is taken for expired.
-        let stored =
-            messaging::dead_letters(&kafka(&which.profile)?, &tray.topic, &BTreeSet::new(), TIMEOUT).await?;
+        let stored = messaging::dead_letters(&tray.kafka, &tray.topic, &BTreeSet::new(), TIMEOUT).await?;
         expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
         for position in &expired {
             if !dry_run {
-                inbox::release(&tray.client, tray.consumer, position, because.decider()).await?;
+                inbox::release(&tray.client, &tray.consumer, position, because.decider()).await?;
             }
             let action = if dry_run { "would release" } else { "released" };
             line(format_args!(

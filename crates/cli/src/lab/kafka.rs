@@ -29,26 +29,37 @@ pub(crate) const CONSUMERS: [(&str, &str); 4] = [
 /// The names of Brew's outboxes.
 const SOURCES: [&str; 3] = ["order-service", "inventory-service", "payment-service"];
 
-/// Every topic of events, and of events that could not be applied, as it should be in the lab.
+/// The topics to create.
+pub(crate) struct TopicNames<'a> {
+    pub(crate) events: &'a [&'a str],
+    /// Each pair of a topic and its consumer has a dead letter topic.
+    pub(crate) consumers: &'a [(&'a str, &'a str)],
+    /// Each has a progress topic for exactly-once delivery.
+    pub(crate) outboxes: &'a [&'a str],
+}
+
+impl TopicNames<'_> {
+    pub(crate) const SHOP: Self = Self { events: &topic::ALL, consumers: &CONSUMERS, outboxes: &SOURCES };
+
+    fn specs(&self, partitions: usize, replication: i32) -> Vec<TopicSpec> {
+        let plain = |name| spec(name, partitions, replication);
+        let events = self.events.iter().map(|name| plain((*name).to_owned()));
+        let dead = self
+            .consumers
+            .iter()
+            .map(|(topic, consumer)| plain(topic::dead_letter(topic, consumer)).of_dead_letters());
+        let progress = self.outboxes.iter().map(|outbox| TopicSpec {
+            compacted: true,
+            partitions: topic::PROGRESS_PARTITIONS,
+            ..plain(topic::progress(outbox))
+        });
+        events.chain(dead).chain(progress).collect()
+    }
+}
+
+/// The shop's event and dead letter topics.
 pub(crate) fn topic_specs() -> Vec<TopicSpec> {
-    specs(PARTITIONS, 1)
-}
-
-/// The same, with so many partitions and copies.
-fn specs(partitions: usize, replication: i32) -> Vec<TopicSpec> {
-    let spec = |name| spec(name, partitions, replication);
-    let events = topic::ALL.iter().map(|name| spec((*name).to_owned()));
-    let dead = CONSUMERS.iter().map(|(topic, consumer)| topic::dead_letter(topic, consumer));
-    events.chain(dead.map(|name| spec(name).of_dead_letters())).collect()
-}
-
-/// These, and where exactly-once publishers say what they have sent, one for each of Brew's outboxes.
-fn all_specs(partitions: usize, replication: i32) -> Vec<TopicSpec> {
-    let progress = |source| {
-        let spec = spec(topic::progress(source), topic::PROGRESS_PARTITIONS, replication);
-        TopicSpec { compacted: true, ..spec }
-    };
-    specs(partitions, replication).into_iter().chain(SOURCES.map(progress)).collect()
+    TopicNames { outboxes: &[], ..TopicNames::SHOP }.specs(PARTITIONS, 1)
 }
 
 fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
@@ -65,21 +76,22 @@ fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
 }
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {
-    Ok(make_topics(state.brokers()?, PARTITIONS, None).await?)
+    Ok(make_topics(&options(state.brokers()?), &TopicNames::SHOP, PARTITIONS, None).await?)
 }
 
 /// Makes the topics that are not there, and says of each what was found.
 pub(crate) async fn make_topics(
-    brokers: &str,
+    kafka: &KafkaOptions,
+    names: &TopicNames<'_>,
     partitions: usize,
     replication: Option<i32>,
 ) -> Result<Vec<String>, messaging::Error> {
     let replication = match replication {
         Some(given) => given,
-        None => admin::broker_count(&options(brokers), TIMEOUT).await?.clamp(1, 3) as i32,
+        None => admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32,
     };
-    let specs = all_specs(partitions, replication);
-    let found = admin::create(&options(brokers), &specs, TIMEOUT).await?;
+    let specs = names.specs(partitions, replication);
+    let found = admin::create(kafka, &specs, TIMEOUT).await?;
     let tell = |(spec, found): (&TopicSpec, Created)| {
         let what = match found {
             Created::New => format!("created with replication factor {replication}"),
@@ -107,7 +119,7 @@ pub(crate) async fn topics(brokers: &str) -> anyhow::Result<BTreeMap<String, usi
 }
 
 pub(crate) async fn delete_topics(brokers: &str) -> anyhow::Result<()> {
-    let specs = all_specs(PARTITIONS, 1);
+    let specs = TopicNames::SHOP.specs(PARTITIONS, 1);
     let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
     Ok(admin::delete(&options(brokers), &names, TIMEOUT).await?)
 }

@@ -17,8 +17,8 @@ use crate::{
 };
 
 pub(crate) use kafka::{
-    CONSUMERS, committed_records, delete_topics, end_offsets, make_topics, options as kafka_options,
-    topic_create, topic_specs, topics,
+    CONSUMERS, TopicNames, committed_records, delete_topics, end_offsets, make_topics,
+    options as kafka_options, topic_create, topic_specs, topics,
 };
 pub(crate) use orders::{MENU, run_service};
 pub(crate) use service::{Delivery, chaos_kill_publisher, run_consumer, run_publisher, service};

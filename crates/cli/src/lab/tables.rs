@@ -64,7 +64,7 @@ async fn number(state: &State, database: &str, query: &'static str) -> anyhow::R
 
 /// A connection to one of the services' databases.
 pub(crate) async fn open(state: &State, database: &str) -> anyhow::Result<Client> {
-    let client = connect(&database_url(state.postgres_url()?, database)?).await;
+    let client = connect(&state.database_url(database)?).await;
     client.with_context(|| format!("cannot connect to database {database} (`make db-init` creates it)"))
 }
 

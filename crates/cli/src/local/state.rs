@@ -54,6 +54,8 @@ pub(crate) struct State {
     pub(crate) kafka: Option<Kafka>,
     #[serde(default)]
     pub(crate) jaeger: Option<Jaeger>,
+    #[serde(skip)]
+    pub(crate) from_environment: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -143,6 +145,7 @@ impl State {
             postgres: Some(Postgres { url, what: what("DATABASE_URL"), how: PostgresKind::Given }),
             kafka: Some(Kafka { brokers, what: what("KAFKA_BROKERS"), how: KafkaKind::Given }),
             jaeger: None,
+            from_environment: true,
         })
     }
 
@@ -157,6 +160,15 @@ impl State {
 
     pub(crate) fn postgres_url(&self) -> anyhow::Result<&str> {
         Ok(&self.postgres.as_ref().context("Postgres is not running; run `make up`")?.url)
+    }
+
+    /// One of the shop's databases. On servers from the environment, `BREW_<DATABASE>_DATABASE_URL` can place it
+    /// elsewhere.
+    pub(crate) fn database_url(&self, database: &str) -> anyhow::Result<String> {
+        match std::env::var(format!("BREW_{}_DATABASE_URL", database.to_uppercase())) {
+            Ok(url) if self.from_environment => Ok(url),
+            _ => crate::lab::database_url(self.postgres_url()?, database),
+        }
     }
 
     pub(crate) fn brokers(&self) -> anyhow::Result<&str> {

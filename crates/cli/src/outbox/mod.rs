@@ -9,20 +9,17 @@ mod status;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use tokio_postgres::Client;
 
-use crate::{
-    lab,
-    local::{Profile, State},
-};
+use crate::target::{Database, Target};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Show each outbox's pending rows, the age of the oldest, its parked rows, and each polling replica's share.
     Status {
         #[command(flatten)]
-        profile: Profile,
+        which: Which,
         /// Count pending, published and discarded rows exactly. This scans the whole outbox, which takes minutes for
         /// many millions of rows.
         #[arg(long)]
@@ -91,72 +88,66 @@ pub(crate) enum Command {
     Selftest(selftest::Args),
 }
 
-/// One service's outbox.
+/// Selects an outbox.
 #[derive(Args)]
 pub(crate) struct Which {
     #[command(flatten)]
-    profile: Profile,
-    /// The service that owns the outbox. Defaults to order-service unless --url is set.
-    #[arg(long, value_enum)]
-    of: Option<Service>,
-    /// URL of the outbox's database (postgres://user:password@host:port/name). --of takes precedence.
+    target: Target,
+    /// A source in --config, or a service of the shop: order-service (the default), inventory-service or
+    /// payment-service.
+    #[arg(long)]
+    of: Option<String>,
+    /// URL of the outbox's database (postgres://user:password@host:port/name). --of and --config take precedence.
     #[arg(long, env = "BREW_OUTBOX_URL", hide_env_values = true)]
     url: Option<String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Service {
-    #[value(name = "order-service")]
-    Orders,
-    #[value(name = "inventory-service")]
-    Inventory,
-    #[value(name = "payment-service")]
-    Payments,
-}
-
-impl Service {
-    const ALL: [Self; 3] = [Self::Orders, Self::Inventory, Self::Payments];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Orders => "order-service",
-            Self::Inventory => "inventory-service",
-            Self::Payments => "payment-service",
-        }
-    }
-
-    async fn open(self, profile: &Profile) -> anyhow::Result<Client> {
-        let database = match self {
-            Self::Orders => lab::ORDERS,
-            Self::Inventory => lab::INVENTORY,
-            Self::Payments => lab::PAYMENTS,
-        };
-        lab::open(&State::running(profile)?, database).await
-    }
-}
-
 impl Which {
-    /// As it is to be said again; without a password.
+    /// The options that select this outbox again, without a password.
     fn option(&self) -> String {
-        match (self.of, &self.url) {
-            (Some(of), _) => format!("--of {}", of.name()),
-            (None, Some(_)) => "--url ...".to_owned(),
-            (None, None) => String::new(),
+        let config = self.target.config.as_ref().map(|path| format!("--config {}", path.display()));
+        let of = self.of.as_ref().map(|of| format!("--of {of}"));
+        config
+            .into_iter()
+            .chain(of)
+            .chain(self.url().map(|_| "--url ...".to_owned()))
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    fn url(&self) -> Option<&str> {
+        self.url.as_deref().filter(|_| self.of.is_none() && self.target.config.is_none())
+    }
+
+    async fn one(&self) -> anyhow::Result<Database> {
+        match self.url() {
+            Some(url) => Database::at(url).context("--url"),
+            None => self.target.databases().await?.select(self.of.as_deref(), "--of"),
         }
+    }
+
+    /// Every known outbox, unless an option selects one. The first release ignored BREW_OUTBOX_URL here, so that
+    /// variable counts only if no other outbox is known.
+    async fn all(&self) -> anyhow::Result<Vec<Database>> {
+        let url_is_option = self.url().is_some() && self.url != std::env::var("BREW_OUTBOX_URL").ok();
+        if self.of.is_none()
+            && !url_is_option
+            && let Ok(known) = self.target.databases().await
+        {
+            return Ok(known.all());
+        }
+        Ok(vec![self.one().await?])
     }
 
     async fn open(&self) -> anyhow::Result<Client> {
-        match (self.of, &self.url) {
-            (None, Some(url)) => lab::connect(url).await.context("failed to connect to the outbox (--url)"),
-            (of, _) => of.unwrap_or(Service::Orders).open(&self.profile).await,
-        }
+        self.one().await?.open().await
     }
 }
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     use ::outbox::Action;
     match command {
-        Command::Status { profile, count, json } => status::run(&profile, count, json).await,
+        Command::Status { which, count, json } => status::run(&which, count, json).await,
         Command::Parked { which, json } => parked::list(&which, json).await,
         Command::Redrive(decision) => parked::decide(Action::Redrive, decision).await,
         Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision).await,

@@ -6,36 +6,33 @@ use ::outbox::{Gauges, Status};
 use anyhow::Context;
 use serde_json::json;
 
-use crate::{
-    local::Profile,
-    output::{align_numbers, line, table},
-};
+use crate::output::{align_numbers, line, table};
 
-use super::Service;
+use super::Which;
 
 /// Up to so many rows that wait are counted one by one.
 const COUNTED: i64 = 10_000;
 
 struct Found {
-    service: &'static str,
+    service: String,
     gauges: Gauges,
     counted: Option<Status>,
     replicas: Vec<::outbox::Replica>,
 }
 
-pub(super) async fn run(profile: &Profile, count: bool, json: bool) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(which: &Which, count: bool, json: bool) -> anyhow::Result<ExitCode> {
     let mut all = Vec::new();
-    for service in Service::ALL {
-        let name = service.name();
+    for database in which.all().await? {
+        let name = &database.name;
         let outbox = || format!("failed to read the outbox of {name}");
-        let mut client = service.open(profile).await?;
+        let mut client = database.open().await?;
         let gauges = ::outbox::gauges(&mut client).await.with_context(outbox)?;
         let counted = match count {
             true => Some(::outbox::status(&client).await.with_context(outbox)?),
             false => None,
         };
         let replicas = ::outbox::replicas(&client).await.with_context(outbox)?;
-        all.push(Found { service: name, gauges, counted, replicas });
+        all.push(Found { service: name.clone(), gauges, counted, replicas });
     }
     if json {
         line(serde_json::to_string_pretty(&all.iter().map(as_json).collect::<Vec<_>>())?);
@@ -98,7 +95,7 @@ fn show_replicas(all: &[Found]) {
     table.set_header(["outbox", "polling replica", "share of recent rows"]);
     for Found { service, replicas, .. } in all {
         for replica in replicas {
-            table.add_row([*service, &replica.name, &format!("{:.0} %", replica.share * 100.0)]);
+            table.add_row([service, &replica.name, &format!("{:.0} %", replica.share * 100.0)]);
         }
     }
     if !table.is_empty() {

@@ -1,0 +1,67 @@
+//! The operator commands on outboxes, inboxes and topics that are not the shop's.
+
+use messaging::{DeadLetters, Received};
+use serde_json::Value;
+
+use crate::BREW;
+
+async fn brew(arguments: &str, variables: &[(&str, &str)]) -> Result<String, String> {
+    let run = testkit::run_to_end(BREW, &arguments.split(' ').collect::<Vec<_>>(), variables).await;
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if run.status.success() { Ok(text(run.stdout)) } else { Err(text(run.stderr)) }
+}
+
+#[tokio::test]
+async fn commands_take_a_url_the_environment_or_the_publishers_settings() {
+    let (kafka, second_server) = (testkit::kafka(), testkit::Server::if_any().await);
+    let loans = testkit::database(outbox::migrations("loans")).await;
+    let tables = [outbox::migrations("shelf"), inbox::migrations()].concat();
+    let shelf = match &second_server {
+        Some(server) => server.database(tables).await,
+        None => testkit::database(tables).await,
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let settings = format!(
+        "kafka.brokers = {:?}\nsources.loans.url = {:?}\nsources.shelf.url = {:?}",
+        kafka.brokers, loans.url, shelf.url
+    );
+    std::fs::write(&file, settings).unwrap();
+    let config = format!("--config {}", file.path().display());
+    let json = async |arguments: &str, variables: &[(&str, &str)]| -> Vec<Value> {
+        serde_json::from_str(&brew(&format!("{arguments} --json"), variables).await.unwrap()).unwrap()
+    };
+
+    assert!(brew(&format!("outbox pause {config}"), &[]).await.unwrap_err().contains("loans, shelf"));
+    brew(&format!("outbox pause {config} --of shelf"), &[]).await.unwrap();
+    let paused = |all: Vec<Value>| all.iter().map(|one| one["paused"] == true).collect::<Vec<_>>();
+    assert_eq!(paused(json(&format!("outbox status {config}"), &[]).await), [false, true]);
+    assert_eq!(paused(json(&format!("outbox status --url {}", loans.url), &[]).await), [false]);
+    let single = [("DATABASE_URL", shelf.url.as_str()), ("KAFKA_BROKERS", &kafka.brokers)];
+    assert_eq!(paused(json("outbox status", &single).await), [true]);
+    let admin = std::env::var("BREW_TEST_POSTGRES").unwrap();
+    let moved =
+        [("DATABASE_URL", admin.as_str()), single[1], ("BREW_PAYMENT_SERVICE_DATABASE_URL", &shelf.url)];
+    assert_eq!(paused(json("outbox status --of payment-service", &moved).await), [true]);
+
+    let name = uuid::Uuid::new_v4().to_string();
+    brew(&format!("topics {config} --topic {name} --consumer {name}"), &[]).await.unwrap();
+    let record = Received {
+        topic: name.clone(),
+        partition: 0,
+        offset: 0,
+        key: b"Dune".into(),
+        payload: b"{".into(),
+        headers: vec![],
+    };
+    DeadLetters::new(&kafka, &name).write(&mut vec![(&record, "unreadable".to_owned())]).await.unwrap();
+    assert_eq!(json(&format!("dlq list --of {name}"), &single).await[0]["key"], "Dune");
+
+    // Once the consumer has applied an event, its inbox names it.
+    let applied =
+        format!("insert into processed_outbox_ids values (1, 'loans', gen_random_uuid(), '{name}')");
+    shelf.client().await.batch_execute(&applied).await.unwrap();
+    brew(&format!("dlq redrive --all {config}"), &[]).await.unwrap();
+    assert_eq!(testkit::read(&name).await[0].payload, b"{");
+    assert!(json(&format!("dlq list --url {}", shelf.url), &single[1..]).await.is_empty());
+    assert_eq!(json(&format!("end-offsets --topic {name} {config}"), &[]).await.len(), 1);
+}
