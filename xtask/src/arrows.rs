@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use cargo_metadata::{DependencyKind, Metadata, Package};
 
 /// Left knows right. A room that is not here knows nothing of ours.
-const ARROWS: [(&str, &[&str]); 11] = [
+const ARROWS: [(&str, &[&str]); 12] = [
+    ("brew-outbox", &["database", "events", "inbox", "messaging", "outbox", "relay", "runtime", "telemetry"]),
     ("recovery", &["database", "events", "inbox", "messaging", "outbox", "telemetry"]),
     ("database", &["telemetry"]),
     ("events", &["proto"]),

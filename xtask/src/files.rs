@@ -128,7 +128,9 @@ fn check_manifest(path: &str, text: &str, complaints: &mut Vec<String>) {
         complaints.push(format!("{path}: say `[lints] workspace = true`"));
     }
     for (number, line) in (1..).zip(text.lines()) {
-        let versioned = line.contains("version = \"") && !line.starts_with("version");
+        // An optional driver must not inherit the workspace's features.
+        let versioned =
+            line.contains("version = \"") && !line.starts_with("version") && !line.contains("optional");
         if versioned || line.contains("= \"^") || line.contains("git = ") {
             complaints.push(format!("{path}:{number}: versions stand in the root manifest"));
         }

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use events::{Envelope, Place};
 use opentelemetry::{
     KeyValue,
     metrics::{Counter, Histogram},
@@ -34,8 +35,17 @@ impl Processing {
     /// that span's, so that what follows from an event is its child.
     #[must_use]
     pub fn begin(group: &'static str, batch: &mut [Arc<Delivery>]) -> Self {
-        let spans =
-            if spans::on() { batch.iter_mut().map(|one| begin(group, one)).collect() } else { Vec::new() };
+        Self::of(group, batch.iter_mut().map(Arc::make_mut).map(|one| (&mut one.envelope, &one.place)))
+    }
+
+    /// Like [`Self::begin`], for events of any type.
+    #[must_use]
+    pub fn of<'a>(group: &'static str, events: impl Iterator<Item = (&'a mut Envelope, &'a Place)>) -> Self {
+        let spans = if spans::on() {
+            events.map(|(envelope, place)| begin(group, envelope, place)).collect()
+        } else {
+            Vec::new()
+        };
         Self { group, began: Instant::now(), spans }
     }
 
@@ -101,17 +111,17 @@ pub(crate) fn tried_again(group: &str, reason: &'static str) {
     RETRIES.add(1, &[KeyValue::new("group", group.to_owned()), KeyValue::new("reason", reason)]);
 }
 
-fn begin(group: &str, one: &mut Arc<Delivery>) -> Span {
-    let event_id = one.envelope.event_id.0.to_string();
+fn begin(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
+    let event_id = envelope.event_id.0.to_string();
     let message = spans::Message {
-        topic: &one.place.topic,
-        partition: Some(one.place.partition),
-        offset: Some(one.place.offset),
-        key: &one.envelope.aggregate_id,
+        topic: &place.topic,
+        partition: Some(place.partition),
+        offset: Some(place.offset),
+        key: &envelope.aggregate_id,
         event_id: &event_id,
     };
-    let span = spans::process(group, message, &one.envelope.trace);
-    Arc::make_mut(one).envelope.trace = context::of(&span);
+    let span = spans::process(group, message, &envelope.trace);
+    envelope.trace = context::of(&span);
     span
 }
 

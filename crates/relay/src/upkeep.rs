@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{Error, Options, Source, options::all_hold};
 
 /// Whether and how the outbox's table is kept: partitions by day, and how long published rows stay.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpkeepOptions {
     /// Off where the publisher's role may not change tables.
@@ -24,6 +24,19 @@ pub struct UpkeepOptions {
     pub lock_timeout_ms: u64,
     /// How long a statement under that lock may take.
     pub statement_timeout_ms: u64,
+}
+
+impl Default for UpkeepOptions {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            every_ms: 600_000,
+            days_ahead: 2,
+            retention_hours: 168,
+            lock_timeout_ms: 200,
+            statement_timeout_ms: 2000,
+        }
+    }
 }
 
 impl UpkeepOptions {

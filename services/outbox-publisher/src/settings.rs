@@ -93,7 +93,8 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn who_lifts_the_relay_has_the_same_figures() {
+    fn the_library_has_the_same_defaults() {
+        assert_eq!(super::load(None).unwrap().upkeep, relay::UpkeepOptions::default());
         assert_eq!(super::load(None).unwrap().relay, relay::Options::default());
     }
 }

@@ -1,0 +1,157 @@
+//! Appends an event in the caller's transaction, through the SQL functions that every language uses.
+
+use serde_json::{Map, Value};
+
+use crate::Error;
+
+/// An event to append.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Event {
+    topic: String,
+    aggregate_id: String,
+    /// `None` for a tombstone.
+    payload: Option<Vec<u8>>,
+    /// `None` for JSON.
+    content_type: Option<String>,
+    event_type: Option<String>,
+    headers: Map<String, Value>,
+    schema: Option<String>,
+}
+
+impl Event {
+    /// A JSON event. `aggregate_id` becomes the record's key, and its events stay in order.
+    ///
+    /// # Errors
+    /// `payload` cannot be written as JSON.
+    pub fn json(topic: &str, aggregate_id: &str, payload: &impl serde::Serialize) -> Result<Self, Error> {
+        Ok(Self {
+            payload: Some(serde_json::to_vec(payload)?),
+            content_type: None,
+            ..Self::tombstone(topic, aggregate_id)
+        })
+    }
+
+    /// An event in any format. An operator must first run `brew outbox enable-binary`.
+    pub fn bytes(topic: &str, aggregate_id: &str, payload: Vec<u8>, content_type: &str) -> Self {
+        Self {
+            payload: Some(payload),
+            content_type: Some(content_type.to_owned()),
+            ..Self::tombstone(topic, aggregate_id)
+        }
+    }
+
+    /// A null value, which deletes the key from a compacted topic. It is enabled together with [`Self::bytes`].
+    pub fn tombstone(topic: &str, aggregate_id: &str) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            aggregate_id: aggregate_id.to_owned(),
+            payload: None,
+            content_type: Some(String::new()),
+            event_type: None,
+            headers: Map::new(),
+            schema: None,
+        }
+    }
+
+    /// Sets the `event-type` header. The default is the JSON payload's `type` field, or `unknown`.
+    pub fn event_type(self, event_type: &str) -> Self {
+        Self { event_type: Some(event_type.to_owned()), ..self }
+    }
+
+    /// Adds a record header. A W3C `traceparent` continues your trace.
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        self.headers.insert(name.to_owned(), value.into());
+        self
+    }
+
+    /// Names the outbox's schema, if that is not in the connection's `search_path`.
+    pub fn in_schema(self, schema: &str) -> Self {
+        Self { schema: Some(schema.to_owned()), ..self }
+    }
+}
+
+/// Appends `event` and returns its outbox id. The event is published if and only if `tx` commits.
+///
+/// Other appends to the same aggregate wait until `tx` ends, which keeps its events in commit order.
+///
+/// # Errors
+/// The driver's own. The message names an invalid field. The transaction can then only be rolled back.
+pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error> {
+    let schema =
+        event.schema.map(|schema| format!("\"{}\".", schema.replace('"', "\"\""))).unwrap_or_default();
+    let call = match event.content_type {
+        None => "outbox_append($2, $3, convert_from($1, 'UTF8')::jsonb, $4, $5::jsonb)",
+        Some(_) => "outbox_append_bytes($2, $3, $1, $6, $4, $5::jsonb)",
+    };
+    let headers = Value::Object(event.headers).to_string();
+    let texts =
+        [Some(event.aggregate_id), Some(event.topic), event.event_type, Some(headers), event.content_type];
+    tx.query_id(format!("select {schema}{call}"), event.payload, texts).await
+}
+
+/// An open transaction: `&sea_orm::DatabaseTransaction`, `&mut sqlx::PgTransaction` or `&tokio_postgres::Transaction`.
+/// Pools and connections do not implement it, because an append outside the business transaction is a dual write.
+pub trait Transaction {
+    /// The driver's error.
+    type Error;
+
+    /// Runs a query with one `bytea` and five `text` parameters, which returns one `bigint`.
+    #[doc(hidden)]
+    fn query_id(
+        self,
+        sql: String,
+        bytes: Option<Vec<u8>>,
+        texts: [Option<String>; 5],
+    ) -> impl Future<Output = Result<i64, Self::Error>> + Send;
+}
+
+#[cfg(feature = "sea-orm")]
+impl Transaction for &sea_orm::DatabaseTransaction {
+    type Error = sea_orm::DbErr;
+
+    async fn query_id(
+        self,
+        sql: String,
+        bytes: Option<Vec<u8>>,
+        texts: [Option<String>; 5],
+    ) -> Result<i64, Self::Error> {
+        use sea_orm::{ConnectionTrait, DbBackend, Statement};
+        let values = [bytes.into()].into_iter().chain(texts.map(Into::into));
+        let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
+        self.query_one_raw(statement).await?.ok_or(sea_orm::DbErr::RecordNotInserted)?.try_get_by_index(0)
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl Transaction for &mut sqlx::PgTransaction<'_> {
+    type Error = sqlx::Error;
+
+    async fn query_id(
+        self,
+        sql: String,
+        bytes: Option<Vec<u8>>,
+        texts: [Option<String>; 5],
+    ) -> Result<i64, Self::Error> {
+        let query = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(bytes);
+        let query = texts.into_iter().fold(query, |query, text| query.bind(text));
+        query.fetch_one(&mut **self).await
+    }
+}
+
+#[cfg(feature = "tokio-postgres")]
+impl Transaction for &tokio_postgres::Transaction<'_> {
+    type Error = tokio_postgres::Error;
+
+    async fn query_id(
+        self,
+        sql: String,
+        bytes: Option<Vec<u8>>,
+        texts: [Option<String>; 5],
+    ) -> Result<i64, Self::Error> {
+        use tokio_postgres::types::{ToSql, Type};
+        let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = vec![(&bytes, Type::BYTEA)];
+        parameters.extend(texts.iter().map(|text| (text as _, Type::TEXT)));
+        self.query_typed_one(&sql, &parameters).await?.try_get(0)
+    }
+}

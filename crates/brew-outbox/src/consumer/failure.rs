@@ -1,0 +1,62 @@
+//! A handler's error, which decides between a retry and a dead letter.
+
+use std::fmt::Display;
+
+use messaging::ApplyError;
+use sea_orm::{DbErr, RuntimeErr};
+
+/// Why a handler did not apply an event. `?` converts a database error: a violated constraint or invalid data makes a
+/// dead letter, and anything else is retried.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct Failure(#[from] pub(super) ApplyError);
+
+impl Failure {
+    /// The event is retried, with pauses of up to five seconds and without a limit. Later events wait for it.
+    pub fn retry(why: impl Display) -> Self {
+        Self(ApplyError::Unavailable(why.to_string()))
+    }
+
+    /// The event goes to the dead letter topic with this reason.
+    pub fn dead_letter(why: impl Display) -> Self {
+        Self(ApplyError::Data(why.to_string()))
+    }
+}
+
+impl From<DbErr> for Failure {
+    fn from(error: DbErr) -> Self {
+        if let DbErr::Exec(RuntimeErr::SqlxError(driver)) | DbErr::Query(RuntimeErr::SqlxError(driver)) =
+            &error
+            && driver.as_database_error().and_then(|server| server.code()).as_deref() == Some("25P02")
+        {
+            return Self::dead_letter("the handler ignored a database error, which aborted its transaction");
+        }
+        match database::failure(&error) {
+            database::Failure::Conflict => Self(ApplyError::Conflict(error.to_string())),
+            database::Failure::Unavailable => Self::retry(error),
+            database::Failure::Data => Self::dead_letter(error),
+        }
+    }
+}
+
+impl From<inbox::Error> for Failure {
+    fn from(error: inbox::Error) -> Self {
+        match error {
+            inbox::Error::Accept(source) | inbox::Error::Waits(source) => source.into(),
+            other => Self::retry(telemetry::chain(&other)),
+        }
+    }
+}
+
+impl From<crate::Error> for Failure {
+    fn from(error: crate::Error) -> Self {
+        let why = telemetry::chain(&error);
+        if matches!(error, crate::Error::Json(_)) { Self::dead_letter(why) } else { Self::retry(why) }
+    }
+}
+
+impl From<Failure> for ApplyError {
+    fn from(failure: Failure) -> Self {
+        failure.0
+    }
+}

@@ -1,0 +1,107 @@
+//! Consumers that apply each event once. Deduplication, commits, offsets, retries and dead letters are handled here.
+
+mod batch;
+mod each;
+mod failure;
+
+use std::num::{NonZeroU64, NonZeroUsize};
+
+use messaging::admin::{self, TopicSpec};
+use sea_orm::DatabaseConnection;
+
+use crate::{CancellationToken, Error, KafkaOptions, setup};
+pub use batch::{Batch, BatchHandler, Outcome};
+pub use each::{Each, Message, each};
+pub use events::{Envelope, Place};
+pub use failure::Failure;
+pub use inbox::Accepted;
+pub use messaging::{ConsumeMode, ConsumerOptions, Consumption, Received};
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+const PRUNE_EVERY_MS: NonZeroU64 = NonZeroU64::new(60_000).unwrap();
+
+/// Reads topics and applies their events to a database that has the inbox tables.
+#[derive(Clone)]
+pub struct Consumer {
+    name: &'static str,
+    db: DatabaseConnection,
+    kafka: KafkaOptions,
+    /// The group, the topics and the batch size.
+    pub options: ConsumerOptions,
+    /// How long applied events are remembered, 29 days by default. Nothing is pruned while a topic could still deliver
+    /// them.
+    pub inbox: inbox::Options,
+}
+
+impl Consumer {
+    /// `name` is the consumer group. It also identifies the consumer in the inbox, so a new name applies every event
+    /// again.
+    #[must_use]
+    pub fn new(name: &'static str, db: &DatabaseConnection, kafka: &KafkaOptions, topics: &[&str]) -> Self {
+        let options = ConsumerOptions {
+            group: name.to_owned(),
+            topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
+            members: NonZeroUsize::MIN,
+            batch_max_records: 100,
+            batch_wait_ms: 5,
+            dead_letter_aggregates_wait: false,
+        };
+        Self::with_options(name, db, kafka, options)
+    }
+
+    /// Like [`Self::new`], with options from a settings file.
+    #[must_use]
+    pub fn with_options(
+        name: &'static str,
+        db: &DatabaseConnection,
+        kafka: &KafkaOptions,
+        options: ConsumerOptions,
+    ) -> Self {
+        let inbox = inbox::Options {
+            retention_ms: 29 * DAY_MS,
+            longest_replay_ms: 14 * DAY_MS,
+            prune_every_ms: PRUNE_EVERY_MS,
+            prune_chunk_rows: 1000,
+        };
+        Self { name, db: db.clone(), kafka: kafka.clone(), options, inbox }
+    }
+
+    /// Consumes and prunes the inbox until `shutdown`. It first creates any missing `<topic>.<name>.dlq`.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or a topic is missing at the start, or the client has a fatal error. Later outages are
+    /// logged with `tracing` and retried.
+    pub async fn run(self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
+        let Some(prepared) = shutdown.run_until_cancelled(self.prepare_topics()).await else { return Ok(()) };
+        prepared?;
+        let retention = messaging::retention_asker(&self.kafka, &self.options.topics);
+        let prune = inbox::keep_pruned(
+            self.db.clone(),
+            self.name,
+            self.inbox.clone(),
+            retention,
+            true,
+            shutdown.clone(),
+        );
+        let consume = self.consume(&handler, ConsumeMode::Forever, shutdown);
+        tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }).map(drop)
+    }
+
+    /// Consumes to the end of the topics.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn drain(self, handler: impl BatchHandler) -> Result<Consumption, Error> {
+        self.prepare_topics().await?;
+        Ok(self.consume(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
+    }
+
+    async fn prepare_topics(&self) -> Result<(), Error> {
+        for topic in &self.options.topics {
+            admin::offsets(&self.kafka, topic, setup::TIMEOUT).await?;
+            let dead_letters = events::topic::dead_letter(topic, self.name);
+            setup::create_if_missing(&self.kafka, &dead_letters, TopicSpec::of_dead_letters).await?;
+        }
+        Ok(())
+    }
+}

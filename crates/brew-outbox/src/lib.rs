@@ -1,0 +1,60 @@
+//! The transactional outbox for Postgres and Kafka, in one crate.
+//!
+//! | Feature | Provides |
+//! | --- | --- |
+//! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`] in a transaction of that driver. Needs no Kafka client. |
+//! | `relay` | `Relay`, which publishes in this process. The `outbox-publisher` program does the same on its own. |
+//! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
+//!
+//! The last two also provide `migrate` and `create_topic`. `examples/library.rs` shows all parts together.
+
+mod append;
+#[cfg(feature = "consumer")]
+pub mod consumer;
+#[cfg(feature = "relay")]
+mod publish;
+#[cfg(feature = "setup")]
+mod setup;
+
+pub use append::{Event, Transaction, append};
+#[cfg(feature = "consumer")]
+pub use consumer::{Consumer, Failure, Message};
+#[cfg(feature = "sea-orm")]
+pub use sea_orm;
+#[cfg(feature = "setup")]
+pub use {
+    messaging::KafkaOptions,
+    setup::{create_topic, migrate},
+    tokio_util::sync::CancellationToken,
+};
+#[cfg(feature = "relay")]
+pub use {publish::Relay, relay};
+
+/// Any error of this crate.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The payload cannot be written as JSON.
+    #[error("failed to serialize the event as JSON")]
+    Json(#[from] serde_json::Error),
+    /// An invalid database URL.
+    #[cfg(feature = "setup")]
+    #[error(transparent)]
+    Url(#[from] database::ConnectionStringError),
+    /// Connecting or migrating failed.
+    #[cfg(feature = "setup")]
+    #[error(transparent)]
+    Outbox(#[from] outbox::Error),
+    /// A Kafka error that a retry cannot fix.
+    #[cfg(feature = "setup")]
+    #[error(transparent)]
+    Kafka(#[from] messaging::Error),
+    /// Invalid relay options.
+    #[cfg(feature = "relay")]
+    #[error(transparent)]
+    Relay(#[from] relay::Error),
+    /// An inbox error.
+    #[cfg(feature = "consumer")]
+    #[error(transparent)]
+    Inbox(#[from] inbox::Error),
+}

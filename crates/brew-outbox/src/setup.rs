@@ -1,0 +1,55 @@
+//! Creates the tables and the topics.
+
+use std::time::Duration;
+
+use messaging::{
+    KafkaOptions,
+    admin::{self, TopicSpec},
+};
+
+use crate::Error;
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
+
+/// Creates or upgrades the outbox and the inbox. Several replicas may call it at every start.
+///
+/// `name` becomes the `outbox-source` header, and must match `[a-z][a-z0-9-]{0,62}`. With `?schema=brew` in `url`, the
+/// tables get their own schema.
+///
+/// # Errors
+/// An invalid URL or name, or the database's. Nothing has changed then.
+pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
+    let parsed: database::ConnectionString = url.parse()?;
+    let migrations = [outbox::migrations(name), inbox::migrations()].concat();
+    Ok(outbox::install(&outbox::connect_to_primary(url).await?, &migrations, parsed.get("schema")).await?)
+}
+
+/// Creates a topic unless it exists. It gets `kafka.partitions` partitions, up to 3 replicas and a week's retention.
+///
+/// # Errors
+/// The broker is unreachable or refuses.
+pub async fn create_topic(kafka: &KafkaOptions, name: &str) -> Result<(), Error> {
+    create_if_missing(kafka, name, |spec| spec).await
+}
+
+pub(crate) async fn create_if_missing(
+    kafka: &KafkaOptions,
+    name: &str,
+    adjust: fn(TopicSpec) -> TopicSpec,
+) -> Result<(), Error> {
+    if !admin::topics(kafka, TIMEOUT).await?.contains_key(name) {
+        let replication = admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32;
+        let spec = TopicSpec {
+            name: name.to_owned(),
+            partitions: kafka.partitions,
+            replication,
+            min_in_sync: (replication - 1).max(1),
+            retention_ms: RETENTION_MS,
+            extra_bytes: 0,
+            compacted: false,
+        };
+        admin::create(kafka, &[adjust(spec)], TIMEOUT).await?;
+    }
+    Ok(())
+}
