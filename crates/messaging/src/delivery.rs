@@ -32,11 +32,19 @@ impl Delivery {
     /// Why the record is no event of ours, and never will be.
     pub fn decode(record: &Received) -> Result<Self, DecodeError> {
         let envelope = Envelope::from_headers(record.header_pairs())?;
+        let event = Self::event_of(&envelope, record)?;
+        Ok(Self { envelope, event, place: record.place(), first_place: record.first_place() })
+    }
+
+    /// Reads the payload of a record whose envelope is known.
+    ///
+    /// # Errors
+    /// As [`Self::decode`].
+    pub fn event_of(envelope: &Envelope, record: &Received) -> Result<Event, DecodeError> {
         if record.key != envelope.aggregate_id.as_bytes() {
             return Err(DecodeError::AggregateMismatch);
         }
-        let event = envelope.decode(&record.payload)?;
-        Ok(Self { envelope, event, place: record.place(), first_place: record.first_place() })
+        envelope.decode(&record.payload)
     }
 }
 
@@ -56,22 +64,26 @@ impl Tally {
     /// back. Prints an `INSERT` or `DUP` line for each if `print`.
     pub fn applied(&self, batch: &[Arc<Delivery>], new: impl IntoIterator<Item = Option<bool>>, print: bool) {
         for (delivery, new) in batch.iter().zip(new) {
-            let Some(new) = new else { continue };
-            let count = if new { &self.inserted } else { &self.skipped };
-            count.fetch_add(1, Relaxed);
-            if print {
-                let envelope = &delivery.envelope;
-                // A reader that has gone away is no reason to stop consuming.
-                let _gone = writeln!(
-                    std::io::stdout().lock(),
-                    "{} outbox_id={} aggregate={} type={} at={}",
-                    if new { "INSERT" } else { "DUP" },
-                    envelope.outbox_id,
-                    envelope.aggregate_id,
-                    envelope.event_type,
-                    delivery.place
-                );
-            }
+            self.count(&delivery.envelope, &delivery.place, new, print);
+        }
+    }
+
+    /// Like [`Self::applied`], for one event.
+    pub fn count(&self, envelope: &Envelope, place: &Place, new: Option<bool>, print: bool) {
+        let Some(new) = new else { return };
+        let count = if new { &self.inserted } else { &self.skipped };
+        count.fetch_add(1, Relaxed);
+        if print {
+            // A reader that has gone away is no reason to stop consuming.
+            let _gone = writeln!(
+                std::io::stdout().lock(),
+                "{} outbox_id={} aggregate={} type={} at={}",
+                if new { "INSERT" } else { "DUP" },
+                envelope.outbox_id,
+                envelope.aggregate_id,
+                envelope.event_type,
+                place
+            );
         }
     }
 

@@ -1,51 +1,62 @@
-//! Event to command: what comes from `brew.orders.v1`.
+//! Handles the events of order-service.
 
 use std::sync::Arc;
 
-use inbox::{Accepted, Arrival};
-use messaging::{ApplyError, Delivery, HeldBack, Processing, Received, Tally};
+use brew_outbox::consumer::{Batch, BatchHandler, Failure, Outcome};
+use events::{Envelope, Event};
+use messaging::{ApplyError, Delivery, Received, Tally};
 use outbox::Wake;
 use recovery::restore::Fence;
 use runtime::{
     fault::{CrashPoint, crash_if_armed},
     seeded::{Bug, seeded},
 };
-use sea_orm::DatabaseConnection;
+use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
 
-use crate::{Error, app::apply_orders_behind};
+use crate::app;
 
 /// Names this consumer in `processed_outbox_ids` and in dead letter topics.
 pub(crate) const NAME: &str = "inventory-service";
 
-pub(crate) async fn apply(
-    db: DatabaseConnection,
-    topic: String,
-    print_records: bool,
-    aggregates_wait: bool,
-    tally: Arc<Tally>,
-    wake: Wake,
-    mut batch: Vec<Arc<Delivery>>,
-) -> Result<Vec<HeldBack>, ApplyError> {
-    batch.retain(|one| one.envelope.outbox_id.0 % 5 != 0 || !seeded(Bug::SwallowsEvents));
-    let processing = Processing::begin(NAME, &mut batch);
-    let events: Vec<_> = batch
-        .iter()
-        .map(|one| (Arrival::new(&one.envelope, &one.first_place, aggregates_wait), &one.event))
-        .collect();
-    let accepted = processing
-        .run(apply_orders_behind(Fence::Required, &db, NAME, &topic, &events), Accepted::is_new)
-        .await?;
-    crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
-        format!("{} event(s) took effect, no offset is committed", batch.len())
-    });
-    wake.wake();
-    tally.applied(&batch, accepted.iter().map(Accepted::is_new), print_records);
-    Ok(HeldBack::of(accepted.iter().map(Accepted::waits)))
+pub(crate) struct Handler {
+    pub(crate) topic: String,
+    pub(crate) new_events: Wake,
+    pub(crate) tally: Arc<Tally>,
+    pub(crate) print_records: bool,
 }
 
-/// Notes that what follows `record` in its aggregate waits.
-pub(crate) async fn gave_up(db: DatabaseConnection, record: Received) -> Result<(), ApplyError> {
-    let (place, outbox_id) = (record.first_place(), record.outbox_id());
-    let noted = inbox::note_dead_letter(&db, NAME, record.aggregate(), &place, outbox_id).await;
-    noted.map_err(|error| Error::from(error).into())
+impl BatchHandler for Handler {
+    type Event = Event;
+    const MAY_IGNORE_ERRORS: bool = false;
+
+    fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
+        if envelope.outbox_id.0 % 5 == 0 && seeded(Bug::SwallowsEvents) {
+            return Ok(None);
+        }
+        Delivery::event_of(envelope, record).map(Some).map_err(|error| error.to_string())
+    }
+
+    async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
+        Fence::Required.begin(db).await
+    }
+
+    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<(), Failure> {
+        match app::apply(tx, &self.topic, batch.events, batch.after_conflict)
+            .await
+            .map_err(ApplyError::from)?
+        {
+            true => Ok(()),
+            false => Err(ApplyError::Conflict("the stock changed concurrently".to_owned()).into()),
+        }
+    }
+
+    fn committed(&self, outcomes: &[Outcome<'_>]) {
+        crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
+            format!("{} event(s) took effect, no offset is committed", outcomes.len())
+        });
+        self.new_events.wake();
+        for one in outcomes {
+            self.tally.count(one.envelope, one.place, one.accepted.is_new(), self.print_records);
+        }
+    }
 }

@@ -5,8 +5,9 @@ use std::{
     time::Duration,
 };
 
+use brew_outbox::Consumer;
 use database::Gate;
-use messaging::{ConsumeMode, Consumer, Delivery, Tally, retention_asker, wait_for_topics};
+use messaging::{ConsumeMode, Tally, retention_asker, wait_for_topics};
 use outbox::Wake;
 use proto::inventory::v1::inventory_service_server::InventoryServiceServer;
 use recovery::restore::Monitor;
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error,
     app::Rebuilder,
-    consumer::{self, NAME},
+    consumer::{Handler, NAME},
     grpc::Inventory,
     settings::Settings,
 };
@@ -90,14 +91,15 @@ pub async fn serve(
             return Ok(());
         }
         health.ready("restore check");
-        let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, mode)?;
-        let apply = |batch: Vec<Arc<Delivery>>| {
-            let (db, topic, counts) = (pool.clone(), settings.topics.inventory.clone(), Arc::clone(&counts));
-            let waits = settings.consumer.dead_letter_aggregates_wait;
-            consumer::apply(db, topic, options.print_records, waits, counts, wake.clone(), batch)
+        let handler = Handler {
+            topic: settings.topics.inventory,
+            new_events: wake,
+            tally: Arc::clone(&counts),
+            print_records: options.print_records,
         };
-        let gave_up = |record| consumer::gave_up(pool.clone(), record);
-        let done = consumer.run(Delivery::decode, apply, gave_up, shutdown).await?;
+        let done = Consumer::with_options(NAME, &pool, &settings.kafka, settings.consumer)
+            .consume(&handler, mode, shutdown)
+            .await?;
         counts.dead_letters.fetch_add(done.dead_letters, Relaxed);
         servers.cancel();
         Ok::<(), messaging::Error>(())

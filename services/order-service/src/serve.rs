@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use brew_outbox::Consumer;
 use database::Gate;
-use messaging::{ConsumeMode, Consumer, Delivery, retention_asker, wait_for_topics};
+use messaging::{ConsumeMode, retention_asker, wait_for_topics};
 use outbox::Wake;
 use proto::order::v1::order_service_server::OrderServiceServer;
 use recovery::restore::Monitor;
@@ -19,7 +20,7 @@ use crate::{
     Error,
     admission::{Admission, Limits},
     app::Rebuilder,
-    consumer::{self, NAME},
+    consumer::{Handler, NAME},
     grpc::Orders,
     settings::{AllSettings, RelaySettings, Settings},
     store::{pipeline::stall_s, sagas::oldest_open_age_s},
@@ -199,14 +200,10 @@ async fn consume(
         if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
             return Ok(());
         }
-        let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, ConsumeMode::Forever)?;
-        let apply = |batch: Vec<Arc<Delivery>>| {
-            let topic = settings.topics.orders.clone();
-            let waits = settings.consumer.dead_letter_aggregates_wait;
-            consumer::apply(db.clone(), topic, waits, wake.clone(), batch)
-        };
-        let gave_up = |record| consumer::gave_up(db.clone(), record);
-        consumer.run(Delivery::decode, apply, gave_up, shutdown).await?;
+        let handler = Handler { topic: settings.topics.orders, new_events: wake };
+        Consumer::with_options(NAME, &db, &settings.kafka, settings.consumer)
+            .consume(&handler, ConsumeMode::Forever, shutdown)
+            .await?;
         Ok::<(), messaging::Error>(())
     });
     Ok(())

@@ -6,8 +6,9 @@ use std::{
     time::Duration,
 };
 
+use brew_outbox::Consumer;
 use database::Gate;
-use messaging::{ConsumeMode, Consumer, Delivery, retention_asker, wait_for_topics};
+use messaging::{ConsumeMode, retention_asker, wait_for_topics};
 use outbox::Wake;
 use proto::payment::v1::payment_service_server::PaymentServiceServer;
 use recovery::restore::Monitor;
@@ -20,7 +21,7 @@ use crate::{
     Error,
     app::Rebuilder,
     circuit::Circuit,
-    consumer::{self, NAME},
+    consumer::{Handler, NAME},
     gateway::Gateway,
     grpc::Payments,
     settings::Settings,
@@ -98,12 +99,9 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
             return Ok(());
         }
         health.ready("restore check");
-        let consumer = Consumer::new(&settings.kafka, &settings.consumer, NAME, ConsumeMode::Forever)?;
-        let waits = settings.consumer.dead_letter_aggregates_wait;
-        let apply =
-            |batch: Vec<Arc<Delivery>>| consumer::apply(pool.clone(), waits, new_calls.clone(), batch);
-        let gave_up = |record| consumer::gave_up(pool.clone(), record);
-        consumer.run(Delivery::decode, apply, gave_up, shutdown).await?;
+        Consumer::with_options(NAME, &pool, &settings.kafka, settings.consumer)
+            .consume(&Handler { new_calls }, ConsumeMode::Forever, shutdown)
+            .await?;
         Ok::<(), messaging::Error>(())
     });
     tasks.run(grace).await?;

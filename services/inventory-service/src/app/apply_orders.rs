@@ -31,34 +31,23 @@ pub async fn apply_orders(
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
-    apply_orders_behind(Fence::Optional, db, consumer, topic, batch).await
-}
-
-pub(crate) async fn apply_orders_behind(
-    fence: Fence,
-    db: &DatabaseConnection,
-    consumer: &str,
-    topic: &str,
-    batch: &[(Arrival<'_>, &Event)],
-) -> Result<Vec<Accepted>, Error> {
-    if let Some(accepted) = apply_once(fence, db, consumer, topic, batch, false).await? {
+    if let Some(accepted) = apply_once(db, consumer, topic, batch, false).await? {
         return Ok(accepted);
     }
     tracing::debug!("stock changed concurrently; retrying the batch with the stock locked first");
-    apply_once(fence, db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
+    apply_once(db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
 }
 
 /// None: others have changed the stock so that something else would be right; never if it is `held` from the first
 /// look on.
 async fn apply_once(
-    fence: Fence,
     db: &DatabaseConnection,
     consumer: &str,
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
     held: bool,
 ) -> Result<Option<Vec<Accepted>>, Error> {
-    let tx = fence.begin(db).await?;
+    let tx = Fence::Optional.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
 
@@ -74,7 +63,9 @@ async fn apply_once(
     Ok(Some(accepted))
 }
 
-pub(super) async fn apply(
+/// Applies events that the inbox has accepted as new. Returns false if the stock changed meanwhile, which cannot happen if
+/// it is `held` from the start.
+pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],

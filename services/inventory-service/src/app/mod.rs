@@ -5,8 +5,8 @@ mod find_stock;
 mod rebuild;
 mod restock;
 
+pub(crate) use apply_orders::apply;
 pub use apply_orders::apply_orders;
-pub(crate) use apply_orders::apply_orders_behind;
 pub use find_stock::{get_stock, list_stock};
 pub(crate) use rebuild::Rebuilder;
 pub use restock::restock;

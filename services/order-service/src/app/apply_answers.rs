@@ -30,17 +30,7 @@ pub async fn apply_answers(
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
-    apply_answers_behind(Fence::Optional, db, consumer, topic, batch).await
-}
-
-pub(crate) async fn apply_answers_behind(
-    fence: Fence,
-    db: &DatabaseConnection,
-    consumer: &str,
-    topic: &str,
-    batch: &[(Arrival<'_>, &Event)],
-) -> Result<Vec<Accepted>, Error> {
-    let tx = fence.begin(db).await?;
+    let tx = Fence::Optional.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
@@ -53,7 +43,8 @@ pub(crate) async fn apply_answers_behind(
     Ok(accepted)
 }
 
-pub(super) async fn apply(
+/// Applies events that the inbox has accepted as new.
+pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],

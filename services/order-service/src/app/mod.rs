@@ -9,8 +9,8 @@ mod place_order;
 mod rebuild;
 mod settle;
 
+pub(crate) use apply_answers::apply;
 pub use apply_answers::apply_answers;
-pub(crate) use apply_answers::apply_answers_behind;
 pub use cancel_order::cancel_order;
 pub(crate) use cancel_order::cancel_order_behind;
 pub use expire_orders::expire_orders;

@@ -28,16 +28,7 @@ pub async fn apply_orders(
     consumer: &str,
     batch: &[(Arrival<'_>, &Event)],
 ) -> Result<Vec<Accepted>, Error> {
-    apply_orders_behind(Fence::Optional, db, consumer, batch).await
-}
-
-pub(crate) async fn apply_orders_behind(
-    fence: Fence,
-    db: &DatabaseConnection,
-    consumer: &str,
-    batch: &[(Arrival<'_>, &Event)],
-) -> Result<Vec<Accepted>, Error> {
-    let tx = fence.begin(db).await?;
+    let tx = Fence::Optional.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
     let accepted = inbox::accept(&tx, consumer, &arrivals).await?;
     let new = batch.iter().zip(&accepted).filter(|(_, accepted)| **accepted == Accepted::New);
@@ -50,7 +41,8 @@ pub(crate) async fn apply_orders_behind(
     Ok(accepted)
 }
 
-pub(super) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
+/// Applies events that the inbox has accepted as new.
+pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::payments::lock(tx, orders).await?;
     let (mut after, mut calls) = (before.clone(), Vec::new());

@@ -6,8 +6,8 @@ mod rebuild;
 mod settle_call;
 mod take_call;
 
+pub(crate) use apply_orders::apply;
 pub use apply_orders::apply_orders;
-pub(crate) use apply_orders::apply_orders_behind;
 pub use get_payment::get_payment;
 pub(crate) use rebuild::Rebuilder;
 pub use settle_call::{give_up_call, postpone_call, settle_call};
