@@ -92,4 +92,5 @@ FROM runtime AS brew
 LABEL org.opencontainers.image.title="brew" \
       org.opencontainers.image.description="The command line: topics, orders, demo, load, verify"
 COPY --from=built /out/brew /usr/local/bin/
+COPY --from=built /out/brew /usr/local/bin/brewctl
 ENTRYPOINT ["brew"]

@@ -1,7 +1,7 @@
 # The front door. `make` lists what there is.
 .DEFAULT_GOAL := help
 .PHONY: help build up down reset status db-init topic-create run-service db-count outbox-count outbox-pending \
-        chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny
+        chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults test-install dist package compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny
 MAKEFLAGS += --no-print-directory
 
 CARGO ?= cargo
@@ -63,6 +63,16 @@ test-faults: ## Run the slow tests that kill, freeze and disconnect publishers a
 compat: build ## Check the library APIs, a rolling upgrade and a rollback against the first release
 	@CARGO=$(CARGO) compat/semver.sh
 	@CARGO=$(CARGO) compat/rolling.sh
+
+dist: ## Build a release archive with the programs and shell completions, in target/archives
+	@$(CARGO) build --release --locked --workspace --bins && install/dist.sh $(TARGET)/release $(TARGET)/archives
+
+package: ## Pack the crates, without building them again
+	@$(CARGO) package --quiet --workspace --exclude brewctl --exclude testkit --exclude xtask --no-verify
+
+PARTS ?= archive install library
+test-install: build ## Test the archive, `cargo install --git` and the Rust guide outside the checkout
+	@$(BREW) local run --profile install --fast -- install/test.sh $(PARTS)
 
 pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
 	@$(CARGO) build $(TESTED) --bins
@@ -214,7 +224,7 @@ links: $(LINTERS)/ready ## Check the links and anchors in the Markdown files
 	@$(LINTERS)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs compat
 
 lint-scripts: $(LINTERS)/ready ## Run shellcheck, ruff and mypy on the CI and compatibility scripts
-	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh
+	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh install/*.sh
 	@$(LINTERS)/ruff check --no-cache compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy compat
 	@$(LINTERS)/ruff check --no-cache docs/writers/protobuf.py
 	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/writers/protobuf.py

@@ -25,7 +25,13 @@ const ARROWS: [(&str, &[&str]); 12] = [
 
 pub(crate) fn check(metadata: &Metadata) -> Vec<String> {
     let ours: BTreeSet<&str> = metadata.packages.iter().map(|package| package.name.as_str()).collect();
-    metadata.packages.iter().flat_map(|package| check_package(package, &ours)).collect()
+    // `brewctl` only bundles the programs.
+    metadata
+        .packages
+        .iter()
+        .filter(|package| package.name.as_str() != "brewctl")
+        .flat_map(|package| check_package(package, &ours))
+        .collect()
 }
 
 fn check_package(package: &Package, ours: &BTreeSet<&str>) -> Vec<String> {

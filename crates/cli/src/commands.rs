@@ -101,7 +101,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Reconcile(args) => reconcile::run(args).await,
         Command::Verify(args) => verify::run(args).await,
         Command::Completions { shell } => {
-            clap_complete::generate(shell, &mut Args::command(), "brew", &mut std::io::stdout());
+            let is_brewctl = std::env::args_os()
+                .next()
+                .is_some_and(|path| std::path::Path::new(&path).ends_with("brewctl"));
+            let name = if is_brewctl { "brewctl" } else { "brew" };
+            clap_complete::generate(shell, &mut Args::command(), name, &mut std::io::stdout());
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -9,7 +9,7 @@ use clap::{Parser, Subcommand};
 /// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
 /// built-in defaults.
 #[derive(Parser)]
-#[command(version)]
+#[command(name = "inventory-service", version)]
 pub(crate) struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]

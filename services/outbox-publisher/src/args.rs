@@ -9,7 +9,7 @@ use clap::{Parser, Subcommand};
 /// Environment variables such as BREW__SOURCES__ORDERS__URL override the --config file, which overrides the
 /// built-in defaults. A single outbox needs only DATABASE_URL and KAFKA_BROKERS.
 #[derive(Parser)]
-#[command(version)]
+#[command(name = "outbox-publisher", version)]
 pub(crate) struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 /// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
 /// built-in defaults.
 #[derive(Parser)]
-#[command(version)]
+#[command(name = "payment-gateway", version)]
 struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]

@@ -12,7 +12,7 @@ use payment_service::{migrations, serve, settings};
 /// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
 /// built-in defaults.
 #[derive(Parser)]
-#[command(version)]
+#[command(name = "payment-service", version)]
 struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]

@@ -52,7 +52,7 @@ async fn spans_go_over_tls_and_failed_exports_are_counted() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, (sender, received)) =
         (listener.local_addr().unwrap().to_string(), watch::channel(String::new()));
-    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let tls = ServerTlsConfig::new()
         .identity(Identity::from_pem(ours.cert.pem(), ours.signing_key.serialize_pem()));
     let collector =
