@@ -78,6 +78,27 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
     open(options, &LIMITS).await
 }
 
+/// Like [`connect`], for a service whose every query looks rows up through an index.
+///
+/// Postgres otherwise plans each batch statement again, or keeps a table scan that it chose while the table was small.
+/// A bitmap scan also visits the dead entries of a partial index every time, until the next vacuum.
+///
+/// # Errors
+/// As [`connect`].
+pub async fn connect_for_lookups(options: &Options) -> Result<DatabaseConnection, Error> {
+    const SETTINGS: [(&str, &str); 8] = [
+        LIMITS[0],
+        LIMITS[1],
+        ("plan_cache_mode", "force_generic_plan"),
+        ("enable_seqscan", "off"),
+        ("enable_bitmapscan", "off"),
+        ("enable_hashjoin", "off"),
+        ("enable_mergejoin", "off"),
+        ("jit", "off"),
+    ];
+    open(options, &SETTINGS).await
+}
+
 /// A pool whose sessions begin with `settings`.
 async fn open(
     options: &Options,
@@ -110,8 +131,8 @@ async fn open(
     Ok(db)
 }
 
-/// Applies `settings` to a direct connection. Behind a pooler, other clients would inherit them. A pooler is recognised by
-/// `application_name`, which it cannot pass on in the start-up packet.
+/// Applies `settings` to a direct connection. Behind a pooler, other clients would inherit them. A pooler is recognised
+/// by `application_name`, which it cannot pass on in the start-up packet.
 async fn configure(
     connection: &mut PgConnection,
     settings: &'static [(&str, &str)],

@@ -42,7 +42,7 @@ pub async fn serve(
     tally: Arc<Tally>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let db = database::connect(&settings.database).await?;
+    let db = database::connect_for_lookups(&settings.database).await?;
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
     let health = Health::default();

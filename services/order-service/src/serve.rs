@@ -55,7 +55,7 @@ pub async fn serve_with(
         max_backlog: Duration::from_millis(settings.max_backlog_ms),
     });
     let (max_wait, settings) = (Duration::from_millis(settings.max_wait_ms), settings.base);
-    let db = database::connect(&settings.database).await?;
+    let db = database::connect_for_lookups(&settings.database).await?;
     let (health, wake) = (Health::default(), Wake::default());
     let service =
         recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.orders);

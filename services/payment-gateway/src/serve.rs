@@ -45,7 +45,7 @@ pub async fn serve(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let db = database::connect(&settings.database).await?;
+    let db = database::connect_for_lookups(&settings.database).await?;
     tracing::info!(address = %listener.local_addr()?, "listening on the HTTP port");
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());

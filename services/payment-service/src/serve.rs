@@ -34,7 +34,7 @@ use crate::{
 /// # Errors
 /// Settings that make no pool, client, consumer or server; a task that failed.
 pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<(), Error> {
-    let db = database::connect(&settings.database).await?;
+    let db = database::connect_for_lookups(&settings.database).await?;
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
     let health = Health::default();
