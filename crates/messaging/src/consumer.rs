@@ -33,7 +33,7 @@ pub struct ConsumerOptions {
     pub members: NonZeroUsize,
     /// At most so many records become one transaction.
     pub batch_max_records: usize,
-    /// How long to wait for more records once there is one.
+    /// The longest wait for more records after the first of a batch. A quiet consumer does not wait.
     pub batch_wait_ms: u64,
     /// Whether the later records of an aggregate wait behind its dead letter; false: they are applied without it.
     pub dead_letter_aggregates_wait: bool,

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _, StreamConsumer},
@@ -21,6 +22,11 @@ use super::{ConsumeMode, ConsumerOptions, lag::Lag};
 const IDLE_CHECK: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A batch waits this long for each record by which recent batches exceeded [`QUIET_BATCH`]. A quiet consumer therefore
+/// does not wait, and a busy one spreads the cost of a transaction over more records.
+const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
+const QUIET_BATCH: f32 = 2.0;
+
 pub(super) enum Collected {
     Records(Vec<Received>),
     End,
@@ -31,6 +37,8 @@ pub(super) struct Source {
     options: ConsumerOptions,
     /// Came while the consumer was waiting and belong to the next batch.
     ahead: VecDeque<Received>,
+    /// A moving average. `None` before the first batch.
+    recent_batch_size: Option<f32>,
 }
 
 impl Source {
@@ -64,7 +72,12 @@ impl Source {
         let inner: StreamConsumer<Lag> = inner.map_err(Error::kafka("failed to create a consumer"))?;
         let topics: Vec<&str> = options.topics.iter().map(String::as_str).collect();
         inner.subscribe(&topics).map_err(Error::kafka("failed to subscribe"))?;
-        Ok(Self { inner: Arc::new(inner), options: options.clone(), ahead: VecDeque::new() })
+        Ok(Self {
+            inner: Arc::new(inner),
+            options: options.clone(),
+            ahead: VecDeque::new(),
+            recent_batch_size: None,
+        })
     }
 
     /// The next batch, at least one record.
@@ -82,6 +95,7 @@ impl Source {
                 () = shutdown.cancelled() => return Ok(Collected::End),
                 record = self.receive() => if let Some(record) = record? { break record },
                 () = tokio::time::sleep(IDLE_CHECK) => {
+                    self.recent_batch_size = self.recent_batch_size.and(Some(0.0));
                     if mode == ConsumeMode::UntilIdle && self.at_end().await? {
                         return Ok(Collected::End);
                     }
@@ -89,17 +103,26 @@ impl Source {
             }
         };
         let mut records = vec![first];
-        let until = tokio::time::Instant::now() + Duration::from_millis(self.options.batch_wait_ms);
+        let wait = self
+            .recent_batch_size
+            .map_or(Duration::MAX, |size| WAIT_PER_RECORD.mul_f32((size - QUIET_BATCH).max(0.0)));
+        let wait = wait.min(Duration::from_millis(self.options.batch_wait_ms));
+        let until = tokio::time::Instant::now() + wait;
         while records.len() < self.options.batch_max_records {
             if let Some(record) = self.ahead.pop_front() {
                 records.push(record);
                 continue;
             }
-            match tokio::time::timeout_at(until, self.receive()).await {
-                Ok(record) => records.extend(record?),
-                Err(_) => break,
-            }
+            // Even a timer of zero can take a millisecond.
+            let next = match wait {
+                Duration::ZERO => self.receive().now_or_never(),
+                _ => tokio::time::timeout_at(until, self.receive()).await.ok(),
+            };
+            let Some(record) = next else { break };
+            records.extend(record?);
         }
+        self.recent_batch_size =
+            Some(0.75 * self.recent_batch_size.unwrap_or(0.0) + 0.25 * records.len() as f32);
         Ok(Collected::Records(records))
     }
 
