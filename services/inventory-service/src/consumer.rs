@@ -27,6 +27,8 @@ pub(crate) struct Handler {
 
 impl BatchHandler for Handler {
     type Event = Event;
+    /// The number of events appended.
+    type Output = usize;
     const MAY_IGNORE_ERRORS: bool = false;
 
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
@@ -40,21 +42,23 @@ impl BatchHandler for Handler {
         Fence::Required.begin(db).await
     }
 
-    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<(), Failure> {
+    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
         match app::apply(tx, &self.topic, batch.events, batch.after_conflict)
             .await
             .map_err(ApplyError::from)?
         {
-            true => Ok(()),
-            false => Err(ApplyError::Conflict("the stock changed concurrently".to_owned()).into()),
+            Some(appended) => Ok(appended),
+            None => Err(ApplyError::Conflict("the stock changed concurrently".to_owned()).into()),
         }
     }
 
-    fn committed(&self, outcomes: &[Outcome<'_>]) {
+    fn committed(&self, count: Option<usize>, outcomes: &[Outcome<'_>]) {
         crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
             format!("{} event(s) took effect, no offset is committed", outcomes.len())
         });
-        self.new_events.wake();
+        if count > Some(0) {
+            self.new_events.wake();
+        }
         for one in outcomes {
             self.tally.count(one.envelope, one.place, one.accepted.is_new(), self.print_records);
         }

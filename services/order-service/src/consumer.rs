@@ -20,6 +20,8 @@ pub(crate) struct Handler {
 
 impl BatchHandler for Handler {
     type Event = Event;
+    /// The number of events appended.
+    type Output = usize;
     const MAY_IGNORE_ERRORS: bool = false;
 
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
@@ -30,14 +32,16 @@ impl BatchHandler for Handler {
         Fence::Required.begin(db).await
     }
 
-    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<(), Failure> {
+    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
         Ok(app::apply(tx, &self.topic, batch.events).await.map_err(ApplyError::from)?)
     }
 
-    fn committed(&self, outcomes: &[Outcome<'_>]) {
+    fn committed(&self, count: Option<usize>, outcomes: &[Outcome<'_>]) {
         crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
             format!("{} event(s) took effect, no offset is committed", outcomes.len())
         });
-        self.new_events.wake();
+        if count > Some(0) {
+            self.new_events.wake();
+        }
     }
 }

@@ -16,6 +16,9 @@ pub trait BatchHandler {
     /// The decoded payload.
     type Event;
 
+    /// What [`Self::apply`] passes on to [`Self::committed`]. Usually `()`.
+    type Output;
+
     /// Whether [`Self::apply`] might return `Ok` after a failed statement. Detecting that takes one query per batch.
     const MAY_IGNORE_ERRORS: bool = true;
 
@@ -36,11 +39,17 @@ pub trait BatchHandler {
     /// Applies events that this consumer has not applied before.
     ///
     /// # Errors
-    /// The transaction is rolled back. After [`Failure::dead_letter`], the batch is halved until the bad event is alone.
-    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Self::Event>) -> Result<(), Failure>;
+    /// The transaction is rolled back. After [`Failure::dead_letter`], the batch is halved until the bad event is
+    /// alone.
+    async fn apply(
+        &self,
+        tx: &DatabaseTransaction,
+        batch: Batch<'_, Self::Event>,
+    ) -> Result<Self::Output, Failure>;
 
-    /// Called after the commit, before the offsets are stored. `outcomes` includes the duplicates.
-    fn committed(&self, _outcomes: &[Outcome<'_>]) {}
+    /// Called after the commit, before the offsets are stored. `outcomes` includes the duplicates. `output` is
+    /// `None` if no event was new.
+    fn committed(&self, _output: Option<Self::Output>, _outcomes: &[Outcome<'_>]) {}
 }
 
 /// The new events of a batch.
@@ -112,13 +121,16 @@ impl Consumer {
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));
+        let mut output = None;
         let attempts = async {
-            match self.transact(handler, &wanted, &envelopes, false).await {
+            let accepted;
+            (accepted, output) = match self.transact(handler, &wanted, &envelopes, false).await {
                 Err(Failure(ApplyError::Conflict(_))) => {
-                    self.transact(handler, &wanted, &envelopes, true).await
+                    self.transact(handler, &wanted, &envelopes, true).await?
                 }
-                first => first,
-            }
+                first => first?,
+            };
+            Ok::<_, Failure>(accepted)
         };
         let accepted = processing.run(attempts, Accepted::is_new).await?;
 
@@ -127,7 +139,7 @@ impl Consumer {
             place: &one.place,
             accepted,
         });
-        handler.committed(&outcomes.collect::<Vec<_>>());
+        handler.committed(output, &outcomes.collect::<Vec<_>>());
         let mut accepted = accepted.iter();
         Ok(HeldBack::of(
             records.iter().map(|record| Option::as_ref(record).and_then(|_| accepted.next()?.waits())),
@@ -140,7 +152,7 @@ impl Consumer {
         records: &[&Decoded<H::Event>],
         envelopes: &[Envelope],
         after_conflict: bool,
-    ) -> Result<Vec<Accepted>, Failure> {
+    ) -> Result<(Vec<Accepted>, Option<H::Output>), Failure> {
         let waits = self.options.dead_letter_aggregates_wait;
         let arrivals: Vec<_> =
             records.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
@@ -151,16 +163,19 @@ impl Consumer {
             .filter(|at| accepted[*at] == Accepted::New)
             .map(|at| (&envelopes[at], &records[at].event))
             .collect();
+        let mut output = None;
         if let Some((first, _)) = events.first() {
-            statements_under(&first.trace, handler.apply(&tx, Batch { events: &events, after_conflict }))
-                .await?;
+            output = Some(
+                statements_under(&first.trace, handler.apply(&tx, Batch { events: &events, after_conflict }))
+                    .await?,
+            );
             if H::MAY_IGNORE_ERRORS {
                 // Postgres answers the commit of a failed transaction with a rollback, and no error.
                 sea_orm::ConnectionTrait::execute_unprepared(&tx, "select").await?;
             }
         }
         tx.commit().await?;
-        Ok(accepted)
+        Ok((accepted, output))
     }
 
     /// Makes the later events of a dead letter's aggregate wait.

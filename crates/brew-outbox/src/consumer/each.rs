@@ -41,10 +41,11 @@ where
     F: AsyncFn(&DatabaseTransaction, Message<'_, E>) -> Result<(), Failure>,
 {
     type Event = E;
+    type Output = ();
 
     fn decode(&self, _: &Envelope, record: &Received) -> Result<Option<E>, String> {
-        let json =
-            if record.header(events::header::TOMBSTONE).is_some() { b"null" } else { &record.payload[..] };
+        let is_tombstone = record.payload.is_empty() && record.header(events::header::TOMBSTONE).is_some();
+        let json = if is_tombstone { b"null" } else { &record.payload[..] };
         serde_json::from_slice(json).map(Some).map_err(|error| match json {
             [b'"', b'{' | b'[', ..] => {
                 "the payload is a string that contains JSON, so it was probably encoded twice".to_owned()

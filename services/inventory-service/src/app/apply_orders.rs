@@ -55,7 +55,7 @@ async fn apply_once(
     let events: Vec<(&Envelope, &Event)> =
         new.map(|((arrival, event), _)| (arrival.envelope, *event)).collect();
     if let Some((first, _)) = events.first()
-        && !statements_under(&first.trace, apply(&tx, topic, &events, held)).await?
+        && statements_under(&first.trace, apply(&tx, topic, &events, held)).await?.is_none()
     {
         return Ok(None);
     }
@@ -63,14 +63,14 @@ async fn apply_once(
     Ok(Some(accepted))
 }
 
-/// Applies events that the inbox has accepted as new. Returns false if the stock changed meanwhile, which cannot happen if
-/// it is `held` from the start.
+/// Applies events that the inbox has accepted as new. Returns the number of events appended, or `None` if the
+/// stock changed meanwhile. That cannot happen if it is `held` from the start.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],
     held: bool,
-) -> Result<bool, Error> {
+) -> Result<Option<usize>, Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::reservations::lock(tx, orders).await?;
     let skus = skus(events, before.values());
@@ -87,13 +87,12 @@ pub(crate) async fn apply(
     let levels = store::stock::lock(tx, &skus).await?;
     let now = decided_on(levels.clone())?;
     if now.reservations != reservations {
-        return Ok(false);
+        return Ok(None);
     }
     if !seeded(Bug::LeavesShelf) {
         store::stock::set(tx, &levels, &now.levels).await?;
     }
-    outbox::append_all(tx, answers).await?;
-    Ok(true)
+    Ok(Some(outbox::append_all(tx, answers).await?.len()))
 }
 
 /// The answers as they are published, each in its event's trace.

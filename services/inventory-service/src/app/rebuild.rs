@@ -39,6 +39,6 @@ impl Rebuild for Rebuilder {
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        if apply(tx, &self.topic, events, true).await? { Ok(()) } else { Err(Error::Overtaken) }
+        apply(tx, &self.topic, events, true).await?.map(drop).ok_or(Error::Overtaken)
     }
 }

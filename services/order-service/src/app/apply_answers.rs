@@ -43,12 +43,12 @@ pub async fn apply_answers(
     Ok(accepted)
 }
 
-/// Applies events that the inbox has accepted as new.
+/// Applies events that the inbox has accepted as new. Returns the number of events appended.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::sagas::lock(tx, orders).await?;
     let mut after = before.clone();
@@ -68,5 +68,6 @@ pub(crate) async fn apply(
             trace: envelope.trace.clone(),
         });
     }
-    settle(tx, topic, &before, &after, &moved).await
+    settle(tx, topic, &before, &after, &moved).await?;
+    Ok(moved.iter().map(|one| one.steps.len()).sum())
 }

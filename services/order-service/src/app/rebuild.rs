@@ -72,6 +72,6 @@ impl Rebuild for Rebuilder {
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        apply(tx, &self.topic, events).await
+        apply(tx, &self.topic, events).await.map(drop)
     }
 }

@@ -41,8 +41,8 @@ pub async fn apply_orders(
     Ok(accepted)
 }
 
-/// Applies events that the inbox has accepted as new.
-pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
+/// Applies events that the inbox has accepted as new. Returns the number of calls stored.
+pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<usize, Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::payments::lock(tx, orders).await?;
     let (mut after, mut calls) = (before.clone(), Vec::new());
@@ -60,7 +60,8 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
     }
     store::payments::save(tx, &before, &after).await?;
     store::calls::insert(tx, &calls).await?;
-    withdraw_cancelled(tx, after).await
+    withdraw_cancelled(tx, after).await?;
+    Ok(calls.len())
 }
 
 /// Drops the untried authorizations of cancelled orders. After a provider outage, they would otherwise delay the orders
