@@ -264,6 +264,12 @@ impl Claim<'_> {
         self.idle
     }
 
+    /// Whether this claim has fetched every pending row of the outbox.
+    #[must_use]
+    pub fn is_exhaustive(&self) -> bool {
+        self.shards.len() == crate::SHARDS as usize && !self.truncated
+    }
+
     /// Whether other publishers hold all the requested shards.
     #[must_use]
     pub fn is_shut_out(&self) -> bool {

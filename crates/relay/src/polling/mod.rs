@@ -28,6 +28,9 @@ const TAKEOVER_AFTER: Duration = Duration::from_millis(200);
 /// How often the lead announces its replica. It also polls then, even under a backlog.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// After this many batches in a row, the next iteration expects rows too.
+const STEADY_STREAK: u32 = 3;
+
 /// Runs this replica's workers until `stop`, or until the outbox is drained if the setup asks for that.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
     // Small batches are for watching one batch at a time, as the lab does.
@@ -74,6 +77,11 @@ pub(crate) struct Polling {
     backlog_seen_at: Option<Instant>,
     /// When the lead next announces its replica and polls.
     poll_due: Instant,
+    /// Whether one claim can lock every shard.
+    may_lock_all: bool,
+    /// How many iterations in a row have published rows.
+    streak: u32,
+    wake_ups: watch::Receiver<()>,
 }
 
 impl Polling {
@@ -90,6 +98,10 @@ impl Polling {
             oldest_since: Instant::now(),
             backlog_seen_at: None,
             poll_due: Instant::now(),
+            may_lock_all: setup.options.max_shards >= SHARDS as usize
+                && setup.options.batch_size >= BACKLOG_ROWS as usize,
+            streak: 0,
+            wake_ups: setup.wake.subscribe(),
         }
     }
 
@@ -119,8 +131,10 @@ impl Strategy for Polling {
     }
 
     async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error> {
+        let expects_rows = self.wake_ups.borrow_and_update().has_changed() || self.streak >= STEADY_STREAK;
+        let is_lead = matches!(self.role, Role::Lead { .. });
         // A failing replica stops announcing itself, so that the others take over its slice.
-        if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
+        if is_lead && self.poll_due <= Instant::now() {
             self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
             if !self.replica.is_failing(self.index) {
                 self.replica.announce(session).await?;
@@ -128,6 +142,9 @@ impl Strategy for Polling {
         } else if self.state == State::Backlog && truncated {
             // The last fetch was full, so claim the same slice without polling.
             return Ok(Choice::Claim(self.replica.slice(self.index)));
+        } else if self.state == State::Active && is_lead && expects_rows && !truncated && self.may_lock_all {
+            // Locking every shard is quicker than asking which ones have rows.
+            return Ok(Choice::Claim((0..SHARDS).collect()));
         }
 
         let pending = session.poll().await?;
@@ -169,9 +186,9 @@ impl Strategy for Polling {
 
     fn finished(&mut self, result: &Result<Turn, TurnError>) {
         self.replica.set_failing(self.index, result.is_err());
-        if let Ok(turn) = result {
-            self.replica.count_published(turn.published());
-        }
+        let published = result.as_ref().map_or(0, |turn| turn.published());
+        self.replica.count_published(published);
+        self.streak = if published > 0 { self.streak.saturating_add(1) } else { 0 };
     }
 
     async fn leave(&mut self, session: &mut Session) -> Result<(), outbox::Error> {

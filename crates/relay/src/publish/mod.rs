@@ -86,7 +86,8 @@ impl<S: Strategy> Worker<S> {
         let updates_blocks = claim.updates_blocks();
         if claim.is_empty() {
             self.kafka.put_back(producer);
-            let otherwise = if claim.is_idle() { Turn::Idle } else { Turn::Elsewhere };
+            let otherwise =
+                if claim.is_idle() || claim.is_exhaustive() { Turn::Idle } else { Turn::Elsewhere };
             claim.settle(Settlement::default()).await?;
             return Ok(if updates_blocks { Turn::Moved { rows: 0 } } else { otherwise });
         }
