@@ -26,6 +26,7 @@ use rejections::{DeferredRejections, Rejections};
 pub(crate) use strategy::{Batch, Choice, Strategy};
 
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
+const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait after [`Turn::Elsewhere`]. A row may have reached a shard after its holder's fetch.
 const CONTENDED_WAIT: Duration = Duration::from_millis(10);
@@ -167,6 +168,7 @@ impl<S: Strategy> Worker<S> {
         let (mut tracker, mut wake_ups, mut poll_interval) =
             (Tracker::new(&setup), setup.wake.subscribe(), poll_min);
 
+        let mut woken_at: Option<Instant> = None;
         while stop.run_until_cancelled(self.strategy.wait_until_needed()).await == Some(true) {
             wake_ups.mark_unchanged();
             let started = Instant::now();
@@ -175,6 +177,8 @@ impl<S: Strategy> Worker<S> {
                 Ok(Turn::Idle) if setup.mode == Mode::UntilDrained && !self.has_scheduled_retries().await => {
                     break;
                 }
+                // Writers that send wake-ups will announce their next commit.
+                Ok(Turn::Idle) if woken_at.is_some_and(|at| at.elapsed() < TRUST_WAKE_UPS_FOR) => poll_max,
                 Ok(Turn::Idle | Turn::Held) => {
                     let next = (poll_interval * 2).min(poll_max);
                     std::mem::replace(&mut poll_interval, next)
@@ -192,7 +196,7 @@ impl<S: Strategy> Worker<S> {
                 let waits_for_rows = matches!(result, Ok(Turn::Idle | Turn::Held | Turn::Elsewhere));
                 tokio::select! {
                     () = sleep(wait) => {}
-                    Ok(()) = wake_ups.changed(), if waits_for_rows => poll_interval = poll_min,
+                    Ok(()) = wake_ups.changed(), if waits_for_rows => woken_at = Some(Instant::now()),
                     () = stop.cancelled() => {}
                 }
             }
