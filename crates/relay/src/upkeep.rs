@@ -96,6 +96,8 @@ pub async fn upkeep(
                 options.every_ms
             }
         };
+        // Outboxes in one database share the maintenance lock. Without jitter, the same one could always lose it.
+        let wait = wait - fastrand::u64(..=wait / 10);
         tokio::select! {
             () = tokio::time::sleep(Duration::from_millis(wait)) => {}
             () = shutdown.cancelled() => return Ok(()),
