@@ -54,7 +54,8 @@ impl Marks {
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
         // As of a claim's marks: one that is lost costs a repeat, and the position is lost with it.
-        configure_session(&client, "set synchronous_commit = off").await?;
+        let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
+        configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
         let (mark, oldest) = try_join(client.prepare(MARK), client.prepare(OLDEST)).await?;
         Ok(Self { client, mark, oldest, sent: Vec::new(), upto: None })
     }
