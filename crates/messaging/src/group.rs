@@ -158,6 +158,22 @@ impl Group {
         .await
     }
 
+    /// Whether the group `name` has members and is not rebalancing.
+    ///
+    /// # Errors
+    /// Kafka is unreachable or refuses the request.
+    pub async fn is_stable(&self, name: &str) -> Result<bool, Error> {
+        let (client, name) = (Arc::clone(&self.client), name.to_owned());
+        let describe = move || {
+            Ok(client
+                .fetch_group_list(Some(&name), TIMEOUT)?
+                .groups()
+                .iter()
+                .any(|group| group.state() == "Stable"))
+        };
+        tokio::task::spawn_blocking(describe).await?.map_err(Error::kafka("describe a consumer group"))
+    }
+
     /// Commits `offsets` with `metadata`. The group must have no members.
     ///
     /// # Errors

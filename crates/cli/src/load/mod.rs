@@ -94,6 +94,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut shop = None;
     if let Some(state) = state.as_ref().filter(|_| args.shop) {
         shop = Some(shop::open(state, 0).await?);
+        await_consumers(state).await?;
         if let Some(count) = args.stored_orders {
             store_orders(state, count).await?;
         }
@@ -137,6 +138,28 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some((_, findings)) => verify::exit_code(&findings),
         None => ExitCode::SUCCESS,
     })
+}
+
+/// A new shop's consumer groups rebalance for some seconds, which must not count as latency.
+async fn await_consumers(state: &State) -> anyhow::Result<()> {
+    // A group is briefly stable between the rounds of a cooperative rebalance.
+    const STABLE_POLLS: u32 = 3;
+    let client = messaging::Group::new(&lab::kafka_options(state.brokers()?), "brew-load")?;
+    let stable = async {
+        for (_, group) in lab::CONSUMERS {
+            let mut polls = 0;
+            while polls < STABLE_POLLS {
+                // The embedded broker cannot describe groups.
+                let Ok(is_stable) = client.is_stable(group).await else { return };
+                polls = if is_stable { polls + 1 } else { 0 };
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    };
+    if tokio::time::timeout(Duration::from_secs(20), stable).await.is_err() {
+        note("the consumer groups are still rebalancing");
+    }
+    Ok(())
 }
 
 /// Places the orders. With `state`, it also waits until they have finished.
