@@ -20,9 +20,10 @@ use tonic::{Request, Response, Status};
 use crate::{
     Error,
     admission::{Admission, overloaded},
-    app::{cancel_order_behind, get_order, list_orders, place_order},
+    app::{cancel_order_behind, get_order, list_orders},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
     error::restore_check_pending,
+    group_commit::GroupCommit,
     watches::WatchedOrders,
 };
 
@@ -37,7 +38,7 @@ pub(crate) struct Orders {
     pub(crate) gate: Arc<Gate>,
     pub(crate) admission: Admission,
     pub(crate) topic: String,
-    pub(crate) answer_timeout: Duration,
+    pub(crate) group_commit: GroupCommit,
     pub(crate) watched: WatchedOrders,
     pub(crate) shutdown: CancellationToken,
     /// Told after each commit that appended an event.
@@ -53,11 +54,15 @@ pub(crate) struct Orders {
 impl Orders {
     /// Admits the call, or rejects it with `RESOURCE_EXHAUSTED`. Without a limit, all calls would wait for the database
     /// until they fail.
-    async fn enter(&self) -> Result<(SemaphorePermit<'_>, Place), Status> {
-        let room = self.room.try_acquire().map_err(|_| {
+    fn admit(&self) -> Result<SemaphorePermit<'_>, Status> {
+        self.room.try_acquire().map_err(|_| {
             overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))
-        })?;
-        Ok((room, self.gate.enter().await.map_err(Error::from)?))
+        })
+    }
+
+    /// Admits the call, and waits for a database connection.
+    async fn enter(&self) -> Result<(SemaphorePermit<'_>, Place), Status> {
+        Ok((self.admit()?, self.gate.enter().await.map_err(Error::from)?))
     }
 }
 
@@ -68,7 +73,7 @@ impl OrderService for Orders {
         request: Request<PlaceOrderRequest>,
     ) -> Result<Response<PlaceOrderResponse>, Status> {
         self.admission.check()?;
-        let _place = self.enter().await?;
+        let _admitted = self.admit()?;
         let body = request.into_inner();
         let lines = body
             .lines
@@ -77,7 +82,7 @@ impl OrderService for Orders {
             .collect();
         let new = NewOrder::parse(body.customer, lines, body.idempotency_key, body.payment_token)
             .map_err(Error::Invalid)?;
-        let placed = place_order(&self.db, &self.topic, self.answer_timeout, new).await?;
+        let placed = self.group_commit.place(new).await?;
         if !placed.replayed {
             self.admission.count_placed();
         }

@@ -11,6 +11,7 @@ mod store;
 mod admission;
 mod consumer;
 mod error;
+mod group_commit;
 mod grpc;
 mod serve;
 mod sweeper;

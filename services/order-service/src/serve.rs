@@ -21,6 +21,7 @@ use crate::{
     admission::{Admission, Limits},
     app::Rebuilder,
     consumer::{Handler, NAME},
+    group_commit::GroupCommit,
     grpc::Orders,
     settings::{AllSettings, RelaySettings, Settings},
     store::{pipeline::stall_s, sagas::oldest_open_age_s},
@@ -61,13 +62,14 @@ pub async fn serve_with(
         recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.orders);
     let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
     let answer_timeout = Duration::from_millis(settings.orders.answer_timeout_ms);
+    let gate = Arc::new(Gate::new(db.clone(), &settings.database));
     let watched = WatchedOrders::default();
     let orders = OrderServiceServer::new(Orders {
         restore_check: settings.orders.background.then(|| monitor.clone()),
         db: db.clone(),
-        gate: Arc::new(Gate::new(db.clone(), &settings.database)),
+        gate: Arc::clone(&gate),
         topic: settings.topics.orders.clone(),
-        answer_timeout,
+        group_commit: GroupCommit::new(db.clone(), gate, settings.topics.orders.clone(), answer_timeout),
         watched: watched.clone(),
         admission: admission.clone(),
         shutdown: shutdown.clone(),

@@ -17,5 +17,6 @@ pub use expire_orders::expire_orders;
 pub(crate) use expire_orders::expire_unless_stalled;
 pub use get_order::get_order;
 pub use list_orders::{Page, list_orders};
+pub(crate) use place_order::place_orders;
 pub use place_order::{Placed, place_order};
 pub(crate) use rebuild::Rebuilder;

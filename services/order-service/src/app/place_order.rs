@@ -1,8 +1,11 @@
 //! Places an order: the order, its lines and its event in one transaction, once per idempotency key.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use sea_orm::{DatabaseConnection, TransactionTrait};
+use sea_orm::{DatabaseConnection, DatabaseTransaction, TransactionTrait};
 
 use crate::{
     Error,
@@ -37,14 +40,12 @@ pub async fn place_order(
     let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
     // Keys are unique in the table, but belong to a customer. The first customer to use a key stores it as it is.
     for key in [new.idempotency_key(), &new.customer_scoped_key()] {
-        let placing = Placing { key, fingerprint: &new.fingerprint(), answer_timeout, trace: &trace };
-        if let Ok(priced) = &priced
-            && let Some((id, created_at)) = store::orders::insert(&tx, priced, &placing).await?
-        {
-            let (order, event) = priced.clone().place(id, created_at);
-            outbox::append(&tx, outbox::NewEvent::of(topic, &event, trace)?).await?;
-            tx.commit().await?;
-            return Ok(Placed { order, replayed: false });
+        if let Ok(order) = priced.clone() {
+            let placing = Placing { order, key, fingerprint: new.fingerprint(), trace: &trace };
+            if let Some(order) = insert(&tx, topic, answer_timeout, vec![placing]).await?.remove(key) {
+                tx.commit().await?;
+                return Ok(Placed { order, replayed: false });
+            }
         }
         // A repeated request gets its order back, even if the menu has changed since.
         let earlier = store::orders::find_by_key(&tx, key).await?;
@@ -57,4 +58,49 @@ pub async fn place_order(
         }
     }
     Err(priced.map_or_else(Error::Invalid, |_| Error::KeyReused))
+}
+
+/// Places many orders in one transaction, each in its own trace. Returns `None` for an order that needs
+/// [`place_order`], because its key is taken or it cannot be priced.
+pub(crate) async fn place_orders(
+    db: &DatabaseConnection,
+    topic: &str,
+    answer_timeout: Duration,
+    requests: &[(NewOrder, BTreeMap<String, String>)],
+) -> Result<Vec<Option<Order>>, Error> {
+    let tx = db.begin().await?;
+    let skus: BTreeSet<String> = requests.iter().flat_map(|(new, _)| new.skus()).collect();
+    let menu = store::menu::find(&tx, &Vec::from_iter(skus)).await?;
+    // Only the first request with each key takes part, and only it gets the result.
+    let (mut keys, mut placings) = (BTreeSet::new(), Vec::new());
+    for (new, trace) in requests {
+        let key = new.idempotency_key();
+        if keys.insert(key)
+            && let Ok(order) = new.clone().price(&menu)
+        {
+            placings.push(Placing { order, key, fingerprint: new.fingerprint(), trace });
+        }
+    }
+    let mut placed = insert(&tx, topic, answer_timeout, placings).await?;
+    tx.commit().await?;
+    Ok(requests.iter().map(|(new, _)| placed.remove(new.idempotency_key())).collect())
+}
+
+/// Stores the orders whose keys are free, with their lines and their events. Returns them by key.
+async fn insert<'a>(
+    tx: &DatabaseTransaction,
+    topic: &str,
+    answer_timeout: Duration,
+    placings: Vec<Placing<'a>>,
+) -> Result<BTreeMap<&'a str, Order>, Error> {
+    let inserted = store::orders::insert(tx, &placings, answer_timeout).await?;
+    let (mut orders, mut events) = (BTreeMap::new(), Vec::new());
+    for Placing { order, key, trace, .. } in placings {
+        let Some(&(id, created_at)) = inserted.get(key) else { continue };
+        let (order, event) = order.place(id, created_at);
+        events.push(outbox::NewEvent::of(topic, &event, trace.clone())?);
+        orders.insert(key, order);
+    }
+    outbox::append_all(tx, events).await?;
+    Ok(orders)
 }

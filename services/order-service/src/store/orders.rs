@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use events::{CancelReason, OrderId, OrderLine, Sku};
-use sea_orm::{QueryOrder, QuerySelect, entity::prelude::*};
+use sea_orm::{QueryOrder, QuerySelect, TransactionTrait, entity::prelude::*};
 use telemetry::spans;
 use time::OffsetDateTime;
 use tracing::Instrument;
@@ -47,54 +47,59 @@ impl Related<order_lines::Entity> for Entity {
 impl ActiveModelBehavior for ActiveModel {}
 
 /// The deadline comes from the database's clock, which is also the clock that expires orders.
-/// `not exists` keeps a repeated request from using up an order number.
+/// `not exists` keeps a repeated request from using up an order number. The sort keeps two batches from deadlocking.
 const INSERT: &str = "
-    with placed as (
+    with new as (
+        select *
+          from jsonb_to_recordset($1)
+               as (key text, customer text, total_minor bigint, currency text, lines jsonb, trace jsonb, position int)),
+    placed as (
         insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint,
                             answer_due_at, trace, recovered)
-        select $1, 'pending', $2, $3, 1, $4, $5, now() + make_interval(secs => $6), $7, false
-         where not exists (select from orders where idempotency_key = $4)
+        select customer, 'pending', total_minor, currency, 1, key, ($2::bytea[])[position],
+               now() + make_interval(secs => $3), trace, false
+          from new
+         where not exists (select from orders where idempotency_key = key)
+         order by key
             on conflict (idempotency_key) do nothing
-        returning id, created_at),
+        returning id, created_at, idempotency_key as key),
     lines as (
         insert into order_lines (order_id, position, sku, quantity, unit_price_minor)
-        select placed.id, line.position, line.sku, line.quantity, line.unit_price_minor
-          from placed,
-               unnest($8::text[], $9::integer[], $10::bigint[]) with ordinality
-               as line(sku, quantity, unit_price_minor, position))
-    select id, created_at from placed";
+        select id, number, line ->> 'sku', (line -> 'quantity')::integer, (line -> 'unit_price_minor')::bigint
+          from placed join new using (key), jsonb_array_elements(new.lines) with ordinality as lines(line, number))
+    select id, created_at, key from placed";
 
-/// How a new order is kept, beside what it says.
+/// An order to insert.
 pub(crate) struct Placing<'a> {
+    pub(crate) order: PricedOrder,
     pub(crate) key: &'a str,
-    pub(crate) fingerprint: &'a [u8],
-    pub(crate) answer_timeout: Duration,
+    pub(crate) fingerprint: Vec<u8>,
     pub(crate) trace: &'a BTreeMap<String, String>,
 }
 
-/// Stores an order and its lines. Returns `None` if the idempotency key is taken, after waiting for any transaction that
-/// is about to take it.
+/// Stores orders with distinct keys, and their lines. Returns the ids by key. Skips a key that is taken, after waiting
+/// for any transaction that is about to take it.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
-    order: &PricedOrder,
-    placing: &Placing<'_>,
-) -> Result<Option<(OrderId, OffsetDateTime)>, DbErr> {
-    let trace = serde_json::to_value(placing.trace).map_err(|error| DbErr::Json(error.to_string()))?;
-    let values = [
-        order.customer.clone().into(),
-        order.total_minor.into(),
-        order.currency.clone().into(),
-        placing.key.into(),
-        placing.fingerprint.into(),
-        placing.answer_timeout.as_secs_f64().into(),
-        trace.into(),
-        order.lines.iter().map(|line| line.sku.0.clone()).collect::<Vec<_>>().into(),
-        order.lines.iter().map(|line| line.quantity).collect::<Vec<_>>().into(),
-        order.lines.iter().map(|line| line.unit_price_minor).collect::<Vec<_>>().into(),
-    ];
+    orders: &[Placing<'_>],
+    answer_timeout: Duration,
+) -> Result<BTreeMap<String, (OrderId, OffsetDateTime)>, DbErr> {
+    let rows = (1..).zip(orders).map(|(position, Placing { order, key, trace, .. })| {
+        serde_json::json!({
+            "key": key, "customer": order.customer, "total_minor": order.total_minor, "currency": order.currency,
+            "lines": order.lines, "trace": trace, "position": position,
+        })
+});
+    let fingerprints: Vec<Vec<u8>> = orders.iter().map(|placing| placing.fingerprint.clone()).collect();
+    let values = [rows.collect::<Json>().into(), fingerprints.into(), answer_timeout.as_secs_f64().into()];
     let inserted =
-        tx.query_one_raw(statement(INSERT, values)).instrument(spans::statement("INSERT", "orders")).await?;
-    inserted.map(|row| Ok((OrderId(row.try_get("", "id")?), row.try_get("", "created_at")?))).transpose()
+        tx.query_all_raw(statement(INSERT, values)).instrument(spans::statement("INSERT", "orders")).await?;
+    inserted
+        .iter()
+        .map(|row| {
+            Ok((row.try_get("", "key")?, (OrderId(row.try_get("", "id")?), row.try_get("", "created_at")?)))
+        })
+        .collect()
 }
 
 /// The order that was placed under `key`, with the fingerprint of its request.
@@ -126,7 +131,7 @@ pub(crate) async fn versions(
 
 /// Orders with ids below `before`, newest first.
 pub(crate) async fn list(
-    db: &impl ConnectionTrait,
+    db: &DatabaseConnection,
     customer: Option<&str>,
     before: Option<OrderId>,
     limit: u64,
@@ -138,8 +143,12 @@ pub(crate) async fn list(
     if let Some(before) = before {
         query = query.filter(Column::Id.lt(before.0));
     }
-    let rows = query.all(db).await?;
-    with_lines(db, rows).await
+    // A generic plan could walk all orders to find a rare customer's.
+    let tx = db.begin().await?;
+    tx.execute_unprepared("set local plan_cache_mode = force_custom_plan").await?;
+    let orders = with_lines(&tx, query.all(&tx).await?).await?;
+    tx.commit().await?;
+    Ok(orders)
 }
 
 async fn with_lines(db: &impl ConnectionTrait, rows: Vec<Model>) -> Result<Vec<Order>, DbErr> {

@@ -37,12 +37,38 @@ async fn a_backlog_sheds_load_only_while_orders_move() {
         place().await.unwrap();
     }
 
-    let finish_one = format!("{FINISH} where id = (select min(id) from orders where status = 'pending')");
+    let confirm_one = "
+        update orders set status = 'confirmed' where id = (select min(id) from orders where status = 'pending')";
     let status = until("a rejection", async || {
-        client.batch_execute(&finish_one).await.unwrap();
+        client.batch_execute(confirm_one).await.unwrap();
         place().await.err()
     })
     .await;
     assert_eq!(status.code(), Code::ResourceExhausted);
     until("the stall is noticed", async || place().await.ok()).await;
+}
+
+#[tokio::test]
+async fn waiting_calls_share_a_transaction_and_keep_their_own_results() {
+    let shop = Shop::open_with(|settings| settings.database.max_connections = 3).await;
+    let distinct: Vec<_> = (1..=40).map(|quantity| order(&[("mocha", 1), ("latte", quantity)])).collect();
+    let mut other_customer = distinct[21].clone();
+    other_customer.customer = "grace".to_owned();
+    let special = [distinct[20].clone(), other_customer, order(&[("tea", 1)])];
+    let requests = [&distinct[..], &special].concat();
+    let mut results =
+        futures::future::join_all(requests.iter().map(|request| shop.place(request.clone()))).await;
+
+    assert_eq!(results.pop().unwrap().unwrap_err().code(), Code::InvalidArgument);
+    assert_eq!(results.iter().filter(|placed| placed.as_ref().unwrap().replayed).count(), 1);
+    for (request, placed) in requests.into_iter().zip(results) {
+        let placed = placed.unwrap().order.unwrap();
+        assert_eq!(
+            (&placed.customer, placed.lines[1].quantity),
+            (&request.customer, request.lines[1].quantity)
+        );
+        assert_eq!(shop.place(request).await.unwrap().order, Some(placed), "the stored order");
+    }
+    assert_eq!(shop.rows().await, (41, 82, 41));
+    assert!(shop.database.number("select count(distinct xmin::text) from orders").await < 41);
 }

@@ -1,0 +1,124 @@
+//! Lets `PlaceOrder` calls share a transaction when they are waiting for the database.
+//!
+//! Each call joins a queue and waits for a connection. A call that gets one and finds a long queue places all of it.
+//! Otherwise it places only its own order, so a quiet shop adds no delay. An order that its batch leaves unplaced is
+//! tried again alone. The idempotency key makes that safe.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use database::Gate;
+use sea_orm::DatabaseConnection;
+use tokio::sync::oneshot;
+
+use crate::{
+    Error,
+    app::{Placed, place_order, place_orders},
+    domain::{NewOrder, Order},
+};
+
+/// A shorter queue is left to the other connections.
+const MIN_BATCH: usize = 10;
+
+struct Waiting {
+    ticket: u64,
+    new: NewOrder,
+    trace: BTreeMap<String, String>,
+    placed: oneshot::Sender<Order>,
+}
+
+/// Holds one entry per call in progress, which `grpc.max_calls` limits.
+#[derive(Default)]
+struct Queue {
+    last_ticket: u64,
+    waiting: Vec<Waiting>,
+}
+
+pub(crate) struct GroupCommit {
+    db: DatabaseConnection,
+    gate: Arc<Gate>,
+    topic: String,
+    answer_timeout: Duration,
+    queue: Mutex<Queue>,
+}
+
+impl GroupCommit {
+    pub(crate) fn new(
+        db: DatabaseConnection,
+        gate: Arc<Gate>,
+        topic: String,
+        answer_timeout: Duration,
+    ) -> Self {
+        Self { db, gate, topic, answer_timeout, queue: Mutex::default() }
+    }
+
+    pub(crate) async fn place(&self, new: NewOrder) -> Result<Placed, Error> {
+        let (ticket, mut result) = self.enqueue(new.clone());
+        let batched = tokio::select! {
+            batched = &mut result => batched,
+            connection = self.gate.enter() => {
+                let connection = connection?;
+                match self.take_batch(ticket) {
+                    batch if batch.len() == 1 => return self.place_alone(new).await,
+                    batch => self.place_batch(batch).await,
+                }
+                drop(connection);
+                result.await
+            }
+        };
+        match batched {
+            Ok(order) => Ok(Placed { order, replayed: false }),
+            Err(_) => {
+                let _connection = self.gate.enter().await?;
+                self.place_alone(new).await
+            }
+        }
+    }
+
+    async fn place_alone(&self, new: NewOrder) -> Result<Placed, Error> {
+        place_order(&self.db, &self.topic, self.answer_timeout, new).await
+    }
+
+    async fn place_batch(&self, batch: Vec<Waiting>) {
+        if batch.is_empty() {
+            return;
+        }
+        let (requests, callers): (Vec<_>, Vec<_>) =
+            batch.into_iter().map(|one| ((one.new, one.trace), one.placed)).unzip();
+        // After an error, each call meets and reports it alone.
+        let orders =
+            place_orders(&self.db, &self.topic, self.answer_timeout, &requests).await.unwrap_or_default();
+        for (caller, order) in callers.into_iter().zip(orders) {
+            let _gone = order.map(|order| caller.send(order).is_err());
+        }
+    }
+
+    fn enqueue(&self, new: NewOrder) -> (u64, oneshot::Receiver<Order>) {
+        let ((placed, result), trace) = (oneshot::channel(), telemetry::context::current());
+        let mut queue = self.queue();
+        queue.last_ticket += 1;
+        let ticket = queue.last_ticket;
+        queue.waiting.push(Waiting { ticket, new, trace, placed });
+        (ticket, result)
+    }
+
+    /// The whole queue, or only this call's order, or nothing if another call has taken that.
+    fn take_batch(&self, ticket: u64) -> Vec<Waiting> {
+        let waiting = &mut self.queue().waiting;
+        match waiting.iter().position(|one| one.ticket == ticket) {
+            None => Vec::new(),
+            Some(_) if waiting.len() >= MIN_BATCH => std::mem::take(waiting),
+            Some(own) => vec![waiting.remove(own)],
+        }
+    }
+
+    /// The queue, without the calls that have given up.
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        queue.waiting.retain(|one| !one.placed.is_closed());
+        queue
+    }
+}
