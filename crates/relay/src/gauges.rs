@@ -1,4 +1,4 @@
-//! What waits in an outbox, asked now and then; and rows that no claim would find.
+//! Records the outbox and CDC gauges. Also requeues pending rows below the watermark, which no claim would fetch.
 
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,16 @@ use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
-/// At least so long between two looks, each on a connection of its own.
-const EVERY: Duration = Duration::from_secs(5);
-/// So long between two searches for rows that no claim would find, whichever publisher searches.
-const SEARCH_EVERY: Duration = Duration::from_secs(60);
-/// A look takes at most this part of the time: one in twenty. Under a snapshot that somebody holds it takes longer and
-/// longer.
-const SHARE: u32 = 20;
+/// The minimum wait between two status checks. Each check opens its own connection.
+const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
+/// The interval between searches for pending rows below the watermark. All replicas share one schedule.
+const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+/// The wait after a status check is at least this multiple of its duration. This limits the load on Postgres, because
+/// the check keeps getting slower while another session holds an old snapshot.
+const STATUS_WAIT_FACTOR: u32 = 20;
 
-/// Asks until `shutdown`. A database that is away leaves the last figures as they are; whether the relay is ready is
-/// told elsewhere.
+/// Updates the gauges and requeues late rows until `shutdown`. Reports the relay as not ready while an ACL denies a
+/// topic. If Postgres is unreachable, the gauges keep their last values. The publishers report that failure.
 pub(crate) async fn watch(
     source: String,
     session: SessionOptions,
@@ -26,13 +26,13 @@ pub(crate) async fn watch(
     shutdown: CancellationToken,
 ) {
     tokio::select! {
-        () = look(&source, &session, &health) => {}
-        () = search(&source, &session) => {}
+        () = record_status(&source, &session, &health) => {}
+        () = requeue_late_rows(&source, &session) => {}
         () = shutdown.cancelled() => {}
     }
 }
 
-async fn look(source: &str, session: &SessionOptions, health: &Health) {
+async fn record_status(source: &str, session: &SessionOptions, health: &Health) {
     let label = [KeyValue::new("source", source.to_owned())];
     let pending = metrics::gauge(&catalogue::OUTBOX_PENDING);
     let oldest = metrics::gauge(&catalogue::OUTBOX_OLDEST);
@@ -65,13 +65,14 @@ async fn look(source: &str, session: &SessionOptions, health: &Health) {
                 tracing::debug!(source, error = telemetry::chain(&error), "failed to query outbox status");
             }
         }
-        tokio::time::sleep(EVERY.max(began.elapsed() * SHARE)).await;
+        tokio::time::sleep(MIN_STATUS_WAIT.max(began.elapsed() * STATUS_WAIT_FACTOR)).await;
     }
 }
 
-async fn search(source: &str, session: &SessionOptions) {
+async fn requeue_late_rows(source: &str, session: &SessionOptions) {
     loop {
-        let found = async { outbox::recall_late(&mut outbox::connect(session).await?, SEARCH_EVERY).await };
+        let found =
+            async { outbox::recall_late(&mut outbox::connect(session).await?, LATE_SEARCH_INTERVAL).await };
         match found.await {
             Ok(0) => {}
             Ok(late) => {
@@ -89,16 +90,16 @@ async fn search(source: &str, session: &SessionOptions) {
                 );
             }
         }
-        tokio::time::sleep(SEARCH_EVERY / 4).await;
+        tokio::time::sleep(LATE_SEARCH_INTERVAL / 4).await;
     }
 }
 
-/// What the CDC driver says of its stream.
+/// The gauges for the replication stream: whether this replica reads it, and its lag.
 pub(crate) struct StreamGauges {
     label: [KeyValue; 1],
     active: Gauge<f64>,
-    bytes: Gauge<f64>,
-    seconds: Gauge<f64>,
+    lag_bytes: Gauge<f64>,
+    lag_seconds: Gauge<f64>,
 }
 
 impl StreamGauges {
@@ -106,24 +107,30 @@ impl StreamGauges {
         Self {
             label: [KeyValue::new("source", source.to_owned())],
             active: metrics::gauge(&catalogue::RELAY_STREAM),
-            bytes: metrics::gauge(&catalogue::RELAY_STREAM_BYTES),
-            seconds: metrics::gauge(&catalogue::RELAY_STREAM_SECONDS),
+            lag_bytes: metrics::gauge(&catalogue::RELAY_STREAM_BYTES),
+            lag_seconds: metrics::gauge(&catalogue::RELAY_STREAM_SECONDS),
         }
     }
 
-    /// Somebody else reads the log, or nobody does.
-    pub(crate) fn stands_by(&self) {
+    /// Records that this replica is not reading the WAL.
+    pub(crate) fn record_inactive(&self) {
         self.active.record(0.0, &self.label);
-        self.bytes.record(0.0, &self.label);
-        self.seconds.record(0.0, &self.label);
+        self.lag_bytes.record(0.0, &self.label);
+        self.lag_seconds.record(0.0, &self.label);
     }
 
-    /// The log ends at `end`; it is marked up to `marked`, and read up to `reached`, whose newest transaction was
-    /// committed at `committed`.
-    pub(crate) fn reads(&self, end: u64, marked: u64, reached: u64, committed: Option<OffsetDateTime>) {
-        let age = committed.map_or(0.0, |at| (OffsetDateTime::now_utc() - at).as_seconds_f64().max(0.0));
+    /// Records that this replica is reading the WAL, and its lag. `committed_at` is the commit time of the newest
+    /// transaction received.
+    pub(crate) fn record_active(
+        &self,
+        wal_end: u64,
+        marked_lsn: u64,
+        received_lsn: u64,
+        committed_at: Option<OffsetDateTime>,
+    ) {
+        let age = committed_at.map_or(0.0, |at| (OffsetDateTime::now_utc() - at).as_seconds_f64().max(0.0));
         self.active.record(1.0, &self.label);
-        self.bytes.record(end.saturating_sub(marked) as f64, &self.label);
-        self.seconds.record(if end > reached { age } else { 0.0 }, &self.label);
+        self.lag_bytes.record(wal_end.saturating_sub(marked_lsn) as f64, &self.label);
+        self.lag_seconds.record(if wal_end > received_lsn { age } else { 0.0 }, &self.label);
     }
 }

@@ -1,12 +1,12 @@
-//! Listens for wake-ups of other processes, and reconnects.
+//! Uses `LISTEN` to receive wake-up notifications from other processes. Reconnects if the connection is lost.
 
 use std::time::Duration;
 
 use outbox::{SessionOptions, Wake};
 use tokio_util::sync::CancellationToken;
 
-/// Before the next try, when the connection is lost. The poller works meanwhile.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The wait before reconnecting. Polling still finds new rows in the meantime.
+const RECONNECT_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn listen(source: String, options: SessionOptions, wake: Wake, shutdown: CancellationToken) {
     loop {
@@ -22,7 +22,7 @@ pub(crate) async fn listen(source: String, options: SessionOptions, wake: Wake, 
             );
         }
         tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
+            () = tokio::time::sleep(RECONNECT_WAIT) => {}
             () = shutdown.cancelled() => return,
         }
     }

@@ -1,11 +1,11 @@
-//! The way back from CDC to polling.
+//! Decides the publish mode, and hands the shards back from CDC to polling.
 
 use outbox::{Keeper, Mode as PublishMode};
 
 use crate::{Mode, Setup};
 
-/// The outbox's mode, or polling if this login cannot stream. For polling, releases the stream's shards and drops its
-/// slot. Returns `None` while another replica is still streaming.
+/// Returns the outbox's publish mode, or polling if this role cannot stream. For polling, releases the stream's shards
+/// and drops its replication slot. Returns `None` if the outbox is set to polling but another replica still streams.
 pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>, outbox::Error> {
     let mut keeper = Keeper::connect(&setup.options.direct_session(&setup.source)).await?;
     let (mode, cdc_error) = keeper.way().await?;
@@ -15,6 +15,7 @@ pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>,
     let released = keeper.end().await?;
     let Some(cdc_error) = cdc_error else { return Ok(released.then_some(PublishMode::Polling)) };
     match (released, setup.mode) {
+        // This role cannot stream, but another replica is streaming.
         (true, _) => {}
         // This login cannot stream, but another replica is streaming.
         (false, Mode::UntilDrained) => return Ok(Some(PublishMode::Cdc)),

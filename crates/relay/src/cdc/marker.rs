@@ -1,4 +1,4 @@
-//! Marks behind the stream, in a task of its own, so that the next batch need not wait for them.
+//! Marks streamed rows as published. A background task does this, so that the next batch does not have to wait.
 
 use std::time::Duration;
 
@@ -9,71 +9,74 @@ use tokio::{
     time::Instant,
 };
 
-/// Batches that may wait for their marks; more, and the stream waits, too.
-const WAITING: usize = 64;
-/// A mark waits so long for others to go with it, unless they are so many.
-const LAZY: Duration = Duration::from_millis(50);
-const MANY: usize = 5_000;
-/// When to look again for rows that the table does not show yet.
-const AGAIN: Duration = Duration::from_millis(5);
-/// How long such rows are waited for at the end. One that is not marked is sent again.
-const GRACE: Duration = Duration::from_secs(2);
+/// The number of commands that can be queued. A full queue blocks the stream.
+const QUEUE_CAPACITY: usize = 64;
+/// How long the task collects rows before it marks them in one transaction.
+const MARK_LINGER: Duration = Duration::from_millis(50);
+/// The task stops collecting early once it has this many rows.
+const MARK_BATCH_ROWS: usize = 5_000;
+/// The wait before the task retries rows that are not yet visible in the table.
+const VISIBILITY_RETRY_WAIT: Duration = Duration::from_millis(5);
+/// How long a closing marker waits for rows to become visible. A row that stays unmarked is sent again.
+const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
-enum Order {
+enum Command {
     Mark(Vec<Mark>, Option<u64>),
     Flush(oneshot::Sender<()>),
 }
 
 pub(crate) struct Marker {
-    orders: mpsc::Sender<Order>,
-    /// Up to where all is marked.
-    pub(crate) marked: watch::Receiver<u64>,
-    /// None: it has failed, and its error was given to who asked then.
+    commands: mpsc::Sender<Command>,
+    /// Every sent row that was committed up to this LSN is marked, so the slot can be confirmed up to it.
+    pub(crate) marked_lsn: watch::Receiver<u64>,
+    /// `None` once the task has failed and its error has been returned to a caller.
     task: Option<JoinHandle<Result<(), outbox::Error>>>,
 }
 
 impl Marker {
     pub(crate) fn start(marks: Marks, from: u64) -> Self {
-        let (orders, waiting) = mpsc::channel(WAITING);
-        let (upto, marked) = watch::channel(from);
-        Self { orders, marked, task: Some(tokio::spawn(work(marks, waiting, upto))) }
+        let (commands, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (upto, marked_lsn) = watch::channel(from);
+        Self { commands, marked_lsn, task: Some(tokio::spawn(mark_batches(marks, receiver, upto))) }
     }
 
-    /// `rows` are in Kafka; with them, all that was committed up to `upto` is.
+    /// Queues `rows`, which Kafka has acknowledged. `upto` is the LSN that can be confirmed once they and all earlier
+    /// queued rows are marked.
     pub(crate) async fn mark(&mut self, rows: Vec<Mark>, upto: Option<u64>) -> Result<(), outbox::Error> {
-        self.tell(Order::Mark(rows, upto)).await
+        self.enqueue(Command::Mark(rows, upto)).await
     }
 
-    /// Returns when all that was told is marked.
+    /// Waits until every queued row is marked.
     pub(crate) async fn flush(&mut self) -> Result<(), outbox::Error> {
         let (done, flushed) = oneshot::channel();
-        self.tell(Order::Flush(done)).await?;
+        self.enqueue(Command::Flush(done)).await?;
         if flushed.await.is_err() {
-            return self.end().await;
+            return self.task_error().await;
         }
         Ok(())
     }
 
-    /// Marks what was told, as far as can be seen within two seconds, and ends.
+    /// Marks the queued rows that become visible within [`CLOSE_GRACE`], and stops the task. Returns the marked LSN and
+    /// the task's result.
     pub(crate) async fn close(self) -> (u64, Result<(), outbox::Error>) {
-        let Self { orders, marked, task } = self;
-        drop(orders);
+        let Self { commands, marked_lsn, task } = self;
+        drop(commands);
         let end = match task {
             Some(task) => task.await.unwrap_or(Err(outbox::Error::StreamEnded)),
             None => Ok(()),
         };
-        (*marked.borrow(), end)
+        (*marked_lsn.borrow(), end)
     }
 
-    async fn tell(&mut self, order: Order) -> Result<(), outbox::Error> {
-        match self.orders.send(order).await {
+    async fn enqueue(&mut self, command: Command) -> Result<(), outbox::Error> {
+        match self.commands.send(command).await {
             Ok(()) => Ok(()),
-            Err(_) => self.end().await,
+            Err(_) => self.task_error().await,
         }
     }
 
-    /// Why the task has ended, which it does of itself only when it fails.
-    async fn end(&mut self) -> Result<(), outbox::Error> {
+    /// Returns the error that ended the task. Before `close`, the task ends only if it fails.
+    async fn task_error(&mut self) -> Result<(), outbox::Error> {
         match self.task.take() {
             Some(task) => match task.await {
                 Ok(Err(error)) => Err(error),
@@ -84,30 +87,31 @@ impl Marker {
     }
 }
 
-async fn work(
+async fn mark_batches(
     mut marks: Marks,
-    mut orders: mpsc::Receiver<Order>,
+    mut commands: mpsc::Receiver<Command>,
     upto: watch::Sender<u64>,
 ) -> Result<(), outbox::Error> {
     let mut flushes: Vec<oneshot::Sender<()>> = Vec::new();
     let mut give_up: Option<Instant> = None;
     loop {
-        // Rows that were not seen are looked for again, soon.
-        let first = if marks.is_empty() { orders.recv().await } else { soon(&mut orders).await };
-        let mut closed = first.is_none() && orders.is_closed();
-        let until = Instant::now() + LAZY;
+        // Rows that were not yet visible must be retried even if no command arrives.
+        let first =
+            if marks.is_empty() { commands.recv().await } else { recv_until_retry(&mut commands).await };
+        let mut closed = first.is_none() && commands.is_closed();
+        let until = Instant::now() + MARK_LINGER;
         let mut next = first;
         loop {
             match next {
-                Some(Order::Mark(rows, position)) => marks.add(&rows, position),
-                Some(Order::Flush(done)) => flushes.push(done),
+                Some(Command::Mark(rows, position)) => marks.add(&rows, position),
+                Some(Command::Flush(done)) => flushes.push(done),
                 None => break,
             }
-            if marks.len() >= MANY || !flushes.is_empty() {
+            if marks.len() >= MARK_BATCH_ROWS || !flushes.is_empty() {
                 break;
             }
-            next = tokio::time::timeout_at(until, orders.recv()).await.unwrap_or(None);
-            closed = closed || (next.is_none() && orders.is_closed());
+            next = tokio::time::timeout_at(until, commands.recv()).await.unwrap_or(None);
+            closed = closed || (next.is_none() && commands.is_closed());
         }
         if !marks.is_empty()
             && let Some(position) = marks.mark().await?
@@ -117,12 +121,12 @@ async fn work(
         fail::fail_point!("relay-committed", |_| std::process::abort());
         if marks.is_empty() {
             for done in flushes.drain(..) {
-                // Who asked may have gone.
+                // The caller may have cancelled the flush.
                 let _gone = done.send(());
             }
         }
         if closed {
-            let limit = *give_up.get_or_insert(Instant::now() + GRACE);
+            let limit = *give_up.get_or_insert(Instant::now() + CLOSE_GRACE);
             if marks.is_empty() || Instant::now() > limit {
                 return Ok(());
             }
@@ -130,10 +134,10 @@ async fn work(
     }
 }
 
-async fn soon(orders: &mut mpsc::Receiver<Order>) -> Option<Order> {
-    if orders.is_closed() && orders.is_empty() {
-        tokio::time::sleep(AGAIN).await;
+async fn recv_until_retry(commands: &mut mpsc::Receiver<Command>) -> Option<Command> {
+    if commands.is_closed() && commands.is_empty() {
+        tokio::time::sleep(VISIBILITY_RETRY_WAIT).await;
         return None;
     }
-    tokio::time::timeout(AGAIN, orders.recv()).await.unwrap_or(None)
+    tokio::time::timeout(VISIBILITY_RETRY_WAIT, commands.recv()).await.unwrap_or(None)
 }

@@ -1,7 +1,11 @@
-//! Change data capture: one replica reads the WAL and publishes, and the others stand by (`docs/design/cdc.md`).
+//! Change data capture (CDC): publishes new rows from the WAL. See `docs/design/cdc.md`.
 //!
-//! The stream retries nothing. A row that it cannot send stays pending, and a **sweep** publishes it from the table
-//! with the ordinary publish loop. Sweeps run at the start, after a failure, and while an aggregate is blocked.
+//! The **leader** is the replica whose [`Keeper`] session holds the advisory lock. Only the leader reads the WAL. The
+//! other replicas stand by.
+//!
+//! The stream retries nothing. A row that it cannot send stays pending. A **sweep** publishes such rows from the table
+//! with the ordinary publish loop. A sweep runs at the start, unless the previous stream can be resumed. It also runs
+//! after a failure, when the stream has skipped rows, when a retry is due, and when rows have been requeued.
 
 mod handover;
 mod marker;
@@ -29,30 +33,30 @@ pub(crate) use handover::effective_mode;
 use marker::Marker;
 use sweep::Sweep;
 
-/// When to ask again who reads the log.
-const STANDBY: Duration = Duration::from_secs(1);
-/// How often the outbox is looked at for what the log does not say.
-const LOOK: Duration = Duration::from_millis(250);
-/// A batch of so many rows says that more are coming: the next waits so long for them, since the larger a batch, the
-/// less a row costs. A single row never waits.
-const BUSY: usize = 100;
-const PATIENCE: Duration = Duration::from_millis(15);
-/// For an orderly end of the stream.
-const CLOSE: Duration = Duration::from_secs(5);
+/// How often a standby replica tries to take the leader lock.
+const STANDBY_WAIT: Duration = Duration::from_secs(1);
+/// How often the leader queries the outbox for changes that the stream does not carry, such as a pause.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A batch of at least this many rows suggests that more are coming. After a smaller batch, the next does not linger.
+const BUSY_BATCH_ROWS: usize = 100;
+/// How long the batch after a busy one waits for more rows. Larger batches cost less per row.
+const BATCH_LINGER: Duration = Duration::from_millis(15);
+/// The time limit for closing the replication connection cleanly.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a try ended.
+/// How an attempt to lead ended.
 enum End {
     /// The stream did not start, and the table was polled instead.
     Polled,
-    /// Somebody else reads the log.
+    /// Another replica is the leader.
     Standby,
-    /// As it was told to.
+    /// A stop was requested, or a sweep found the outbox paused in [`Mode::UntilDrained`].
     Stopped,
-    /// Nothing is pending, and that was all that was asked for.
+    /// Nothing is left to publish in [`Mode::UntilDrained`].
     Drained,
 }
 
-/// Publishes from the log until `stop`, or until nothing is pending.
+/// Publishes from the WAL until `stop`, or until the outbox is drained if the setup asks for that.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     let options = Options { max_shards: 64, ..setup.options.clone() };
     let mut stream = Stream {
@@ -61,17 +65,17 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
         gauges: StreamGauges::new(&setup.source.name),
         keeper: None,
         avoided: Avoided::default(),
-        begin: first(setup.mode),
-        refused: None,
+        begin: initial_begin(setup.mode),
+        failed_start_lsn: None,
         tracker: Tracker::new(setup),
     };
     while !stop.is_cancelled() {
-        let pause = match stream.go(stop).await {
+        let pause = match stream.try_lead(stop).await {
             Ok(End::Stopped | End::Drained) => break,
             Ok(End::Polled) => Duration::ZERO,
             Ok(End::Standby) => {
                 stream.tracker.reset_delay();
-                STANDBY
+                STANDBY_WAIT
             }
             Err(error) => {
                 if matches!(error, TurnError::Send { acknowledged: 1.., .. }) {
@@ -80,7 +84,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
                 stream.tracker.failed(&error, true)
             }
         };
-        stream.gauges.stands_by();
+        stream.gauges.record_inactive();
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = stop.cancelled() => {}
@@ -90,8 +94,8 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     stream.tracker.report
 }
 
-/// Who is to end when nothing is pending looks at the table.
-fn first(mode: Mode) -> Begin {
+/// [`Mode::UntilDrained`] always starts with a sweep, because only the table shows whether rows are still pending.
+fn initial_begin(mode: Mode) -> Begin {
     if mode == Mode::UntilDrained { Begin::Anew } else { Begin::ReadOn }
 }
 
@@ -99,46 +103,50 @@ struct Stream<'s> {
     setup: &'s Setup,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
-    /// One that stands by.
+    /// The session that a standby replica reuses for its next attempt to take the leader lock.
     keeper: Option<Keeper>,
-    /// What the producers so far have found to be of no use for a while.
+    /// Kafka partitions that recently refused writes, remembered for the next producer.
     avoided: Avoided,
     begin: Begin,
-    /// From where the log was read the last time that the server refused to go on.
-    refused: Option<u64>,
+    /// The start LSN of the last stream that Postgres ended with an error. A second error from the same LSN causes the
+    /// slot to be recreated.
+    failed_start_lsn: Option<u64>,
     tracker: Tracker<'s>,
 }
 
-/// What the keeper knows of the stream that it reads.
-struct Flow {
+/// The leader's state for one open replication stream.
+struct StreamState {
     changes: Changes,
     producer: Producer,
     metrics: BatchMetrics,
     marker: Marker,
-    /// Aggregates that wait behind a row that cannot be sent, which the table decides.
-    left: HashSet<String>,
-    /// Rows that were left in the table, and whose aggregate each is, that the sweep has not seen: the position may not
-    /// move past them.
+    /// Aggregates that have an unsent row in the table. The stream skips their later rows to preserve order. Each sweep
+    /// rebuilds this set.
+    skipped_aggregates: HashSet<String>,
+    /// Unsent rows that no sweep has seen yet, each with its aggregate id. The slot must not be confirmed past them.
     unswept: Vec<(Mark, String)>,
-    /// The position that waits for the sweep.
-    held: Option<u64>,
-    /// What was committed up to here may have been published from the table.
-    swept: u64,
+    /// The LSN to pass to the marker once `unswept` is empty.
+    deferred_lsn: Option<u64>,
+    /// A sweep may already have published rows that were committed up to this LSN.
+    swept_lsn: u64,
+    /// The sum of the shards' epochs before the last sweep. The sum grows when rows are requeued.
     epochs: i64,
-    /// What the stream has said.
-    reached: u64,
-    /// How many rows the last batch had.
-    last: usize,
-    /// The transaction that was under way when the one before ended may be marked in part.
-    first: bool,
+    /// The stream has delivered every transaction that was committed up to this LSN.
+    received_lsn: u64,
+    /// Decides whether the next batch lingers. See [`BUSY_BATCH_ROWS`].
+    last_batch_rows: usize,
+    /// True until `received_lsn` is first updated. The previous stream may have ended in the middle of a transaction,
+    /// with some of its rows already marked.
+    in_first_transaction: bool,
     committed_at: Option<time::OffsetDateTime>,
-    beaten: Instant,
+    heartbeat_at: Instant,
     topics_refreshed_at: Instant,
     paused: bool,
 }
 
 impl Stream<'_> {
-    async fn go(&mut self, stop: &CancellationToken) -> Result<End, TurnError> {
+    /// Tries to take the leader lock. If that succeeds, publishes until the stream ends.
+    async fn try_lead(&mut self, stop: &CancellationToken) -> Result<End, TurnError> {
         let session = self.setup.options.direct_session(&self.setup.source);
         let mut keeper = match self.keeper.take() {
             Some(keeper) => keeper,
@@ -146,7 +154,7 @@ impl Stream<'_> {
         };
         if !keeper.keep().await? {
             self.setup.health.ready(self.setup.health_part());
-            self.begin = first(self.setup.mode);
+            self.begin = initial_begin(self.setup.mode);
             let drained = self.setup.mode == Mode::UntilDrained
                 && (keeper.look().await?.paused || !keeper.waits(i64::MAX).await?);
             self.keeper = Some(keeper);
@@ -160,177 +168,182 @@ impl Stream<'_> {
             Ok(begun) => begun,
             Err(error) => return self.poll_instead(keeper, error.into(), stop).await,
         };
-        // The new slot is as good as any.
+        // The slot has just been recreated, so the next attempt need not recreate it.
         if self.begin == Begin::NewSlot {
             self.begin = Begin::Anew;
         }
         let sweep = begun.sweep;
-        let mut flow = self.open(begun, &session).await?;
-        // Until the end is known to be a good one.
+        let mut state = self.open(begun, &session).await?;
+        // The next attempt must start with a sweep, unless this stream ends cleanly.
         self.begin = Begin::Anew;
-        let from = flow.reached;
-        let end = self.flow(&keeper, &mut flow, sweep, stop).await;
-        let Flow { mut changes, producer, marker, .. } = flow;
+        let from = state.received_lsn;
+        let end = self.stream_changes(&keeper, &mut state, sweep, stop).await;
+        let StreamState { mut changes, producer, marker, .. } = state;
         let (marked, marks) = marker.close().await;
         changes.confirm(marked);
-        // It may wait for the rest of a message from a server that is gone.
-        let _closed = tokio::time::timeout(CLOSE, changes.close()).await;
+        // Closing can hang on a partly received message if the server has vanished.
+        let _closed = tokio::time::timeout(CLOSE_TIMEOUT, changes.close()).await;
         self.avoided = producer.avoided();
         producer.retire().await;
         if let Err(TurnError::Outbox(error)) = &end
             && error.refuses_log()
-            && self.refused.replace(from) == Some(from)
+            && self.failed_start_lsn.replace(from) == Some(from)
         {
             self.begin = Begin::NewSlot;
         }
         let end = end?;
         marks?;
-        self.begin = first(self.setup.mode);
+        self.begin = initial_begin(self.setup.mode);
         Ok(end)
     }
 
-    async fn open(&self, begun: Begun, session: &outbox::SessionOptions) -> Result<Flow, TurnError> {
+    async fn open(&self, begun: Begun, session: &outbox::SessionOptions) -> Result<StreamState, TurnError> {
         let Setup { target, options, .. } = self.setup;
         let mut producer =
             Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
         target.check(|topic| producer.partitions(topic))?;
         producer.avoid(self.avoided.clone());
         let Begun { changes, swept, epochs, .. } = begun;
-        let reached = changes.confirmed();
-        let marker = Marker::start(Marks::connect(session).await?, reached);
+        let received_lsn = changes.confirmed();
+        let marker = Marker::start(Marks::connect(session).await?, received_lsn);
         let metrics = BatchMetrics::new(self.setup);
-        let (left, beaten) = (HashSet::new(), Instant::now());
-        let (first, paused, unswept) = (true, false, Vec::new());
-        Ok(Flow {
+        let (skipped_aggregates, heartbeat_at) = (HashSet::new(), Instant::now());
+        let (in_first_transaction, paused, unswept) = (true, false, Vec::new());
+        Ok(StreamState {
             changes,
             producer,
             metrics,
             marker,
-            left,
+            skipped_aggregates,
             unswept,
-            held: None,
-            swept,
+            deferred_lsn: None,
+            swept_lsn: swept,
             epochs,
-            reached,
-            last: 0,
-            first,
+            received_lsn,
+            last_batch_rows: 0,
+            in_first_transaction,
             committed_at: None,
-            beaten,
-            topics_refreshed_at: beaten,
+            heartbeat_at,
+            topics_refreshed_at: heartbeat_at,
             paused,
         })
     }
 
-    async fn flow(
+    async fn stream_changes(
         &mut self,
         keeper: &Keeper,
-        flow: &mut Flow,
+        state: &mut StreamState,
         sweep: bool,
         stop: &CancellationToken,
     ) -> Result<End, TurnError> {
-        let at = flow.reached;
+        let at = state.received_lsn;
         if sweep {
-            if !self.sweep(keeper, flow, stop).await? {
+            if !self.sweep(keeper, state, stop).await? {
                 return Ok(End::Stopped);
             }
-            flow.swept = keeper.swept(Some(at), flow.epochs).await?;
+            state.swept_lsn = keeper.swept(Some(at), state.epochs).await?;
             tracing::info!(
                 source = self.setup.source.name,
                 "published the table's backlog; now streaming from the WAL"
             );
         } else {
-            flow.left = keeper.blocked().await?;
+            state.skipped_aggregates = keeper.blocked().await?;
             tracing::info!(source = self.setup.source.name, "resumed streaming from the WAL");
         }
         if self.setup.mode == Mode::UntilDrained {
             return Ok(End::Drained);
         }
         self.setup.health.ready(self.setup.health_part());
-        // Before anything newer is sent: somebody may have set an aggregate free while no publisher ran.
-        if !self.look(keeper, flow, stop).await? {
+        // An operator may have unblocked an aggregate while no publisher ran. Its rows must precede any newer ones.
+        if !self.check_outbox(keeper, state, stop).await? {
             return Ok(End::Stopped);
         }
-        let mut looks = tokio::time::interval(LOOK);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            let patience = if flow.last >= BUSY { PATIENCE } else { Duration::ZERO };
+            let linger = if state.last_batch_rows >= BUSY_BATCH_ROWS { BATCH_LINGER } else { Duration::ZERO };
             tokio::select! {
                 () = stop.cancelled() => return Ok(End::Stopped),
-                _ = looks.tick() => {
-                    if !self.look(keeper, flow, stop).await? {
+                _ = checks.tick() => {
+                    if !self.check_outbox(keeper, state, stop).await? {
                         return Ok(End::Stopped);
                     }
                 }
-                batch = flow.changes.next(self.setup.options.batch_size, patience), if !flow.paused => {
-                    self.publish(keeper, flow, batch?).await?;
+                batch = state.changes.next(self.setup.options.batch_size, linger), if !state.paused => {
+                    self.publish(keeper, state, batch?).await?;
                 }
             }
-            let marked = *flow.marker.marked.borrow();
-            flow.changes.confirm(marked);
+            let marked = *state.marker.marked_lsn.borrow();
+            state.changes.confirm(marked);
         }
     }
 
-    async fn publish(&mut self, keeper: &Keeper, flow: &mut Flow, batch: Batch) -> Result<(), TurnError> {
+    async fn publish(
+        &mut self,
+        keeper: &Keeper,
+        state: &mut StreamState,
+        batch: Batch,
+    ) -> Result<(), TurnError> {
         let Batch { mut rows, upto, committed_at } = batch;
-        flow.last = rows.len();
-        if !rows.is_empty() && (flow.first || flow.reached < flow.swept) {
+        state.last_batch_rows = rows.len();
+        if !rows.is_empty() && (state.in_first_transaction || state.received_lsn < state.swept_lsn) {
             let settled = keeper.settled(&rows).await?;
             rows.retain(|row| !settled.contains(&row.id));
         }
-        if !flow.left.is_empty() {
-            let left = rows.extract_if(.., |row| flow.left.contains(row.aggregate_id()));
-            flow.unswept.extend(left.map(|row| (Mark::from(&row), row.aggregate_id().to_owned())));
+        if !state.skipped_aggregates.is_empty() {
+            let skipped = rows.extract_if(.., |row| state.skipped_aggregates.contains(row.aggregate_id()));
+            state.unswept.extend(skipped.map(|row| (Mark::from(&row), row.aggregate_id().to_owned())));
         }
         if let Some(upto) = upto {
-            (flow.reached, flow.first) = (upto, false);
-            flow.committed_at = committed_at.or(flow.committed_at);
+            (state.received_lsn, state.in_first_transaction) = (upto, false);
+            state.committed_at = committed_at.or(state.committed_at);
         }
         if !rows.is_empty() {
-            self.send(flow, &rows).await?;
+            self.send(state, &rows).await?;
         }
-        // Rows that are left in the table are known to nobody before they are swept.
-        if !flow.unswept.is_empty() {
-            flow.held = flow.held.max(upto);
+        // Only this process knows of the unswept rows. A stream that resumed past them would miss them.
+        if !state.unswept.is_empty() {
+            state.deferred_lsn = state.deferred_lsn.max(upto);
         } else {
-            flow.held = None;
+            state.deferred_lsn = None;
             if upto.is_some() {
-                flow.marker.mark(Vec::new(), upto).await?;
+                state.marker.mark(Vec::new(), upto).await?;
             }
         }
         Ok(())
     }
 
-    async fn send(&mut self, flow: &mut Flow, changes: &[Change]) -> Result<(), TurnError> {
+    async fn send(&mut self, state: &mut StreamState, changes: &[Change]) -> Result<(), TurnError> {
         let options = &self.setup.options;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let began = SystemTime::now();
-        let Flow { producer, changes: stream, .. } = flow;
-        // What comes in the meantime is the next batch: the larger, the less it costs a row.
+        let StreamState { producer, changes: stream, .. } = state;
+        // Read the next batch during the send. Larger batches cost less per row.
         let outcome = tokio::select! {
             outcome = producer.send(decoded.records(), deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},
         };
-        refresh_unknown_topics(producer, &outcome, &mut flow.topics_refreshed_at, options.connect_timeout())
+        refresh_unknown_topics(producer, &outcome, &mut state.topics_refreshed_at, options.connect_timeout())
             .await;
         let positions = publish::report_acks(self.setup, &rows, &outcome);
         let marks: Vec<Mark> = positions.into_iter().map(|position| Mark::from(&changes[position])).collect();
-        flow.metrics.sent(&rows, &outcome, began);
-        flow.metrics.published(marks.len());
+        state.metrics.sent(&rows, &outcome, began);
+        state.metrics.published(marks.len());
         self.tracker.report.published += marks.len();
         for (change, ack) in changes.iter().zip(&outcome.acks) {
             if ack.is_none() {
-                flow.left.insert(change.aggregate_id().to_owned());
-                flow.unswept.push((Mark::from(change), change.aggregate_id().to_owned()));
+                state.skipped_aggregates.insert(change.aggregate_id().to_owned());
+                state.unswept.push((Mark::from(change), change.aggregate_id().to_owned()));
             }
         }
         let acknowledged = marks.len();
         if !marks.is_empty() {
-            flow.marker.mark(marks, None).await?;
+            state.marker.mark(marks, None).await?;
         }
         match outcome.failure {
-            // Counted already.
+            // `Tracker::failed` adds the acknowledged rows to the report. Subtract them so that they count only once.
             Some(failure) => {
                 self.tracker.report.published -= acknowledged;
                 Err(TurnError::Send { acknowledged, failure })

@@ -1,4 +1,4 @@
-//! Publishes from the table what the stream cannot send.
+//! Sweeps: publishes from the table the rows that the stream cannot send.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -6,21 +6,21 @@ use outbox::{Keeper, Session};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{End, Flow, LOOK, Stream};
+use super::{CHECK_INTERVAL, End, Stream, StreamState};
 use crate::{
     Mode, Setup, Turn, TurnError,
     publish::{Choice, Strategy},
 };
 
-/// How often the stream is made to move although nothing happens.
-const BEAT: Duration = Duration::from_secs(10);
-/// Between two turns of which the first found nothing that could be sent.
-const HELD: Duration = Duration::from_millis(10);
+/// How often the leader writes a heartbeat to the WAL. Otherwise an idle outbox would retain a busy server's WAL.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The wait after a sweep iteration that could send nothing.
+const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
 
 /// How long to poll before the next attempt to start the stream.
 const RETRY_STREAM: Duration = Duration::from_secs(5);
 
-/// Claims every shard of the stream that has work.
+/// Claims every shard that is assigned to the stream and has work.
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
@@ -57,27 +57,33 @@ impl Stream<'_> {
                 Turn::Idle if *mode == Mode::UntilDrained && !self.sweeper.has_scheduled_retries().await => {
                     return Ok(End::Drained);
                 }
-                _ => tokio::time::sleep(Duration::from_millis(options.poll_max_ms).min(LOOK)).await,
+                _ => tokio::time::sleep(Duration::from_millis(options.poll_max_ms).min(CHECK_INTERVAL)).await,
             }
         }
         Ok(End::Polled)
     }
 
-    /// What the log does not say: a pause, rows that may be tried again, rows that people have decided about.
-    pub(super) async fn look(
+    /// Checks for changes that the stream does not carry: a pause, due retries, and rows that an operator has requeued.
+    /// Sends the heartbeat and runs a sweep when they are needed. Returns false if the stream should stop.
+    pub(super) async fn check_outbox(
         &mut self,
         keeper: &Keeper,
-        flow: &mut Flow,
+        state: &mut StreamState,
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
-        let look = keeper.look().await?;
-        self.gauges.reads(look.end, flow.changes.confirmed(), flow.reached, flow.committed_at);
-        flow.paused = look.paused;
-        if flow.beaten.elapsed() > BEAT {
-            flow.beaten = Instant::now();
-            flow.producer.tend();
+        let status = keeper.look().await?;
+        self.gauges.record_active(
+            status.end,
+            state.changes.confirmed(),
+            state.received_lsn,
+            state.committed_at,
+        );
+        state.paused = status.paused;
+        if state.heartbeat_at.elapsed() > HEARTBEAT_INTERVAL {
+            state.heartbeat_at = Instant::now();
+            state.producer.tend();
             keeper.beat().await?;
-            // No claim moves the watermark while the stream is publishing.
+            // No claim advances the watermark while the stream is publishing, so advance it here.
             self.sweeper
                 .with_session(async |_, session| {
                     session.poll().await?;
@@ -85,37 +91,38 @@ impl Stream<'_> {
                 })
                 .await?;
         }
-        if look.paused || !(look.due || !flow.unswept.is_empty() || look.epochs != flow.epochs) {
+        if status.paused || !(status.due || !state.unswept.is_empty() || status.epochs != state.epochs) {
             return Ok(true);
         }
-        // It waits until the table shows what was sent, and who commits may wait for a standby that is away.
+        // The flush waits until the sent rows are visible in the table. It must be cancellable, because a writer's
+        // commit may be waiting for an unavailable synchronous standby.
         tokio::select! {
-            flushed = flow.marker.flush() => flushed?,
+            flushed = state.marker.flush() => flushed?,
             () = stop.cancelled() => return Ok(false),
         }
-        if !self.sweep(keeper, flow, stop).await? {
+        if !self.sweep(keeper, state, stop).await? {
             return Ok(false);
         }
-        flow.swept = keeper.swept(None, flow.epochs).await?;
-        if flow.unswept.is_empty()
-            && let Some(position) = flow.held.take()
+        state.swept_lsn = keeper.swept(None, state.epochs).await?;
+        if state.unswept.is_empty()
+            && let Some(position) = state.deferred_lsn.take()
         {
-            flow.marker.mark(Vec::new(), Some(position)).await?;
+            state.marker.mark(Vec::new(), Some(position)).await?;
         }
         Ok(true)
     }
 
-    /// Publishes what the table has, up to the highest id of now, with the polling core. False if it was stopped, or
-    /// is to end with nothing pending and the outbox is paused.
+    /// Runs the publish loop until no sendable row is pending up to the highest id allocated before the call.
+    /// Returns false after `stop`, or if the outbox is paused in [`Mode::UntilDrained`].
     pub(super) async fn sweep(
         &mut self,
         keeper: &Keeper,
-        flow: &mut Flow,
+        state: &mut StreamState,
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
         let (highest, epochs) = (keeper.highest_id().await?, keeper.look().await?.epochs);
-        // What the table does not show yet, this sweep cannot find.
-        let unseen = match flow.unswept.as_slice() {
+        // A row can arrive from the WAL before it is visible in the table. Such rows need a later sweep.
+        let unseen = match state.unswept.as_slice() {
             [] => HashSet::new(),
             rows => keeper.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,
         };
@@ -124,16 +131,18 @@ impl Stream<'_> {
             if stop.is_cancelled() {
                 return Ok(false);
             }
-            // Asked before what waits: who is set free in between is seen to wait.
-            flow.left = keeper.blocked().await?;
+            // Query the blocked aggregates before the pending rows. If an aggregate is unblocked between the two
+            // queries, the second one finds its rows.
+            state.skipped_aggregates = keeper.blocked().await?;
             let drains = self.setup.mode == Mode::UntilDrained;
-            let look = keeper.look().await?;
-            if look.paused && drains {
+            let status = keeper.look().await?;
+            if status.paused && drains {
                 return Ok(false);
             }
             let retries = drains && self.sweeper.has_scheduled_retries().await;
-            // With thousands that wait, one is always due: the next look is soon enough.
-            if (tried || !look.due) && !retries && !keeper.waits(highest).await? {
+            // With thousands of blocked aggregates, some retry is always due. Due retries therefore force only one
+            // iteration. The next `check_outbox` handles the rest.
+            if (tried || !status.due) && !retries && !keeper.waits(highest).await? {
                 break;
             }
             tried = true;
@@ -142,12 +151,12 @@ impl Stream<'_> {
                     self.tracker.succeeded(rows);
                     continue;
                 }
-                Ok(_) if look.paused => {
+                Ok(_) if status.paused => {
                     self.setup.health.ready(self.setup.health_part());
-                    LOOK
+                    CHECK_INTERVAL
                 }
-                Ok(_) => HELD,
-                // Another replica may reach it, and publish from the log.
+                Ok(_) => NO_PROGRESS_WAIT,
+                // Give up the leader lock, because another replica may be able to reach Kafka.
                 Err(error @ TurnError::Kafka(_)) => return Err(error),
                 Err(error) => self.tracker.failed(&error, false),
             };
@@ -157,9 +166,9 @@ impl Stream<'_> {
             }
         }
         self.setup.health.ready(self.setup.health_part());
-        flow.epochs = epochs;
-        flow.unswept.retain(|(row, _)| unseen.contains(&row.id));
-        flow.left.extend(flow.unswept.iter().map(|(_, aggregate)| aggregate.clone()));
+        state.epochs = epochs;
+        state.unswept.retain(|(row, _)| unseen.contains(&row.id));
+        state.skipped_aggregates.extend(state.unswept.iter().map(|(_, aggregate)| aggregate.clone()));
         Ok(true)
     }
 }
