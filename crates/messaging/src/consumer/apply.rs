@@ -71,13 +71,17 @@ where
         if part.is_empty() {
             continue;
         }
+        let began = tokio::time::Instant::now();
         match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect()).await {
             Ok(held) => {
                 delays = backoff();
                 dead_letters += ends.hold_back(part, held).await?;
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
-                parts.push(part);
+                // A batch that timed out may be too large for a slow handler.
+                let (first, rest) =
+                    part.split_at(if began.elapsed() >= LONGEST { part.len() / 2 } else { 0 });
+                parts.extend([rest, first]);
                 let delay = delays.next().unwrap_or_default();
                 tracing::warn!(%error, records = part.len(), ?delay, "failed to apply the batch; retrying");
                 if ends.source.wait(delay, ends.shutdown).await? {
