@@ -25,7 +25,7 @@ pub struct Published<'c> {
 pub enum Turn {
     /// Nothing is pending.
     Idle,
-    /// Rows are pending, but other workers are publishing them.
+    /// Rows may be pending, but other workers are publishing them.
     Elsewhere,
     /// Rows are pending, but another replica owns their shards for as long as its session lasts.
     Standby,

@@ -4,8 +4,8 @@
 //!   polls only every 200 ms. Each replica's first worker is its **lead**. The others are **helpers**, and sleep.
 //! * **Under a backlog, every worker takes its own slice of the shards.** See [`replica`]. One worker can then fetch
 //!   while another produces or marks.
-//! * **If the oldest pending row stops moving, any worker takes whatever is unlocked.** That covers a replica that has
-//!   died, and any disagreement about the slices.
+//! * **If a poll finds that the oldest pending row has stopped moving, the worker takes whatever is unlocked.** That
+//!   covers a replica that has died, and any disagreement about the slices.
 
 mod replica;
 
@@ -28,6 +28,8 @@ const TAKEOVER_AFTER: Duration = Duration::from_millis(200);
 /// How often the lead announces its replica. It also polls then, even under a backlog.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long helpers may still hold shards after the lead last saw a backlog.
+const BACKLOG_TAIL: Duration = Duration::from_secs(2);
 /// After this many batches in a row, the next iteration expects rows too.
 const STEADY_STREAK: u32 = 3;
 
@@ -105,6 +107,19 @@ impl Polling {
         }
     }
 
+    /// The shards to lock if this worker expects rows. Locking them is then quicker than asking which ones have rows.
+    fn shards_without_poll(&self, truncated: bool, was_woken: bool) -> Option<Vec<i16>> {
+        let expects_rows = was_woken || self.streak >= STEADY_STREAK;
+        match (self.state, &self.role) {
+            (State::Backlog, _) if truncated => Some(self.replica.slice(self.index)),
+            // After a truncated batch, a poll decides whether this is a backlog.
+            (State::Active, Role::Lead { .. }) if expects_rows && !truncated && self.may_lock_all => {
+                Some((0..SHARDS).collect())
+            }
+            _ => None,
+        }
+    }
+
     /// A replica with a single worker.
     pub(crate) fn single(setup: &Setup) -> Self {
         let role = Role::Lead { call_helpers: watch::Sender::new(()) };
@@ -131,20 +146,15 @@ impl Strategy for Polling {
     }
 
     async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error> {
-        let expects_rows = self.wake_ups.borrow_and_update().has_changed() || self.streak >= STEADY_STREAK;
-        let is_lead = matches!(self.role, Role::Lead { .. });
-        // A failing replica stops announcing itself, so that the others take over its slice.
-        if is_lead && self.poll_due <= Instant::now() {
+        let was_woken = self.wake_ups.borrow_and_update().has_changed();
+        if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
             self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
+            // While the lead fails, the other replicas take over this one's slice.
             if !self.replica.is_failing(self.index) {
                 self.replica.announce(session).await?;
             }
-        } else if self.state == State::Backlog && truncated {
-            // The last fetch was full, so claim the same slice without polling.
-            return Ok(Choice::Claim(self.replica.slice(self.index)));
-        } else if self.state == State::Active && is_lead && expects_rows && !truncated && self.may_lock_all {
-            // Locking every shard is quicker than asking which ones have rows.
-            return Ok(Choice::Claim((0..SHARDS).collect()));
+        } else if let Some(shards) = self.shards_without_poll(truncated, was_woken) {
+            return Ok(Choice::Claim(shards));
         }
 
         let pending = session.poll().await?;
@@ -166,6 +176,7 @@ impl Strategy for Polling {
         if self.state == State::Backlog {
             self.state = State::Active;
         }
+        // A standby takes over when two polls in a row find the same oldest row.
         let leave_to_others =
             matches!(self.role, Role::Helper { .. }) || (self.state == State::Standby && oldest_moved);
         if leave_to_others && !pending.shards.is_empty() {
@@ -177,8 +188,8 @@ impl Strategy for Polling {
     fn claimed(&mut self, claim: &Claim<'_>) {
         if self.state != State::Backlog {
             // At the end of a backlog, the shards may be held by this replica's own helpers.
-            let locked_by_other_replica = claim.is_shut_out()
-                && self.backlog_seen_at.is_none_or(|seen| seen.elapsed() > 2 * ANNOUNCE_INTERVAL);
+            let locked_by_other_replica =
+                claim.is_shut_out() && self.backlog_seen_at.is_none_or(|seen| seen.elapsed() > BACKLOG_TAIL);
             self.state =
                 if self.may_stand_by && locked_by_other_replica { State::Standby } else { State::Active };
         }

@@ -1,8 +1,10 @@
 //! The publish loop: lock shards, fetch, produce, mark, commit.
 //!
-//! A **worker** has one Postgres session and one Kafka producer, and handles one batch at a time. Its [`Strategy`] only
+//! A **worker** has one Postgres session and one Kafka producer, and handles one batch at a time. Its [`Strategy`]
 //! chooses which shards to try. Order does not depend on that choice: a shard's lock is held from the fetch to the
 //! commit, so its next batch cannot start before the previous one is settled.
+//!
+//! `outbox/src/claim/mod.rs` defines shards, claims, watermarks and blocked aggregates.
 
 mod link;
 mod rejections;
@@ -43,7 +45,7 @@ pub(crate) struct Worker<S> {
     metrics: BatchMetrics,
     /// The shard from which the next claim starts locking.
     next_shard: i16,
-    /// The last fetch reached its limit, so more rows are waiting.
+    /// The last fetch may have left rows behind.
     truncated: bool,
     watermark_saved_at: Instant,
 }
@@ -73,7 +75,8 @@ impl<S: Strategy> Worker<S> {
     ) -> Result<Turn, TurnError> {
         let Setup { source, options, .. } = &self.setup;
 
-        // 1. Lock shards. At most `max_rows`, so that small batches rotate past a shard whose first row keeps failing.
+        // 1. Lock shards. A small batch locks few of them, so that it rotates past a shard whose first row keeps
+        //    failing.
         let max_rows = self.kafka.max_rows();
         let mut claim =
             session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;
@@ -222,11 +225,12 @@ impl<S: Strategy> Worker<S> {
                 }
             };
             let result = work(self, &mut session).await;
-            match result {
-                Err(TurnError::Outbox(_)) => {}
-                Err(TurnError::Kafka(_) | TurnError::Progress { .. }) if S::EXCLUSIVE => {}
-                _ => self.session = Some(session),
-            }
+            let is_usable = match result {
+                Err(TurnError::Outbox(_)) => false,
+                Err(TurnError::Kafka(_) | TurnError::Progress { .. }) => !S::EXCLUSIVE,
+                _ => true,
+            };
+            self.session = is_usable.then_some(session);
             result
         };
         // A pooler answers TCP keepalives for a server that has vanished.
