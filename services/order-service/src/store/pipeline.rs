@@ -11,8 +11,8 @@ const EXTEND_DEADLINES: &str = "
     with stalled as (
         select id, now() - greatest(flowing_at, created_at) as stall
           from orders, pipeline_probe
-         where status = 'pending'
-           -- A separate lookup, or ORDER BY would make Postgres walk the whole primary key.
+         -- The inner query must use the partial index, and the outer one the primary key.
+         where status not in ('confirmed', 'completed', 'cancelled')
            and id = any (array(select id from orders, pipeline_probe
                                 where status = 'pending'
                                   and greatest(flowing_at, created_at) < now() - interval '5 seconds'))
