@@ -5,6 +5,7 @@
 #   docker build --target order-service --tag brew/order-service:dev .
 #
 # With --build-arg PROFILE=dist they are a quarter smaller and a little faster, and take minutes more to build.
+# With PROFILE=quick, which Compose uses, they build much faster and run slower.
 #
 # Binaries that are built already (for glibc 2.36 or older) are packaged from their folder:
 #
@@ -29,7 +30,8 @@ RUN --mount=type=bind,target=/context \
     --mount=type=cache,id=brew-registry,target=/usr/local/cargo/registry \
     --mount=type=cache,id=brew-build-$TARGETARCH,target=/build,sharing=locked \
     rsync --recursive --links --checksum --delete --exclude=/target /context/ ./ \
-    && cargo build --profile="$PROFILE" --locked --workspace --bins \
+    && if [ "$PROFILE" = quick ]; then features=""; else features=inventory-service/jemalloc; fi \
+    && cargo build --profile="$PROFILE" --locked --workspace --bins --features="$features" \
     && for binary in order-service inventory-service payment-service payment-gateway outbox-publisher brew; do \
         install -D --target-directory=/out "target/$PROFILE/$binary" || exit; \
     done
@@ -43,7 +45,7 @@ COPY --from=binaries order-service inventory-service payment-service payment-gat
 # hadolint ignore=DL3006
 FROM ${BINARIES} AS built
 
-# The C library, certificates and time zones: no shell, no package manager.
+# The C library, OpenSSL, certificates and time zones: no shell, no package manager.
 FROM gcr.io/distroless/cc-debian12:nonroot AS runtime
 ARG VERSION=dev
 ARG REVISION=unknown
@@ -54,6 +56,7 @@ LABEL org.opencontainers.image.vendor="Brew" \
 # What a running service says of itself, at /buildinfo and in its metrics and traces.
 ENV BREW_VERSION="$VERSION" \
     BREW_REVISION="$REVISION"
+ENV SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt
 # By number, so that Kubernetes can tell that it is not root.
 USER 10001:10001
 WORKDIR /

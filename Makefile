@@ -15,6 +15,7 @@ RATE ?= 200
 DURATION ?= 30s
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BREW := $(TARGET)/debug/brew
+RELEASE = $(CARGO) build --release --workspace --bins --features inventory-service/jemalloc
 LAB = $(CARGO) build --quiet --workspace --bins && $(BREW) lab
 
 help: ## List the targets
@@ -65,7 +66,7 @@ compat: build ## Check the library APIs, a rolling upgrade and a rollback agains
 	@CARGO=$(CARGO) compat/rolling.sh
 
 dist: ## Build a release archive with the programs and shell completions, in target/archives
-	@$(CARGO) build --release --locked --workspace --bins && install/dist.sh $(TARGET)/release $(TARGET)/archives
+	@OPENSSL_NO_VENDOR=0 $(RELEASE) --locked && install/dist.sh $(TARGET)/release $(TARGET)/archives
 
 package: ## Pack the crates, without building them again
 	@$(CARGO) package --quiet --workspace --exclude brewctl --exclude testkit --exclude xtask --no-verify
@@ -193,12 +194,12 @@ storm: ## Place ORDERS orders with KILLS crashes and MISBEHAVE % faulty payment 
 	@$(CARGO) build --quiet --workspace --bins && $(BREW) storm --orders $(ORDERS) --kills $(KILLS) --misbehave $(MISBEHAVE)
 
 load: ## Place RATE orders per second for DURATION, then verify (release build; run `make up` first)
-	@$(CARGO) build --release --workspace --bins && $(TARGET)/release/brew load --shop --pgbench --rate $(RATE) --duration $(DURATION)
+	@$(RELEASE) && $(TARGET)/release/brew load --shop --pgbench --rate $(RATE) --duration $(DURATION)
 
 # Options of `brew bench`: BENCH="--repeats 5 --backlog 10000000 --held-snapshot"
 BENCH ?=
 bench: ## Measure throughput, latency and resource use (release build; docs/performance.md)
-	@$(CARGO) build --release --workspace --bins && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)
+	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)
 
 dual-write: build ## Show how a crash breaks dual writes, and how the outbox survives it
 	@$(BREW) dual-write kafka-first && $(BREW) dual-write db-first

@@ -11,6 +11,7 @@ use inventory_service::{Options, migrations, serve, settings};
 use messaging::Tally;
 
 /// A record is some thirty small allocations, made in one thread and freed in another.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
