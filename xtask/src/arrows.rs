@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cargo_metadata::{DependencyKind, Metadata, Package};
 
 /// Left knows right. A room that is not here knows nothing of ours.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: &[(&str, &[&str])] = &[
     ("brew-outbox", &["database", "events", "inbox", "messaging", "outbox", "relay", "runtime", "telemetry"]),
     ("recovery", &["database", "events", "inbox", "messaging", "outbox", "telemetry"]),
     ("database", &["telemetry"]),
@@ -15,10 +15,9 @@ const ARROWS: [(&str, &[&str]); 12] = [
     ("inbox", &["database", "events", "telemetry"]),
     ("messaging", &["events", "telemetry"]),
     ("relay", &["events", "messaging", "outbox", "runtime", "telemetry"]),
-    (
-        "cli",
-        &["database", "events", "inbox", "messaging", "outbox", "proto", "relay", "settings", "telemetry"],
-    ),
+    ("operations", &["database", "events", "inbox", "messaging", "outbox", "proto", "telemetry"]),
+    ("lab", &["database", "events", "inbox", "messaging", "operations", "outbox", "proto", "telemetry"]),
+    ("cli", &["events", "lab", "messaging", "operations", "outbox", "proto", "telemetry"]),
     ("testkit", &["database", "events", "inbox", "messaging", "outbox", "relay", "runtime", "telemetry"]),
     ("xtask", &[]),
 ];

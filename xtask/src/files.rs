@@ -36,7 +36,7 @@ const FORBIDDEN: [Forbidden; 12] = [
     Forbidden {
         text: "anyhow",
         inside: &["crates/", "services/"],
-        except: &["main.rs", "crates/cli/", "Cargo.toml"],
+        except: &["main.rs", "crates/cli/", "crates/lab/", "Cargo.toml"],
         why: "one typed error per crate; anyhow in binaries only",
     },
     Forbidden { text: "async fn", inside: &["/src/domain/"], except: &[], why: "domain is pure: no async" },

@@ -4,11 +4,9 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use lab::{bench, demo, dual_write, interrupt::Interrupt, load, local, shop, steps, trace};
 
-use crate::{
-    bench, demo, dlq, dual_write, end_offsets, interrupt::Interrupt, lab, load, local, order, outbox,
-    reconcile, shop, stock, topics, trace, verify,
-};
+use crate::{dlq, end_offsets, order, outbox, reconcile, stock, topics, verify};
 
 /// Run, operate and test Brew, a coffee shop built on the transactional outbox.
 #[derive(Parser)]
@@ -45,7 +43,7 @@ enum Command {
     Local(local::Command),
     /// Run one step of the lab (docs/lab.md). Run `brew local up` first.
     #[command(subcommand)]
-    Lab(lab::Command),
+    Lab(steps::Command),
     /// Place orders, crash a publisher, and check that each event takes effect exactly once.
     ///
     /// The demo starts a temporary Postgres and Kafka. With --order-service, it places orders on a running stack
@@ -91,7 +89,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         Command::EndOffsets(args) => end_offsets::run(args).await,
         Command::Local(command) => local::run(command).await,
-        Command::Lab(command) => lab::run(command).await,
+        Command::Lab(command) => steps::run(command).await,
         Command::Demo(args) => demo::run(args).await,
         Command::DualWrite(args) => dual_write::run(args).await,
         Command::Shop(args) => shop::run(args).await,

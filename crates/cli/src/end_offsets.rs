@@ -2,13 +2,10 @@
 
 use std::{process::ExitCode, time::Duration};
 
+use lab::output::{align_numbers, line, table};
 use serde_json::json;
 
-use crate::{
-    lab,
-    output::{align_numbers, line, table},
-    target::Target,
-};
+use crate::target::Target;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -27,7 +24,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (kafka, mut topics) = (args.target.kafka(args.topic.is_empty())?, args.topic);
     if topics.is_empty() {
-        topics.extend(lab::topic_specs().into_iter().map(|spec| spec.name));
+        topics.extend(operations::topics::topic_specs().into_iter().map(|spec| spec.name));
     }
     let mut ends = Vec::new();
     for topic in topics {

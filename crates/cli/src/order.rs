@@ -4,21 +4,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use proto::order::v1::{
-    CancelOrderRequest, GetOrderRequest, ListOrdersRequest, Order, OrderLine, OrderStatus, PlaceOrderRequest,
-    WatchOrderRequest, order_service_client::OrderServiceClient,
-};
-use serde_json::{Value as Json, json};
-use telemetry::rpc::{TRACE_ID, Traced};
-use tonic::transport::{Channel, Endpoint};
-
-use crate::{
+use lab::{
     output::{line, note, table},
     trace,
 };
-
-/// order-service, in the trace of whoever calls.
-pub(crate) type Client = OrderServiceClient<Traced<Channel>>;
+use operations::client::{Orders, Server, status_name, status_text, trace_id};
+use proto::order::v1::{
+    CancelOrderRequest, GetOrderRequest, ListOrdersRequest, Order, OrderLine, OrderStatus, PlaceOrderRequest,
+    WatchOrderRequest,
+};
+use serde_json::{Value as Json, json};
 
 #[derive(Args)]
 pub(crate) struct OrderArgs {
@@ -79,17 +74,6 @@ enum Command {
     },
 }
 
-/// A connection to order-service at `address`, `http://host:port`.
-pub(crate) async fn connect(address: &str) -> anyhow::Result<Client> {
-    let channel = Endpoint::from_shared(address.to_owned())?.connect().await?;
-    Ok(OrderServiceClient::new(Traced(channel)))
-}
-
-/// The trace that an answer names, if it is sampled.
-pub(crate) fn trace_id<T>(answer: &tonic::Response<T>) -> Option<String> {
-    answer.metadata().get(TRACE_ID).and_then(|id| id.to_str().ok()).map(str::to_owned)
-}
-
 pub(crate) async fn run(args: OrderArgs) -> anyhow::Result<ExitCode> {
     // Of each call, where OTEL_EXPORTER_OTLP_ENDPOINT says that they are wanted.
     let traces = telemetry::init_traces("brew")?;
@@ -99,7 +83,7 @@ pub(crate) async fn run(args: OrderArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn call(args: OrderArgs) -> anyhow::Result<()> {
-    let mut client = connect(&args.order_service).await.with_context(|| {
+    let mut client = Server::at(&args.order_service)?.orders().await.with_context(|| {
         format!("cannot connect to order-service at {} (--order-service)", args.order_service)
     })?;
     match args.command {
@@ -138,7 +122,7 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn watch(client: &mut Client, order_id: String, json: bool) -> anyhow::Result<()> {
+async fn watch(client: &mut Orders, order_id: String, json: bool) -> anyhow::Result<()> {
     let mut changes = client.watch_order(WatchOrderRequest { order_id }).await.map_err(said)?.into_inner();
     while let Some(change) = changes.message().await.map_err(said)? {
         let order = change.order.context("the update has no order")?;
@@ -163,16 +147,6 @@ fn order_line(text: &str) -> anyhow::Result<OrderLine> {
 /// The service's own words, without the transport's.
 fn said(status: tonic::Status) -> anyhow::Error {
     anyhow::anyhow!("{} ({:?})", status.message(), status.code())
-}
-
-fn status_name(status: OrderStatus) -> String {
-    status.as_str_name().trim_start_matches("ORDER_STATUS_").to_lowercase()
-}
-
-/// `completed`, or `cancelled (out_of_stock)`.
-pub(crate) fn status_text(status: OrderStatus, reason: &str) -> String {
-    let name = status_name(status);
-    if reason.is_empty() { name } else { format!("{name} ({reason})") }
 }
 
 fn status(order: &Order) -> String {
@@ -210,7 +184,7 @@ fn show(orders: &[Order]) {
     for order in orders {
         let lines: Vec<String> =
             order.lines.iter().map(|line| format!("{} x {}", line.quantity, line.sku)).collect();
-        let total = crate::money::format(order.total_minor, &order.currency);
+        let total = operations::money::format(order.total_minor, &order.currency);
         table.add_row([order.order_id.clone(), status(order), lines.join(", "), total]);
     }
     line(table);

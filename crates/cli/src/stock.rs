@@ -4,13 +4,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use proto::inventory::v1::{
-    ListStockRequest, RestockRequest, inventory_service_client::InventoryServiceClient,
-};
+use lab::output::line;
+use operations::client::Server;
+use proto::inventory::v1::{ListStockRequest, RestockRequest};
 
 use serde_json::json;
-
-use crate::output::line;
 
 #[derive(Args)]
 pub(crate) struct StockArgs {
@@ -39,7 +37,8 @@ enum Command {
 
 pub(crate) async fn run(args: StockArgs) -> anyhow::Result<ExitCode> {
     let place = args.inventory_service;
-    let mut client = InventoryServiceClient::connect(place.clone())
+    let mut client = Server::at(&place)?
+        .inventory()
         .await
         .with_context(|| format!("cannot connect to inventory-service at {place} (--inventory-service)"))?;
     let levels = match args.command.unwrap_or(Command::List) {

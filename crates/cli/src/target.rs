@@ -4,21 +4,14 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{Context, anyhow};
 use config::{Config, Environment, File, FileFormat};
+use lab::local::{Profile, State};
 use messaging::{KafkaOptions, parse_brokers};
+use operations::{
+    Database, Databases,
+    shop::{DATABASES, SERVICES},
+};
 use secrecy::SecretString;
 use serde::Deserialize;
-
-use crate::{
-    lab,
-    local::{Profile, State},
-};
-
-/// The shop's services, with their databases.
-const SHOP: [(&str, &str); 3] = [
-    ("order-service", lab::ORDERS),
-    ("inventory-service", lab::INVENTORY),
-    ("payment-service", lab::PAYMENTS),
-];
 
 #[derive(clap::Args)]
 pub(crate) struct Target {
@@ -27,48 +20,6 @@ pub(crate) struct Target {
     /// Take the databases and the Kafka settings from this outbox-publisher settings file, and from BREW__ variables.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-}
-
-pub(crate) struct Database {
-    pub(crate) name: String,
-    pub(crate) url: String,
-}
-
-impl Database {
-    /// Takes its name from the URL.
-    pub(crate) fn at(url: &str) -> anyhow::Result<Self> {
-        let name = url.parse::<database::ConnectionString>()?.get("dbname").unwrap_or("default").to_owned();
-        Ok(Self { name, url: url.to_owned() })
-    }
-
-    pub(crate) async fn open(&self) -> anyhow::Result<tokio_postgres::Client> {
-        lab::connect(&self.url).await.with_context(|| {
-            let is_shop = SHOP.iter().any(|(service, _)| *service == self.name);
-            let hint = if is_shop { " (use --url for a database that is not the shop's)" } else { "" };
-            format!("cannot connect to the database of {}{hint}", self.name)
-        })
-    }
-}
-
-pub(crate) enum Databases {
-    Shop(Vec<Database>),
-    Own(Vec<Database>),
-}
-
-impl Databases {
-    pub(crate) fn all(self) -> Vec<Database> {
-        let (Self::Shop(all) | Self::Own(all)) = self;
-        all
-    }
-
-    /// The database called `name`. Without a name, it is the only one, or order-service's in the shop.
-    pub(crate) fn select(self, name: Option<&str>, option: &str) -> anyhow::Result<Database> {
-        let has_default = !matches!(&self, Self::Own(all) if all.len() > 1);
-        let all = self.all();
-        let names = all.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
-        let found = all.into_iter().find(|one| name.map_or(has_default, |name| name == one.name));
-        found.with_context(|| format!("{option} must be one of: {names}"))
-    }
 }
 
 /// The part of the publisher's settings that the commands need.
@@ -117,27 +68,27 @@ impl Target {
             let is_own = "
                 select (to_regclass('outbox_shard') is not null or to_regclass('processed_outbox_ids') is not null)
                        and current_database() not in ('order_service', 'inventory_service', 'payment_service')";
-            match lab::connect(&url).await {
+            match operations::connect(&url).await {
                 Ok(client) if client.query_typed_one(is_own, &[]).await?.try_get(0)? => {
                     return Ok(Databases::Own(vec![Database::at(&url)?]));
                 }
                 Err(error) if State::found(&self.profile)?.is_none() => {
-                    return Err(error.context("cannot connect to DATABASE_URL"));
+                    return Err(error).context("cannot connect to DATABASE_URL");
                 }
                 _ => {}
             }
         }
-        let state = State::running(&self.profile)?;
+        let servers = State::running(&self.profile)?.servers()?;
         let database = |(name, database): (&str, _)| {
-            Ok(Database { name: name.to_owned(), url: state.database_url(database)? })
+            Ok(Database { name: name.to_owned(), url: servers.database_url(database)? })
         };
-        Ok(Databases::Shop(SHOP.into_iter().map(database).collect::<anyhow::Result<_>>()?))
+        Ok(Databases::Shop(SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<_>>()?))
     }
 
     /// The brokers of `--config`, or of the shop if `for_shop`, or of `KAFKA_BROKERS`.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
-        let shop = State::found(&self.profile)?.and_then(|state| Some(state.kafka?.brokers));
+        let shop = State::found(&self.profile)?.and_then(|state| Some(state.brokers().ok()?.to_owned()));
         let given = std::env::var("KAFKA_BROKERS").ok();
         let brokers = match (&self.config, for_shop) {
             (Some(_), _) => brokers.or(given),

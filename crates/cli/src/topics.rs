@@ -2,14 +2,15 @@
 
 use std::{process::ExitCode, time::Duration};
 
+use lab::{
+    local::kafka_options,
+    output::{line, note},
+};
 use messaging::Error;
+use operations::topics::TopicNames;
 use tokio::time::Instant;
 
-use crate::{
-    lab::{self, TopicNames},
-    output::{line, note},
-    target::Target,
-};
+use crate::target::Target;
 
 /// Between two tries while the broker is away.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -53,11 +54,8 @@ fn topic_name(name: &str) -> Result<String, &'static str> {
 /// Exit codes: 0 all are there as they should be; else 1: the broker is away or refuses, or a topic has another number
 /// of partitions, which is not changed (docs/runbook.md says how).
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let kafka = if args.target.config.is_some() {
-        args.target.kafka(false)?
-    } else {
-        lab::kafka_options(&args.brokers)
-    };
+    let kafka =
+        if args.target.config.is_some() { args.target.kafka(false)? } else { kafka_options(&args.brokers) };
     let [events, consumers, outboxes] = [&args.topic, &args.consumer, &args.outbox]
         .map(|names| names.iter().map(String::as_str).collect::<Vec<_>>());
     let pairs: Vec<_> =
@@ -69,7 +67,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     let deadline = Instant::now() + args.wait;
     loop {
-        match lab::make_topics(
+        match operations::topics::create(
             &kafka,
             &names,
             args.partitions.map_or(kafka.partitions, usize::from),

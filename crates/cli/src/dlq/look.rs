@@ -5,30 +5,29 @@ use std::process::ExitCode;
 use anyhow::Context;
 use comfy_table::ContentArrangement;
 use events::header;
+use lab::output::{line, note, table};
 use messaging::{Letter, read_all};
+use operations::dead_letters::{Queue, TIMEOUT, position};
 use serde_json::json;
 
-use crate::{
-    output::{line, note, table},
-    target::Target,
-};
+use crate::target::Target;
 
-use super::{TIMEOUT, Tray, Which, spot};
+use super::Which;
 
 pub(super) async fn list(which: &Which, json: bool) -> anyhow::Result<ExitCode> {
-    let trays = which.open().await?;
+    let queues = which.open().await?;
     if json {
         let all: Vec<_> =
-            trays.iter().flat_map(|one| one.letters.iter().map(|letter| as_json(one, letter))).collect();
+            queues.iter().flat_map(|one| one.letters.iter().map(|letter| as_json(one, letter))).collect();
         line(serde_json::to_string_pretty(&all)?);
         return Ok(ExitCode::SUCCESS);
     }
-    if trays.iter().all(|one| one.letters.is_empty()) {
+    if queues.iter().all(|one| one.letters.is_empty()) {
         note("no unresolved dead letters");
     } else {
-        show_all(&trays);
+        show_all(&queues);
     }
-    for one in &trays {
+    for one in &queues {
         for (aggregate, count) in &one.waiting {
             note(format_args!("{aggregate} is blocked in {} by {count} dead letter(s)", one.consumer));
         }
@@ -36,7 +35,7 @@ pub(super) async fn list(which: &Which, json: bool) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn show_all(trays: &[Tray]) {
+fn show_all(queues: &[Queue]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header([
@@ -50,18 +49,18 @@ fn show_all(trays: &[Tray]) {
         "failed at",
         "origin",
     ]);
-    for one in trays {
+    for one in queues {
         for letter in &one.letters {
             table.add_row([
                 one.topic.clone(),
-                spot(&letter.received.place()),
+                position(&letter.received.place()),
                 letter.consumer.clone(),
                 text(&letter.received.key),
                 told(letter, header::OUTBOX_ID),
                 told(letter, header::EVENT_TYPE),
                 letter.reason.clone(),
                 letter.at.clone(),
-                spot(&letter.origin),
+                position(&letter.origin),
             ]);
         }
     }
@@ -77,10 +76,10 @@ fn told(letter: &Letter, name: &str) -> String {
     letter.received.header(name).unwrap_or("-").to_owned()
 }
 
-fn as_json(one: &Tray, letter: &Letter) -> serde_json::Value {
+fn as_json(one: &Queue, letter: &Letter) -> serde_json::Value {
     let key = text(&letter.received.key);
     json!({
-        "topic": one.topic, "at": spot(&letter.received.place()), "consumer": letter.consumer,
+        "topic": one.topic, "at": position(&letter.received.place()), "consumer": letter.consumer,
         "outbox_id": letter.received.outbox_id(), "event_type": letter.received.header(header::EVENT_TYPE),
         "why": letter.reason, "when": letter.at, "from": letter.origin.to_string(),
         "first_place": letter.first_place.to_string(), "waiting": one.waiting.get(&key).unwrap_or(&0),
@@ -95,7 +94,7 @@ pub(super) async fn show(target: &Target, topic: &str, at: &str, json: bool) -> 
         TIMEOUT,
     )
     .await?;
-    let found = records.into_iter().find(|record| spot(&record.place()) == at);
+    let found = records.into_iter().find(|record| position(&record.place()) == at);
     let found = found.with_context(|| format!("no record at position {at} (partition:offset) in {topic}"))?;
     let letter = Letter::read(found).with_context(|| format!("{topic} {at} is not a Brew dead letter"))?;
     let headers: Vec<(&str, String)> =

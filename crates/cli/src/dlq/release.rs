@@ -1,12 +1,11 @@
 //! `brew dlq release`.
 
-use std::{collections::BTreeSet, process::ExitCode};
+use std::process::ExitCode;
 
-use super::{TIMEOUT, Which};
-use crate::{
-    because::Because,
-    output::{line, note},
-};
+use lab::output::{line, note};
+
+use super::Which;
+use crate::because::Because;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -27,19 +26,16 @@ pub(super) async fn run(Args { which, key, dry_run, because }: Args) -> anyhow::
         because.must_be_told()?;
     }
     let mut released = 0;
-    for tray in which.open().await?.iter().filter(|tray| tray.waiting.contains_key(&key)) {
-        let mut expired = inbox::waited_for(&tray.client, &tray.consumer, &tray.events, &key).await?;
-        // Read after the waits, and with the redriven dead letters, so that none in flight is taken for expired.
-        let stored = messaging::dead_letters(&tray.kafka, &tray.topic, &BTreeSet::new(), TIMEOUT).await?;
-        expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
+    for queue in which.open().await?.iter().filter(|queue| queue.waiting.contains_key(&key)) {
+        let expired = queue.expired(&key).await?;
         for position in &expired {
             if !dry_run {
-                inbox::release(&tray.client, &tray.consumer, position, because.decider()).await?;
+                queue.release(position, because.decider()).await?;
             }
             let action = if dry_run { "would release" } else { "released" };
             line(format_args!(
                 "{action} {key} at {}: the dead letter of {position} has expired",
-                tray.consumer
+                queue.consumer
             ));
         }
         released += expired.len();

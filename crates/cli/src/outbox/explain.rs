@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
+use lab::output::line;
 use serde_json::json;
-
-use crate::output::line;
 
 use super::Which;
 

@@ -3,16 +3,17 @@
 mod explain;
 mod parked;
 mod republish;
-mod selftest;
 mod status;
 
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use lab::selftest;
+use operations::Database;
 use tokio_postgres::Client;
 
-use crate::target::{Database, Target};
+use crate::target::Target;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -122,7 +123,7 @@ impl Which {
     async fn one(&self) -> anyhow::Result<Database> {
         match self.url() {
             Some(url) => Database::at(url).context("--url"),
-            None => self.target.databases().await?.select(self.of.as_deref(), "--of"),
+            None => Ok(self.target.databases().await?.select(self.of.as_deref(), "--of")?),
         }
     }
 
@@ -134,13 +135,13 @@ impl Which {
             && !url_is_option
             && let Ok(known) = self.target.databases().await
         {
-            return Ok(known.all());
+            return Ok(known.all().to_vec());
         }
         Ok(vec![self.one().await?])
     }
 
     async fn open(&self) -> anyhow::Result<Client> {
-        self.one().await?.open().await
+        Ok(self.one().await?.open().await?)
     }
 }
 

@@ -6,13 +6,11 @@ use ::outbox::{Action, Parked};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::ContentArrangement;
+use lab::output::{line, note, table};
 use serde_json::json;
 use tokio_postgres::Client;
 
-use crate::{
-    because::Because,
-    output::{line, note, table},
-};
+use crate::because::Because;
 
 use super::Which;
 

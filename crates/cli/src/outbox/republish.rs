@@ -3,9 +3,10 @@
 use std::{process::ExitCode, time::SystemTime};
 
 use clap::ArgGroup;
+use lab::output::line;
 
 use super::Which;
-use crate::{because::Because, moment, output::line};
+use crate::{because::Because, moment};
 
 #[derive(clap::Args)]
 #[command(group = ArgGroup::new("selection").required(true).multiple(true))]

@@ -2,37 +2,19 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use ::outbox::{Gauges, Status};
-use anyhow::Context;
+use lab::output::{align_numbers, line, table};
+use operations::status::{OutboxStatus, status};
 use serde_json::json;
-
-use crate::output::{align_numbers, line, table};
 
 use super::Which;
 
 /// Up to so many rows that wait are counted one by one.
 const COUNTED: i64 = 10_000;
 
-struct Found {
-    service: String,
-    gauges: Gauges,
-    counted: Option<Status>,
-    replicas: Vec<::outbox::Replica>,
-}
-
 pub(super) async fn run(which: &Which, count: bool, json: bool) -> anyhow::Result<ExitCode> {
     let mut all = Vec::new();
     for database in which.all().await? {
-        let name = &database.name;
-        let outbox = || format!("failed to read the outbox of {name}");
-        let mut client = database.open().await?;
-        let gauges = ::outbox::gauges(&mut client).await.with_context(outbox)?;
-        let counted = match count {
-            true => Some(::outbox::status(&client).await.with_context(outbox)?),
-            false => None,
-        };
-        let replicas = ::outbox::replicas(&client).await.with_context(outbox)?;
-        all.push(Found { service: name.clone(), gauges, counted, replicas });
+        all.push(status(&mut database.open().await?, &database.name, count).await?);
     }
     if json {
         line(serde_json::to_string_pretty(&all.iter().map(as_json).collect::<Vec<_>>())?);
@@ -43,7 +25,7 @@ pub(super) async fn run(which: &Which, count: bool, json: bool) -> anyhow::Resul
     Ok(ExitCode::SUCCESS)
 }
 
-fn as_json(Found { service, gauges, counted, replicas }: &Found) -> serde_json::Value {
+fn as_json(OutboxStatus { service, gauges, counted, replicas }: &OutboxStatus) -> serde_json::Value {
     let oldest_ms =
         u64::try_from(Duration::from_secs_f64(gauges.oldest_pending_age_s.max(0.0)).as_millis()).ok();
     json!({
@@ -56,14 +38,14 @@ fn as_json(Found { service, gauges, counted, replicas }: &Found) -> serde_json::
     })
 }
 
-fn show(all: &[Found], count: bool) {
+fn show(all: &[OutboxStatus], count: bool) {
     let mut table = table();
     let mut header = vec!["outbox", "pending", "first pending id", "oldest age", "parked"];
     if count {
         header.extend(["published", "discarded", "rows"]);
     }
     table.set_header(header);
-    for Found { service, gauges, counted, .. } in all {
+    for OutboxStatus { service, gauges, counted, .. } in all {
         let pending = match counted {
             Some(all) => all.pending.to_string(),
             None if gauges.pending > COUNTED => format!("about {}", gauges.pending),
@@ -90,10 +72,10 @@ fn show(all: &[Found], count: bool) {
     line(table);
 }
 
-fn show_replicas(all: &[Found]) {
+fn show_replicas(all: &[OutboxStatus]) {
     let mut table = table();
     table.set_header(["outbox", "polling replica", "share of recent rows"]);
-    for Found { service, replicas, .. } in all {
+    for OutboxStatus { service, replicas, .. } in all {
         for replica in replicas {
             table.add_row([service, &replica.name, &format!("{:.0} %", replica.share * 100.0)]);
         }

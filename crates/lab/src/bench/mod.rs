@@ -1,0 +1,205 @@
+//! What the outbox, its relay and a consumer cost and reach, in one run with the ceilings of the machine.
+//! docs/performance.md describes the method and its limits.
+
+mod backlog;
+mod ceilings;
+mod collector;
+mod consumer;
+mod drain;
+mod ground;
+mod judge;
+mod latency;
+mod meter;
+mod place_order;
+mod plot;
+mod replicas;
+mod report;
+mod running;
+mod seed;
+mod shop;
+mod traced;
+
+use std::{path::PathBuf, process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use clap::ValueEnum;
+
+use crate::{
+    interrupt::Interrupt,
+    output::{line, note},
+};
+
+use ceilings::{FetchAndMark, Produce};
+use drain::Drain;
+use ground::{Ground, Part};
+use judge::Checked;
+use report::{Figures, Rates};
+
+/// Events that a publisher is warmed up with.
+const WARMUP: u64 = 50_000;
+
+/// What can be measured.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Measure {
+    /// Throughput of each publish mode, and of Postgres and Kafka alone.
+    Rates,
+    /// Publisher throughput with and without tracing.
+    Tracing,
+    /// Time from commit until the event is readable in Kafka.
+    Latency,
+    /// Throughput of inventory-service.
+    Consumer,
+    /// Cost of the outbox row in the transaction that places an order.
+    PlaceOrder,
+    /// Throughput of one and of four publishers, each with its link from Postgres capped at 0.5 MB/s.
+    Replicas,
+    /// Completed orders per second, and time from placement to completion.
+    Shop,
+}
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Run only this benchmark. Can be repeated. By default, all of them run.
+    #[arg(long)]
+    only: Vec<Measure>,
+    /// Number of events in each throughput round.
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1000..=5_000_000))]
+    events: u64,
+    /// Number of rounds for each throughput figure. The table shows the median.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    repeats: u32,
+    /// Duration of each latency run (with and without NOTIFY), after a warm-up of at most 3 s.
+    #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
+    latency: Duration,
+    /// Duration of each run of the whole shop. The overload run takes six times as long.
+    #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
+    shop_duration: Duration,
+    /// Also measure the shop with this many orders stored. A million need about 6 GB of disk.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    stored_orders: Option<u32>,
+    /// Also publish a backlog of this many events. Ten million events need 30 GB of disk.
+    #[arg(long)]
+    backlog: Option<u64>,
+    /// Keep a Postgres snapshot open while the backlog is published.
+    #[arg(long, requires = "backlog")]
+    held_snapshot: bool,
+    /// Maximum time to wait for the machine to become idle before each measurement.
+    #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
+    quiet_wait: Duration,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+    /// Output directory for bench.json and bench.svg.
+    #[arg(long, default_value = "target/bench")]
+    out: PathBuf,
+}
+
+/// Exit codes: 0 every part was correct, else 1, and that part has no figures.
+pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let interrupt = Interrupt::listen()?;
+    let ground = Ground::up().await?;
+    let measured = interrupt.unless(measure(&ground, &args)).await;
+    note("cleaning up ...");
+    ground.clear().await?;
+    let figures = measured?;
+
+    std::fs::create_dir_all(&args.out).with_context(|| format!("failed to create {}", args.out.display()))?;
+    let json = report::json(&figures)?;
+    std::fs::write(args.out.join("bench.json"), &json).context("failed to write bench.json")?;
+    plot::draw(&figures, &args.out.join("bench.svg"))?;
+    if args.json {
+        line(json);
+    } else {
+        report::show(&figures);
+    }
+    note(format_args!("bench.json and bench.svg are in {}", args.out.display()));
+    Ok(if figures.hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl Args {
+    fn wants(&self, measure: Measure) -> bool {
+        self.only.is_empty() || self.only.contains(&measure)
+    }
+}
+
+async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Figures> {
+    if cfg!(debug_assertions) {
+        note("this is a debug build, so its results are not meaningful; `make bench` uses a release build");
+    }
+    let mut figures = Figures::of(ground.setting().await?);
+    note("warming up the broker ...");
+    let produce = Produce::open(ground, WARMUP.min(args.events)).await?;
+    if args.wants(Measure::Rates) {
+        note("throughput ...");
+        figures.rates = Some(rates(ground, args, produce).await?);
+    } else {
+        produce.close().await;
+    }
+    if args.wants(Measure::Tracing) {
+        note("tracing ...");
+        figures.traced = traced::measure(ground, args).await?;
+    }
+    if args.wants(Measure::Latency) {
+        // Whichever came first was slower by half: the broker had not compiled yet what small requests take.
+        note("latency warm-up ...");
+        latency::measure(ground, args, Part::Unmeasured).await?;
+        note("latency with NOTIFY ...");
+        figures.latency.push(latency::measure(ground, args, Part::Notified).await?);
+        note("latency without NOTIFY ...");
+        figures.latency.push(latency::measure(ground, args, Part::Unnotified).await?);
+    }
+    if args.wants(Measure::Consumer) {
+        note("consumer ...");
+        figures.consumer = Some(consumer::measure(ground, args).await?);
+    }
+    if args.wants(Measure::PlaceOrder) {
+        note("PlaceOrder ...");
+        figures.place_order = Some(place_order::measure(ground, args).await?);
+    }
+    if args.wants(Measure::Replicas) {
+        note("replicas ...");
+        figures.replicas = Some(replicas::measure(ground, args).await?);
+    }
+    if args.wants(Measure::Shop) {
+        note("the whole shop ...");
+        figures.shop = shop::measure(ground, args).await?;
+    }
+    if let Some(events) = args.backlog {
+        note("backlog ...");
+        figures.backlog = Some(backlog::measure(ground, args, events).await?);
+    }
+    Ok(figures)
+}
+
+/// The drain and its ceilings, in turns, so that they have the same machine.
+async fn rates(ground: &Ground, args: &Args, mut produce: Produce<'_>) -> anyhow::Result<Rates> {
+    let mut fetch_and_mark = FetchAndMark::open(ground).await?;
+    let mut drains = Vec::new();
+    for part in [Part::Drain, Part::Cdc, Part::ExactlyOnce] {
+        drains.push(Drain::open(ground, part, &[], WARMUP.min(args.events)).await?);
+    }
+    'rounds: for round in 1..=args.repeats {
+        note(format_args!("  round {round} of {}", args.repeats));
+        for drain in &mut drains {
+            if !drain.round(args).await? {
+                break 'rounds;
+            }
+        }
+        fetch_and_mark.round(args).await?;
+        produce.round(args).await?;
+    }
+    let mut checked = Vec::new();
+    for drain in drains {
+        let (check, drained) = drain.close().await?;
+        checked.push(Checked::new(check, drained));
+    }
+    let [drain, cdc, exactly_once] =
+        checked.try_into().map_err(|_| anyhow::anyhow!("expected results for three publish modes"))?;
+    Ok(Rates {
+        drain,
+        cdc,
+        exactly_once,
+        fetch_and_mark: fetch_and_mark.spans,
+        produce: produce.close().await,
+    })
+}

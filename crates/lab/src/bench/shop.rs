@@ -1,0 +1,108 @@
+//! The whole shop on its default settings: completed orders at low load, at capacity and beyond it.
+
+use anyhow::Context;
+use operations::{client::Server, verify::at_rest};
+use serde::Serialize;
+
+use super::{
+    Args,
+    ground::Ground,
+    judge::{Check, Checked},
+};
+use crate::{
+    load::{self, Plan, Run},
+    output::note,
+    shop, steps,
+};
+
+const LOW_RATE: u32 = 20;
+const FIRST_GUESS: u32 = 500;
+const SLOW_PROVIDER_MS: u16 = 300;
+/// The overload lasts this many times as long as the other runs.
+const OVERLOAD_LENGTH: u32 = 6;
+
+#[derive(Serialize)]
+pub(crate) struct ShopRuns {
+    pgbench_per_second: Option<f64>,
+    low_load: Run,
+    peak: Run,
+    slow_provider: Run,
+    overload: Run,
+    with_stored_orders: Option<Run>,
+}
+
+impl ShopRuns {
+    fn all(&self) -> Vec<(&'static str, &Run)> {
+        let mut runs = vec![
+            ("low load", &self.low_load),
+            ("peak", &self.peak),
+            ("300 ms provider", &self.slow_provider),
+            ("overload", &self.overload),
+        ];
+        runs.extend(self.with_stored_orders.iter().map(|run| ("stored orders", run)));
+        runs
+    }
+
+    pub(crate) fn show(&self) {
+        load::show(&self.all(), self.pgbench_per_second);
+    }
+}
+
+pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Option<Checked<ShopRuns>>> {
+    let state = &ground.state;
+    if !state.is_local() {
+        note(
+            "  skipped on servers from DATABASE_URL or KAFKA_BROKERS, which may hold a real shop; use `brew load`",
+        );
+        return Ok(None);
+    }
+    let pgbench_per_second = load::pgbench(state, args.shop_duration).await?;
+    steps::db_init(state).await?;
+    steps::topic_create(state).await?;
+    let shop = shop::open(state, 0).await?;
+    let server = Server::at(&format!("http://{}", shop.orders))?;
+    let run = async |plan| load::measure(plan, &server, Some(state), Some(&shop)).await;
+    let capacity =
+        |run: &Run| anyhow::Ok(run.completion.context("no order was completed")?.per_second as u32);
+
+    // Doubling the rate until the shop falls behind also warms it up.
+    let mut plan =
+        Plan { rate: FIRST_GUESS, duration: args.shop_duration, retry_rejected: false, provider_delay: None };
+    loop {
+        let reached = capacity(&run(plan).await?)?;
+        if reached < plan.rate * 3 / 4 {
+            plan.rate = reached * 5 / 4 + 1;
+            break;
+        }
+        plan.rate *= 2;
+    }
+    let low_load = run(Plan { rate: LOW_RATE, ..plan }).await?;
+    let peak = run(plan).await?;
+    let slow_provider = run(Plan { provider_delay: Some(SLOW_PROVIDER_MS), ..plan }).await?;
+    let overload =
+        run(Plan { rate: 3 * capacity(&peak)?.max(1), duration: OVERLOAD_LENGTH * plan.duration, ..plan })
+            .await?;
+    let mut runs =
+        ShopRuns { pgbench_per_second, low_load, peak, slow_provider, overload, with_stored_orders: None };
+    if let Some(count) = args.stored_orders {
+        load::store_orders(state, count).await?;
+        run(plan).await?;
+        runs.with_stored_orders = Some(run(plan).await?);
+    }
+
+    let (totals, findings) = at_rest(&state.servers()?, load::REST).await?;
+    shop.close().await?;
+    let mut other: Vec<String> = findings
+        .iter()
+        .filter(|finding| !finding.holds())
+        .map(|finding| finding.title().to_owned())
+        .collect();
+    for (name, run) in runs.all() {
+        if run.acceptance.failed > 0
+            || run.completion.map(|done| done.completed) != Some(run.acceptance.accepted)
+        {
+            other.push(format!("{name}: some orders failed or were not completed"));
+        }
+    }
+    Ok(Some(Checked::new(Check { events: totals.order_records as u64, other, ..Check::default() }, runs)))
+}

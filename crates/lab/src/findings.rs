@@ -1,0 +1,41 @@
+//! Prints the result of `verify`.
+
+use std::process::ExitCode;
+
+use comfy_table::ContentArrangement;
+use operations::verify::{Finding, Verdict};
+
+use crate::output::{line, table, verdict};
+
+/// 0 all hold, 1 at least one is broken, 2 none is broken and not all could be looked at.
+pub fn exit_code(findings: &[Finding]) -> ExitCode {
+    let any = |verdict| findings.iter().any(|finding| finding.verdict() == verdict);
+    match (any(Verdict::Broken), any(Verdict::Unknown)) {
+        (true, _) => ExitCode::FAILURE,
+        (false, true) => ExitCode::from(2),
+        (false, false) => ExitCode::SUCCESS,
+    }
+}
+
+pub fn show(findings: &[Finding]) {
+    let mut table = table();
+    table.set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_header(["", "invariant", "checked", "violations (first 10)"]);
+    for finding in findings {
+        let mark = match finding.verdict() {
+            Verdict::Holds => "✓",
+            Verdict::Broken => "✗",
+            Verdict::Unknown => "?",
+        };
+        let examples = finding.broken.iter().take(10).cloned().collect::<Vec<_>>().join("\n");
+        table.add_row([mark, finding.title(), &finding.looked_at.to_string(), &examples]);
+    }
+    line(table);
+    let count = |verdict| findings.iter().filter(|finding| finding.verdict() == verdict).count();
+    let text = match (count(Verdict::Broken), count(Verdict::Unknown)) {
+        (0, 0) => "verify: all hold".to_owned(),
+        (0, unknown) => format!("verify: {unknown} unknown (no data to check)"),
+        (broken, _) => format!("verify: {broken} broken"),
+    };
+    line(verdict(&text, findings.iter().all(Finding::holds)));
+}

@@ -1,0 +1,151 @@
+//! An open loop: each order is due at a fixed time, and its latency counts from then even if earlier orders were slow.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use backon::{ExponentialBuilder, Retryable};
+use hdrhistogram::Histogram;
+use indicatif::{ProgressBar, ProgressStyle};
+use operations::client::{Orders, Server};
+use proto::order::v1::{OrderLine, PlaceOrderRequest};
+use serde::Serialize;
+use tokio::{task::JoinSet, time::Instant};
+use tonic::{Code, Status};
+
+use crate::steps::MENU;
+
+/// Later orders wait while this many are unanswered.
+const MAX_IN_FLIGHT: usize = 1000;
+/// For one order, including its retries.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const LAST_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Plan {
+    /// Orders per second.
+    pub(crate) rate: u32,
+    pub(crate) duration: Duration,
+    /// Whether `RESOURCE_EXHAUSTED` is retried.
+    pub(crate) retry_rejected: bool,
+    /// In milliseconds.
+    pub(crate) provider_delay: Option<u16>,
+}
+
+/// What the callers of `PlaceOrder` saw. The rate and the latencies cover accepted orders.
+#[derive(Default, Serialize)]
+pub(crate) struct Acceptance {
+    pub(crate) accepted: u64,
+    pub(crate) rejected: u64,
+    #[serde(rename = "turned_away")]
+    pub(crate) retries: u64,
+    pub(crate) failed: u64,
+    pub(crate) first_failure: Option<String>,
+    pub(crate) per_second: f64,
+    pub(crate) p50_ms: f64,
+    p90_ms: f64,
+    pub(crate) p99_ms: f64,
+    max_ms: f64,
+}
+
+enum Outcome {
+    Accepted { latency: Duration, retries: u64 },
+    Rejected,
+    Failed(String),
+}
+
+pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<Acceptance> {
+    let client = server.orders().await.with_context(|| {
+        format!("cannot connect to order-service at {server}; set --order-service or use --shop")
+    })?;
+    let count = (f64::from(plan.rate) * plan.duration.as_secs_f64()).round().max(1.0) as u64;
+    let bar = ProgressBar::new(count);
+    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} orders, {eta} left")?);
+
+    let (mut seen, mut latency_us) = (Acceptance::default(), Histogram::<u64>::new(3)?);
+    let mut record = |outcome| {
+        bar.inc(1);
+        match outcome {
+            Outcome::Accepted { latency, retries } => {
+                latency_us += latency.as_micros() as u64;
+                seen.retries += retries;
+            }
+            Outcome::Rejected => seen.rejected += 1,
+            Outcome::Failed(why) => {
+                seen.failed += 1;
+                seen.first_failure.get_or_insert(why);
+            }
+        }
+    };
+    let (mut calls, began) = (JoinSet::new(), Instant::now());
+    for number in 0..count {
+        let due = began + Duration::from_secs_f64(number as f64 / f64::from(plan.rate));
+        tokio::time::sleep_until(due).await;
+        calls.spawn(place(client.clone(), plan, number, due));
+        while let Some(done) =
+            if calls.len() >= MAX_IN_FLIGHT { calls.join_next().await } else { calls.try_join_next() }
+        {
+            record(done?);
+        }
+    }
+    while let Some(done) = calls.join_next().await {
+        record(done?);
+    }
+    bar.finish_and_clear();
+    let [p50_ms, p90_ms, p99_ms, max_ms] =
+        [0.5, 0.9, 0.99, 1.0].map(|at| latency_us.value_at_quantile(at) as f64 / 1000.0);
+    let accepted = latency_us.len();
+    Ok(Acceptance {
+        accepted,
+        per_second: accepted as f64 / began.elapsed().as_secs_f64(),
+        p50_ms,
+        p90_ms,
+        p99_ms,
+        max_ms,
+        ..seen
+    })
+}
+
+/// Retries with the same idempotency key, as a real client would.
+async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome {
+    let request = PlaceOrderRequest {
+        customer: format!("customer-{}", number % 20),
+        lines: vec![OrderLine { sku: MENU[number as usize % MENU.len()].to_owned(), quantity: 1 }],
+        idempotency_key: uuid::Uuid::new_v4().to_string(),
+        payment_token: plan.provider_delay.map_or("tok_good".to_owned(), |ms| format!("tok_delay_{ms}")),
+    };
+    let (mut retries, mut last) = (0, String::new());
+    let describe = |status: &Status| format!("{} ({:?})", status.message(), status.code());
+    let try_once = || {
+        let (mut client, request) = (client.clone(), request.clone());
+        async move { client.place_order(request).await }
+    };
+    let pauses = ExponentialBuilder::default()
+        .with_min_delay(FIRST_PAUSE)
+        .with_max_delay(LAST_PAUSE)
+        .with_jitter()
+        .without_max_times();
+    let placing = try_once
+        .retry(pauses)
+        .when(|status| match status.code() {
+            Code::ResourceExhausted => plan.retry_rejected,
+            // Cancelled means that the connection broke during the call.
+            code => matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled),
+        })
+        .adjust(|status, pause| retry_hint(status).or(pause))
+        .notify(|status, _| {
+            retries += 1;
+            last = describe(status);
+        });
+    match tokio::time::timeout(CALL_TIMEOUT, placing).await {
+        Ok(Ok(_)) => Outcome::Accepted { latency: due.elapsed(), retries },
+        Ok(Err(status)) if status.code() == Code::ResourceExhausted => Outcome::Rejected,
+        Ok(Err(status)) => Outcome::Failed(describe(&status)),
+        Err(_) if last.is_empty() => Outcome::Failed(format!("no response within {CALL_TIMEOUT:?}")),
+        Err(_) => Outcome::Failed(format!("not accepted within {CALL_TIMEOUT:?}: {last}")),
+    }
+}
+
+fn retry_hint(status: &Status) -> Option<Duration> {
+    status.metadata().get("grpc-retry-pushback-ms")?.to_str().ok()?.parse().ok().map(Duration::from_millis)
+}

@@ -1,0 +1,225 @@
+//! Postgres and Kafka on this machine, each with Docker or without. Ports are free ones of the loopback, the
+//! state is in one folder, processes are ended by their id, and every choice is said.
+
+mod broker;
+mod compose;
+mod jaeger;
+mod jars;
+mod kafka;
+mod postgres;
+mod process;
+mod state;
+
+use std::{ffi::OsString, process::ExitCode};
+
+use anyhow::{Context, bail};
+use clap::Subcommand;
+
+use crate::{
+    interrupt::Interrupt,
+    output::{line, note},
+};
+
+pub use kafka::kafka_options;
+pub(crate) use process::free_port;
+pub use state::{Profile, State};
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Start Postgres and Kafka, and report how each was started.
+    ///
+    /// Postgres uses the first available of: DATABASE_URL, Docker, the installed binaries.
+    ///
+    /// Kafka uses the first available of: KAFKA_BROKERS, Docker, Apache Kafka's jars (needs Java 17 and Maven), an
+    /// embedded broker.
+    ///
+    /// Jaeger (--jaeger) uses JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT if they are set, otherwise Docker.
+    ///
+    /// To choose explicitly, set BREW_POSTGRES=compose|system or BREW_KAFKA=compose|jars|embedded. BREW_POSTGRES_BIN
+    /// sets the directory of the Postgres binaries. For a broker started from jars, BREW_KAFKA_PORT sets the port and
+    /// BREW_KAFKA_ADVERTISED=host:port sets the advertised listener.
+    #[command(mut_arg("fast", |arg| arg.hide(false)), mut_arg("jaeger", |arg| arg.hide(false)))]
+    Up(Profile),
+    /// Stop Postgres and Kafka, and keep their data.
+    Down(Profile),
+    /// Stop Postgres and Kafka, and delete their data.
+    Reset(Profile),
+    /// Show the local servers and their addresses.
+    Status(Profile),
+    /// Start Postgres and Kafka, run a command, then delete the servers and their data.
+    ///
+    /// The command gets their addresses in BREW_TEST_POSTGRES and BREW_TEST_KAFKA. Ctrl-C stops the command and also
+    /// cleans up.
+    ///
+    /// With --jaeger, BREW_TEST_JAEGER and BREW_TEST_OTLP are set if Jaeger is available. Tests that need Jaeger are
+    /// skipped otherwise.
+    #[command(mut_arg("fast", |arg| arg.hide(false)), mut_arg("jaeger", |arg| arg.hide(false)))]
+    Run {
+        #[command(flatten)]
+        profile: Profile,
+        /// The command and its arguments, after `--`.
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
+    /// Run the embedded broker until interrupted, and print its address.
+    #[command(hide = true)]
+    Broker(broker::Args),
+}
+
+pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Up(profile) => {
+            up(&profile).await?;
+        }
+        Command::Down(profile) => down(&profile).await?,
+        Command::Reset(profile) => reset(&profile).await?,
+        Command::Status(profile) => status(&profile)?,
+        Command::Run { profile, command } => return run_inside(&profile, command).await,
+        Command::Broker(args) => broker::serve(args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Starts what does not run yet.
+pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
+    let docker = compose::usable().await;
+    let mut state = State::load(profile)?.unwrap_or_default();
+    if !state.postgres_runs() {
+        let postgres = postgres::start(profile, &docker).await?;
+        // A bench has names of its own.
+        if !profile.measured && state.postgres.as_ref().is_none_or(|former| former.url != postgres.url) {
+            postgres::refuse_databases_of_others(&postgres).await?;
+        }
+        state.postgres = Some(postgres);
+        state.save(profile)?;
+    }
+    if !state.kafka_runs() {
+        let kafka = kafka::start(profile, &docker).await?;
+        if !profile.measured && state.kafka.as_ref().is_none_or(|former| former.brokers != kafka.brokers) {
+            kafka::refuse_topics_of_others(&kafka).await?;
+        }
+        state.kafka = Some(kafka);
+        state.save(profile)?;
+    }
+    if profile.jaeger {
+        state.jaeger = Some(jaeger::start(profile, &docker).await?);
+        state.save(profile)?;
+    }
+    state.describe().into_iter().for_each(note);
+    Ok(state)
+}
+
+/// Starts them for `work` alone, and deletes them behind it, also when it is interrupted.
+pub(crate) async fn with_servers<T>(
+    profile: &Profile,
+    work: impl AsyncFnOnce(State) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    // Heard from here on, so that no server is left half started.
+    let interrupt = Interrupt::listen()?;
+    // Who was killed may have left something.
+    reset(profile).await?;
+    let done = match up(profile).await {
+        Ok(state) => interrupt.unless(work(state)).await,
+        Err(why) => Err(why),
+    };
+    note("cleaning up ...");
+    reset(profile).await?;
+    done
+}
+
+/// Stops what `up` started.
+pub(crate) async fn down(profile: &Profile) -> anyhow::Result<()> {
+    let Some(state) = State::load(profile)? else {
+        note("no local servers are running");
+        return Ok(());
+    };
+    stop(profile, &state).await?;
+    note("stopped; the data is kept (`make reset` deletes it)");
+    Ok(())
+}
+
+async fn stop(profile: &Profile, state: &State) -> anyhow::Result<()> {
+    if let Some(jaeger) = &state.jaeger {
+        jaeger::stop(profile, jaeger).await?;
+    }
+    if let Some(kafka) = &state.kafka {
+        kafka::stop(profile, kafka).await?;
+    }
+    if let Some(postgres) = &state.postgres {
+        postgres::stop(profile, postgres).await?;
+    }
+    Ok(())
+}
+
+/// Stops what `up` started and deletes its data; of servers that were given, what a lab has there.
+pub(crate) async fn reset(profile: &Profile) -> anyhow::Result<()> {
+    if let Some(state) = State::load(profile)? {
+        if let Some(kafka) = &state.kafka {
+            kafka::clear(kafka).await?;
+        }
+        if let Some(postgres) = &state.postgres {
+            postgres::clear(postgres).await?;
+        }
+    }
+    discard(profile).await
+}
+
+/// Stops what `up` started and deletes its data. Servers that were given stay as they are.
+pub(crate) async fn discard(profile: &Profile) -> anyhow::Result<()> {
+    if let Some(state) = State::load(profile)? {
+        stop(profile, &state).await?;
+        if let Some(postgres) = &state.postgres {
+            postgres::delete(postgres)?;
+        }
+        compose::delete(profile, &state).await?;
+    }
+    let folder = profile.folder();
+    if folder.exists() {
+        std::fs::remove_dir_all(&folder).with_context(|| format!("failed to delete {}", folder.display()))?;
+    }
+    Ok(())
+}
+
+fn status(profile: &Profile) -> anyhow::Result<()> {
+    match State::load(profile)? {
+        Some(state) => state.describe().into_iter().for_each(line),
+        None => bail!("no local servers are running; `make up` starts Postgres and Kafka"),
+    }
+    Ok(())
+}
+
+async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result<ExitCode> {
+    let (program, arguments) = command.split_first().context("no command given")?;
+    // Jaeger may be missing.
+    let servers = Profile { jaeger: false, ..profile.clone() };
+    let end = with_servers(&servers, async |mut state| {
+        if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {
+            // The container was created for this run, and its init script added the shop's databases. The command
+            // gets an empty server, as it does without Docker.
+            postgres::drop_databases(url).await?;
+        }
+        if profile.jaeger {
+            match jaeger::start(profile, &compose::usable().await).await {
+                Ok(jaeger) => state.jaeger = Some(jaeger),
+                Err(why) => note(format_args!("skipping the tests that need Jaeger ({why:#})")),
+            }
+            state.save(profile)?;
+        }
+        let traced = state.jaeger.iter().flat_map(|jaeger| {
+            [("BREW_TEST_JAEGER", jaeger.url.clone()), ("BREW_TEST_OTLP", jaeger.otlp.clone())]
+        });
+        tokio::process::Command::new(program)
+            .args(arguments)
+            // Only what a test asks for is traced.
+            .env_remove(state::OTLP)
+            .envs(traced)
+            .env("BREW_TEST_POSTGRES", state.postgres_url()?)
+            .env("BREW_TEST_KAFKA", state.brokers()?)
+            .kill_on_drop(true)
+            .status()
+            .await
+            .with_context(|| format!("failed to run {}", program.to_string_lossy()))
+    })
+    .await?;
+    Ok(end.code().and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
+}

@@ -1,0 +1,36 @@
+//! The shop until somebody closes it.
+
+use std::process::ExitCode;
+
+use crate::{
+    interrupt::Interrupt,
+    local::Profile,
+    output::{line, note},
+};
+
+use super::services::{ground, open};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    profile: Profile,
+    /// Percentage of payment provider calls that get a simulated fault.
+    #[arg(long, default_value_t = 0)]
+    misbehave: u64,
+}
+
+pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let interrupt = Interrupt::listen()?;
+    let state = ground(&args.profile).await?;
+    let shop = open(&state, args.misbehave).await?;
+    line(format_args!("export BREW_ORDER_SERVICE=http://{}", shop.orders));
+    line(format_args!("export BREW_INVENTORY_SERVICE=http://{}", shop.inventory));
+    for (name, value) in state.jaeger.iter().flat_map(|jaeger| jaeger.variables()) {
+        line(format_args!("export {name}={value}"));
+    }
+    note("the shop is running; press Ctrl-C to stop it");
+    interrupt.heard().await;
+    note("stopping ...");
+    shop.close().await?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,206 @@
+//! Many orders at once, with services killed among them and a provider that misbehaves; then an independent look at
+//! everything. The faults come from a seed that is printed: the same seed, the same schedule.
+
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use futures::StreamExt;
+use operations::{
+    shop::ORDERS,
+    verify::{Patience, at_rest},
+};
+use proto::{
+    inventory::v1::{RestockRequest, inventory_service_client::InventoryServiceClient},
+    order::v1::{CancelOrderRequest, OrderLine, PlaceOrderRequest, order_service_client::OrderServiceClient},
+};
+use tokio::sync::Mutex;
+
+use crate::{
+    findings,
+    local::{Profile, State},
+    output::{line, note},
+    steps::MENU,
+};
+
+use super::services::{Shop, ground, open};
+
+/// Customers that wait at the same time.
+const CUSTOMERS: usize = 50;
+/// How long one order may take to be accepted, over all tries.
+const ACCEPTED: Duration = Duration::from_secs(60);
+/// How long the shop may take to come to rest afterwards.
+const REST: Duration = Duration::from_secs(240);
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    profile: Profile,
+    /// Number of orders to place.
+    #[arg(long, default_value_t = 500)]
+    orders: u64,
+    /// Number of times to kill (SIGKILL) and restart a service.
+    #[arg(long, default_value_t = 0)]
+    kills: u32,
+    /// Percentage of payment provider calls that get a simulated fault.
+    #[arg(long, default_value_t = 0)]
+    misbehave: u64,
+    /// Percentage of orders to cancel right after they are placed.
+    #[arg(long, default_value_t = 0)]
+    cancel: u64,
+    /// Pause order-service's outbox until all orders are placed, to simulate a publisher outage.
+    #[arg(long)]
+    backlog: bool,
+    /// Order one unit of this SKU in every order. By default, SKUs are chosen at random.
+    #[arg(long)]
+    sku: Option<String>,
+    /// Add this many units of --sku to the stock first.
+    #[arg(long, requires = "sku")]
+    restock: Option<i32>,
+    /// Stop waiting and report the result after this much time without progress.
+    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    quiet: Duration,
+    /// Seed for the kill schedule, the SKUs and the cancellations. Random by default.
+    #[arg(long)]
+    seed: Option<u64>,
+}
+
+/// Exit codes as of `brew verify`.
+pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let state = ground(&args.profile).await?;
+    let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
+    line(format_args!(
+        "seed={seed} orders={} kills={} misbehave={} cancel={}",
+        args.orders, args.kills, args.misbehave, args.cancel
+    ));
+    let shop = open(&state, args.misbehave).await?;
+    if let (Some(sku), Some(quantity)) = (&args.sku, args.restock) {
+        restock(&shop.inventory, sku, quantity).await?;
+    }
+    if args.backlog {
+        hold_orders_back(&state, true).await?;
+    }
+    let orders = shop.orders.clone();
+    let shop = Mutex::new(shop);
+    let (accepted, killed) =
+        tokio::join!(place_all(&orders, &args, seed), kill_some(&shop, args.kills, seed));
+    let (accepted, killed) = (accepted?, killed?);
+    line(format_args!("accepted={accepted}"));
+    if args.backlog {
+        hold_orders_back(&state, false).await?;
+    }
+    for (name, count) in killed {
+        line(format_args!("killed {name}={count}"));
+    }
+    let (totals, findings) = at_rest(&state.servers()?, Patience { whole: REST, quiet: args.quiet }).await?;
+    for (status, count) in &totals.orders_by_status {
+        line(format_args!("orders {status}={count}"));
+    }
+    findings::show(&findings);
+    shop.into_inner().close().await?;
+    Ok(findings::exit_code(&findings))
+}
+
+async fn hold_orders_back(state: &State, held: bool) -> anyhow::Result<()> {
+    let mut orders = state.open(ORDERS).await?;
+    let decider = outbox::Decider { who: "brew storm", why: "a backlog" };
+    outbox::pause(&mut orders, held, decider).await?;
+    Ok(())
+}
+
+async fn restock(address: &str, sku: &str, quantity: i32) -> anyhow::Result<()> {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+    let idempotency_key = uuid::Uuid::new_v4().to_string();
+    loop {
+        let request =
+            RestockRequest { sku: sku.to_owned(), quantity, idempotency_key: idempotency_key.clone() };
+        let sent = async {
+            let mut client = InventoryServiceClient::connect(format!("http://{address}")).await?;
+            anyhow::Ok(client.restock(request).await?)
+        };
+        match sent.await {
+            Ok(_) => return Ok(()),
+            Err(error) if tokio::time::Instant::now() > deadline => {
+                return Err(error).context("failed to restock");
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
+
+async fn place_all(address: &str, args: &Args, seed: u64) -> anyhow::Result<u64> {
+    let mut accepted = 0;
+    let mut placing = futures::stream::iter(0..args.orders)
+        .map(|number| customer(address, args, seed, number))
+        .buffer_unordered(CUSTOMERS);
+    while let Some(placed) = placing.next().await {
+        placed?;
+        accepted += 1;
+        if accepted % 100 == 0 {
+            note(format_args!("  {accepted} orders accepted"));
+        }
+    }
+    Ok(accepted)
+}
+
+/// Places one order, and cancels it if this is such a customer.
+async fn customer(address: &str, args: &Args, seed: u64, number: u64) -> anyhow::Result<()> {
+    let mut random = fastrand::Rng::with_seed(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let sku = args.sku.as_deref().unwrap_or_else(|| MENU[random.usize(..MENU.len())]);
+    let order_id = place(address, sku, seed, number).await?;
+    if random.u64(..100) < args.cancel {
+        // Refused when it is completed already; lost when the service has just been killed. Both are as in life.
+        if let Ok(mut client) = OrderServiceClient::connect(format!("http://{address}")).await {
+            let _answer = client.cancel_order(CancelOrderRequest { order_id }).await;
+        }
+    }
+    Ok(())
+}
+
+/// Places one order; while the service is away, again with the same key and body. Returns its id.
+async fn place(address: &str, sku: &str, seed: u64, number: u64) -> anyhow::Result<String> {
+    let request = PlaceOrderRequest {
+        customer: format!("customer-{}", number % 20),
+        lines: vec![OrderLine { sku: sku.to_owned(), quantity: 1 }],
+        idempotency_key: format!("storm-{seed:016x}-{number:08}-{:08x}", std::process::id()),
+        payment_token: "tok_good".to_owned(),
+    };
+    let deadline = tokio::time::Instant::now() + ACCEPTED;
+    loop {
+        let sent = async {
+            let mut client = OrderServiceClient::connect(format!("http://{address}")).await?;
+            anyhow::Ok(client.place_order(request.clone()).await?)
+        };
+        match sent.await {
+            Ok(placed) => {
+                return Ok(placed.into_inner().order.context("the response has no order")?.order_id);
+            }
+            Err(error) if tokio::time::Instant::now() > deadline => {
+                return Err(error).context("an order was not accepted");
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
+
+/// Kills processes by the seed's schedule, one at a time, each started again a moment later; every one before any is
+/// killed again.
+async fn kill_some(shop: &Mutex<Shop>, kills: u32, seed: u64) -> anyhow::Result<BTreeMap<&'static str, u32>> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut killed = BTreeMap::new();
+    let mut turn: Vec<usize> = Vec::new();
+    for _ in 0..kills {
+        tokio::time::sleep(Duration::from_millis(random.u64(200..1000))).await;
+        let mut shop = shop.lock().await;
+        if turn.is_empty() {
+            turn = (0..shop.len()).collect();
+            random.shuffle(&mut turn);
+        }
+        let Some(number) = turn.pop() else { break };
+        let name = shop.kill(number).await?;
+        note(format_args!("  killed {name}"));
+        tokio::time::sleep(Duration::from_millis(random.u64(0..500))).await;
+        shop.restart(number)?;
+        *killed.entry(name).or_default() += 1;
+    }
+    Ok(killed)
+}

@@ -1,0 +1,104 @@
+//! The databases that operations connect to.
+
+use tokio_postgres::Client;
+
+use crate::{Error, Result, error::Context, shop};
+
+/// A database with an outbox, an inbox, or both.
+#[derive(Clone)]
+pub struct Database {
+    /// The name that is shown to the operator.
+    pub name: String,
+    /// May contain a password.
+    pub url: String,
+}
+
+impl Database {
+    /// Takes its name from the URL.
+    pub fn at(url: &str) -> Result<Self> {
+        let name = url.parse::<database::ConnectionString>()?.get("dbname").unwrap_or("default").to_owned();
+        Ok(Self { name, url: url.to_owned() })
+    }
+
+    /// Opens a new connection.
+    pub async fn open(&self) -> Result<Client> {
+        let is_shop = shop::SERVICES.contains(&self.name.as_str());
+        let hint = if is_shop { " (use --url for a database that is not the shop's)" } else { "" };
+        connect(&self.url).await.context(format!("cannot connect to the database of {}{hint}", self.name))
+    }
+}
+
+/// The databases of one system.
+pub enum Databases {
+    /// The coffee shop's, each named after its service.
+    Shop(Vec<Database>),
+    /// A user's own.
+    Own(Vec<Database>),
+}
+
+impl Databases {
+    /// Every database.
+    pub fn all(&self) -> &[Database] {
+        let (Self::Shop(all) | Self::Own(all)) = self;
+        all
+    }
+
+    /// Whether these are the coffee shop's.
+    pub fn is_shop(&self) -> bool {
+        matches!(self, Self::Shop(_))
+    }
+
+    /// The database called `name`. Without a name, it is the only one, or order-service's in the shop.
+    pub fn select(&self, name: Option<&str>, option: &str) -> Result<Database> {
+        let all = self.all();
+        let has_default = self.is_shop() || all.len() == 1;
+        let names = all.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+        let found = all.iter().find(|one| name.map_or(has_default, |name| name == one.name));
+        found.cloned().ok_or_else(|| Error::Invalid(format!("{option} must be one of: {names}")))
+    }
+}
+
+/// `url` with another database.
+pub fn database_url(url: &str, database: &str) -> Result<String> {
+    let url = url.trim();
+    let parsed: ::database::ConnectionString = url.parse()?;
+    let old = format!("/{}", parsed.get("dbname").unwrap_or_default());
+    // A later `dbname` overrides an earlier one in any syntax. The first form keeps a plain URL plain.
+    let forms = [
+        url.replace(&old, &format!("/{database}")),
+        format!("{url}?dbname={database}"),
+        format!("{url}&dbname={database}"),
+        format!("{url} dbname={database}"),
+    ];
+    let wanted = parsed.with_database(database);
+    forms
+        .into_iter()
+        .find(|form| form.parse().as_ref() == Ok(&wanted))
+        .ok_or_else(|| Error::Invalid("cannot change the database in the URL".to_owned()))
+}
+
+/// Connects to Postgres within five seconds.
+pub async fn connect(url: &str) -> Result<Client> {
+    let (client, connection) = outbox::connect_to(url, |config| {
+        config.connect_timeout(std::time::Duration::from_secs(5)).application_name("brew");
+    })
+    .await?;
+    // Its error reaches whoever uses the client.
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_database_is_changed() {
+        let url = |text| database_url(text, "orders").unwrap();
+        assert_eq!(url("postgres://u:p@h:1/postgres"), "postgres://u:p@h:1/orders");
+        assert_eq!(url("host=h dbname=x"), "host=h dbname=x dbname=orders");
+        assert_eq!(url("postgres://x:a?b@h/x"), "postgres://x:a?b@h/x?dbname=orders");
+        let query = "?sslmode=verify-full&sslrootcert=/etc/brew/ca.crt";
+        assert_eq!(url(&format!("postgres://u:p@h:1/x{query}")), format!("postgres://u:p@h:1/orders{query}"));
+    }
+}

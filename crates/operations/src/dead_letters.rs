@@ -1,0 +1,208 @@
+//! Lists, redrives and discards the records that consumers could not apply.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use events::{Envelope, EventId, Place, topic};
+use inbox::{Action, LetterAt};
+use messaging::{KafkaOptions, Letter};
+use outbox::Decider;
+use tokio_postgres::{Client, error::SqlState};
+
+use crate::{Database, Databases, Error, Result, error::Context, shop};
+
+/// For reading a whole dead letter topic.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The most dead letters to pass to one [`Queue::redrive`]. A crash during the call sends them again.
+pub const REDRIVE_BATCH: usize = 500;
+
+/// The consumers that use an inbox. The recursion reads one index entry for each.
+const CONSUMERS: &str = "
+    with recursive known (consumer) as (
+        select min(consumer) from processed_outbox_ids
+         union all
+        select (select min(p.consumer) from processed_outbox_ids p where p.consumer > known.consumer)
+          from known where consumer is not null)
+    select array(select consumer from known where consumer is not null union select consumer from dead_letter_waits)";
+
+/// Limits [`subscriptions`].
+#[derive(Default, Clone, Copy)]
+pub struct Filter<'a> {
+    /// Only this consumer.
+    pub consumer: Option<&'a str>,
+    /// Only this dead letter topic.
+    pub topic: Option<&'a str>,
+}
+
+/// A consumer, and one topic that it reads.
+#[derive(Clone)]
+pub struct Subscription {
+    /// Holds the consumer's inbox.
+    pub database: Database,
+    /// The event topic.
+    pub topic: String,
+    /// The consumer's name in the inbox.
+    pub consumer: String,
+}
+
+impl Subscription {
+    /// The topic that holds its dead letters.
+    pub fn dead_letter_topic(&self) -> String {
+        topic::dead_letter(&self.topic, &self.consumer)
+    }
+}
+
+/// The names of all dead letter topics in Kafka.
+pub async fn topics(kafka: &KafkaOptions) -> Result<Vec<String>> {
+    let all = messaging::admin::topics(kafka, Duration::from_secs(10)).await?;
+    Ok(all.into_keys().filter(|topic| topic.ends_with(".dlq")).collect())
+}
+
+/// Matches the dead letter [`topics`] with the consumers in `databases`.
+pub async fn subscriptions(
+    databases: &Databases,
+    topics: &[String],
+    filter: Filter<'_>,
+) -> Result<Vec<Subscription>> {
+    let mut found = Vec::new();
+    for database in databases.all() {
+        let consumers = match databases {
+            Databases::Shop(_) => vec![database.name.clone()],
+            Databases::Own(all) => consumers(database, filter, all.len() == 1).await?,
+        };
+        for consumer in consumers.iter().filter(|name| filter.consumer.is_none_or(|only| only == *name)) {
+            for name in topics.iter().filter(|name| filter.topic.is_none_or(|only| only == *name)) {
+                let Some(topic) = name.strip_suffix(&topic::dead_letter("", consumer)) else { continue };
+                if !databases.is_shop() || shop::CONSUMERS.contains(&(topic, consumer)) {
+                    found.push(Subscription {
+                        database: database.clone(),
+                        topic: topic.to_owned(),
+                        consumer: consumer.clone(),
+                    });
+                }
+            }
+        }
+    }
+    // The shop's topics keep their released order.
+    found.sort_by_key(|one| shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer)));
+    Ok(found)
+}
+
+/// A consumer that has applied nothing yet is missing from its inbox. The filter can name it, if the database is the
+/// only one.
+async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Result<Vec<String>> {
+    let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(Vec::new()),
+        found => found.context(format!("cannot read the inbox in {}", database.name))?.try_get(0)?,
+    };
+    let in_topic = || filter.topic?.strip_suffix(".dlq")?.rsplit('.').next().filter(|_| known.is_empty());
+    let named = filter
+        .consumer
+        .or_else(in_topic)
+        .map(str::to_owned)
+        .filter(|named| is_only && !known.contains(named));
+    known.extend(named);
+    Ok(known)
+}
+
+/// The unresolved dead letters of one subscription.
+pub struct Queue {
+    /// The dead letter topic.
+    pub topic: String,
+    /// The consumer that gave the records up.
+    pub consumer: String,
+    /// In the order of their original records.
+    pub letters: Vec<Letter>,
+    /// The blocked aggregates, with the number of their dead letters.
+    pub waiting: BTreeMap<String, i64>,
+    event_topic: String,
+    kafka: KafkaOptions,
+    client: Client,
+}
+
+impl Queue {
+    /// Reads the whole dead letter topic.
+    pub async fn read(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
+        let (client, topic) = (subscription.database.open().await?, subscription.dead_letter_topic());
+        let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
+        let settled = inbox::decided(&client, &topic).await.context("failed to read decisions")?;
+        Ok(Self {
+            letters: messaging::dead_letters(kafka, &topic, &settled, TIMEOUT).await?,
+            waiting: inbox::waiting(&client, &consumer, &event_topic).await?.into_iter().collect(),
+            kafka: kafka.clone(),
+            event_topic,
+            consumer,
+            topic,
+            client,
+        })
+    }
+
+    /// Takes dead letters out of the list, to redrive or discard them.
+    pub fn take(&mut self, is_selected: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+        self.letters.extract_if(.., |letter| is_selected(letter)).collect()
+    }
+
+    /// Sends the original records again, and records those that Kafka has acknowledged.
+    pub async fn redrive(&mut self, letters: &[Letter], decider: Decider<'_>) -> Result<()> {
+        let all: Vec<&Letter> = letters.iter().collect();
+        let outcome = messaging::redrive(&self.kafka, &all, TIMEOUT).await?;
+        let sent: Vec<_> = letters
+            .iter()
+            .zip(&outcome.acks)
+            .filter(|(_, ack)| ack.is_some())
+            .map(|(letter, _)| letter)
+            .collect();
+        self.record(Action::Redrive, &sent, decider).await?;
+        if sent.len() < letters.len() {
+            let (sent, all, why) = (sent.len(), letters.len(), outcome.why().unwrap_or_default());
+            return Err(Error::Unfinished(format!(
+                "redrive stopped after {sent} of {all} records: {why}; run the command again for the rest"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Gives the events up permanently, and unblocks their aggregates.
+    pub async fn discard(&mut self, letters: &[Letter], decider: Decider<'_>) -> Result<()> {
+        self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await
+    }
+
+    /// The original positions of the dead letters that block `aggregate` and that Kafka has deleted.
+    pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
+        let mut expired =
+            inbox::waited_for(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
+        // Read after the waits, and with the redriven dead letters, so that none in flight is taken for expired.
+        let stored = messaging::dead_letters(&self.kafka, &self.topic, &BTreeSet::new(), TIMEOUT).await?;
+        expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
+        Ok(expired)
+    }
+
+    /// Stops waiting for an [expired](Self::expired) dead letter.
+    pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
+        Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
+    }
+
+    async fn record(&mut self, action: Action, letters: &[&Letter], decider: Decider<'_>) -> Result<()> {
+        let envelope = |letter: &Letter| Envelope::from_headers(letter.received.header_pairs()).ok();
+        let remaining: BTreeSet<EventId> =
+            self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
+        for letter in letters {
+            // An event that was published twice may have a second dead letter, which can still be redriven.
+            let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
+            let (place, origin, first_place) =
+                (&letter.received.place(), &letter.origin, &letter.first_place);
+            let letter = LetterAt { place, origin, first_place, event: event.as_ref() };
+            inbox::decide(&mut self.client, &self.consumer, action, letter, decider)
+                .await
+                .context("failed to record the decision")?;
+        }
+        Ok(())
+    }
+}
+
+/// `partition:offset`, as operators write a position.
+pub fn position(place: &Place) -> String {
+    format!("{}:{}", place.partition, place.offset)
+}

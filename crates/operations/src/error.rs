@@ -1,0 +1,57 @@
+//! The error of every operation.
+
+/// The result of an operation.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why an operation failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// An argument cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+    /// The operation stopped early, and can be run again.
+    #[error("{0}")]
+    Unfinished(String),
+    /// A named step failed.
+    #[error("{0}")]
+    Step(String, #[source] Box<Self>),
+    /// A connection string cannot be parsed.
+    #[error(transparent)]
+    Url(#[from] database::ConnectionStringError),
+    /// A statement failed.
+    #[error(transparent)]
+    Postgres(#[from] tokio_postgres::Error),
+    /// An outbox is unreachable or refuses.
+    #[error(transparent)]
+    Outbox(#[from] outbox::Error),
+    /// An inbox is unreachable or refuses.
+    #[error(transparent)]
+    Inbox(#[from] inbox::Error),
+    /// Kafka is unreachable or refuses.
+    #[error(transparent)]
+    Kafka(#[from] messaging::Error),
+    /// A gRPC server is unreachable.
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// The temporary file of `verify` is damaged.
+    #[error(transparent)]
+    Spool(#[from] postcard::Error),
+    /// A blocking task failed.
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Wraps an error in [`Error::Step`].
+pub(crate) trait Context<T> {
+    fn context(self, step: impl Into<String>) -> Result<T>;
+}
+
+impl<T, E: Into<Error>> Context<T> for Result<T, E> {
+    fn context(self, step: impl Into<String>) -> Result<T> {
+        self.map_err(|error| Error::Step(step.into(), Box::new(error.into())))
+    }
+}

@@ -1,0 +1,28 @@
+//! Amounts of money for display.
+
+use iso_currency::Currency;
+
+/// Formats an amount in minor units with the number of decimals that ISO 4217 gives its currency.
+pub fn format(minor: i64, currency: &str) -> String {
+    let Some(known) = Currency::from_code(currency) else {
+        return format!("{minor} minor units of {currency}");
+    };
+    let Some(decimals @ 1..) = known.exponent() else { return format!("{minor} {currency}") };
+    let (amount, unit) = (minor.unsigned_abs(), 10_u64.pow(decimals.into()));
+    let sign = if minor < 0 { "-" } else { "" };
+    format!("{sign}{}.{:0width$} {currency}", amount / unit, amount % unit, width = decimals.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::format;
+
+    #[test]
+    fn amounts_have_the_decimals_of_their_currency() {
+        assert_eq!(format(1000, "JPY"), "1000 JPY");
+        assert_eq!(format(1250, "KWD"), "1.250 KWD");
+        assert_eq!(format(405, "EUR"), "4.05 EUR");
+        assert_eq!(format(-5, "EUR"), "-0.05 EUR");
+        assert_eq!(format(7, "ZZZ"), "7 minor units of ZZZ");
+    }
+}

@@ -1,0 +1,187 @@
+//! Reports the result of the services' restore checks, and compares the databases with each other.
+
+use std::{
+    pin::pin,
+    time::{Duration, SystemTime},
+};
+
+use futures::TryStreamExt;
+use outbox::Decider;
+use serde::Serialize;
+use tokio_postgres::Client;
+
+use crate::{
+    Result,
+    error::Context,
+    shop::{self, GATEWAY, INVENTORY, ORDERS, PAYMENTS, Servers},
+};
+
+/// The state of one database after a restore.
+#[derive(Serialize)]
+pub struct Report {
+    /// The database's name.
+    pub database: &'static str,
+    /// Events that were restored from Kafka since the last acknowledgement.
+    recovered: Vec<Item>,
+    /// What the restore check could not recover.
+    unrecoverable: Vec<Item>,
+    /// What another database has and this one lacks.
+    pub missing: Vec<Item>,
+}
+
+/// One line of a [`Report`].
+#[derive(Serialize)]
+pub struct Item {
+    /// Usually an order id.
+    pub subject: String,
+    /// What is known about it.
+    pub detail: String,
+}
+
+/// A database, and a query for the orders that it knows another database must have.
+struct Witness {
+    database: &'static str,
+    query: &'static str,
+}
+
+const PROVIDER: Witness = Witness {
+    database: GATEWAY,
+    query: "select reference, format('%s, %s minor units of %s', status, amount_minor, currency) from authorizations",
+};
+
+/// A service's database, with the witnesses of what it must contain.
+struct Target {
+    database: &'static str,
+    /// Returns those of the order ids $1, with their details $2, that the database lacks.
+    lacks: &'static str,
+    witnesses: &'static [Witness],
+}
+
+const TARGETS: [Target; 3] = [
+    Target {
+        database: ORDERS,
+        lacks: "select * from unnest($1::text[], $2::text[]) as known(name, detail)
+                 where not exists (select from orders where id = substring(name from '^order-([0-9]{1,18})$')::bigint)",
+        witnesses: &[
+            Witness { database: INVENTORY, query: "select order_id, status from reservations" },
+            Witness { database: PAYMENTS, query: "select order_id, status from payments" },
+            PROVIDER,
+        ],
+    },
+    Target {
+        database: INVENTORY,
+        lacks: "select * from unnest($1::text[], $2::text[]) as known(name, detail)
+                 where not exists (select from reservations where order_id = name)",
+        witnesses: &[Witness {
+            database: ORDERS,
+            query: "select 'order-' || id, stock from orders where stock <> 'none'",
+        }],
+    },
+    Target {
+        database: PAYMENTS,
+        lacks: "select * from unnest($1::text[], $2::text[]) as known(name, detail)
+                 where not exists (select from payments where order_id = name)",
+        witnesses: &[
+            Witness { database: ORDERS, query: "select 'order-' || id, payment from orders where payment <> 'none'" },
+            PROVIDER,
+        ],
+    },
+];
+
+const RECOVERED: &str = "
+    select aggregate_id, string_agg(event_type, ', ' order by outbox_id)
+      from recovered_events
+     where recovered_at > (select coalesce(max(at), '-infinity') from outbox_decisions where action = 'reconcile')
+     group by aggregate_id
+     order by min(outbox_id)";
+
+const FINDINGS: &str =
+    "select subject, finding from restore_findings where acknowledged_at is null order by found_at, subject";
+
+const ACKNOWLEDGE: &str = "
+    with acknowledged as (
+        update restore_findings set acknowledged_at = now() where acknowledged_at is null and subject = any ($1))
+    insert into outbox_decisions (action, by_whom, why, detail) values ('reconcile', $2, $3, $4)";
+
+/// Whether the sandbox provider's ledger can be compared too.
+pub async fn has_provider(servers: &Servers) -> Result<bool> {
+    Ok(servers.overrides.contains_key(GATEWAY)
+        || shop::existing_databases(&servers.postgres).await?.iter().any(|name| name == GATEWAY))
+}
+
+/// Reports on each service's database. With `since`, the services first compare them with Kafka from that time.
+pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duration) -> Result<Vec<Report>> {
+    let (has_provider, mut reports) = (has_provider(servers).await?, Vec::new());
+    for target in &TARGETS {
+        let client = servers.open(target.database).await?;
+        await_check(&client, since, wait).await.context(format!("database {}", target.database))?;
+        let mut missing = Vec::new();
+        for witness in target.witnesses.iter().filter(|one| has_provider || one.database != GATEWAY) {
+            missing.extend(find_missing(servers, witness, &client, target).await?);
+        }
+        let (recovered, unrecoverable) = (items(&client, RECOVERED).await?, items(&client, FINDINGS).await?);
+        reports.push(Report { database: target.database, recovered, unrecoverable, missing });
+    }
+    Ok(reports)
+}
+
+/// Waits for the service's own check, and then for the one that `since` requests.
+async fn await_check(client: &Client, since: Option<SystemTime>, wait: Duration) -> Result<()> {
+    shop::await_restore_check(client, wait).await?;
+    if let Some(since) = since {
+        client
+            .execute(
+                "update restore_check set incarnation = null, checkpoint = null, read_since = $1",
+                &[&since],
+            )
+            .await?;
+        shop::await_restore_check(client, wait).await?;
+    }
+    Ok(())
+}
+
+async fn items(client: &Client, sql: &str) -> Result<Vec<Item>> {
+    let rows = client.query(sql, &[]).await?;
+    rows.iter().map(|row| Ok(Item { subject: row.try_get(0)?, detail: row.try_get(1)? })).collect()
+}
+
+/// The witness is read first, so an order in flight is never reported as missing.
+async fn find_missing(
+    servers: &Servers,
+    witness: &Witness,
+    client: &Client,
+    target: &Target,
+) -> Result<Vec<Item>> {
+    let other = servers.open(witness.database).await?;
+    let mut chunks = pin!(other.query_raw(witness.query, [0; 0]).await?.try_chunks(10_000));
+    let mut missing = Vec::new();
+    while let Some(rows) = chunks.try_next().await.map_err(|failed| failed.1)? {
+        let column =
+            |index: usize| rows.iter().map(|row| row.try_get(index)).collect::<Result<Vec<&str>, _>>();
+        for row in client.query(target.lacks, &[&column(0)?, &column(1)?]).await? {
+            let detail = format!("{} has it as {}", witness.database, row.try_get::<_, &str>(1)?);
+            missing.push(Item { subject: row.try_get(0)?, detail });
+        }
+    }
+    Ok(missing)
+}
+
+impl Report {
+    /// The three lists, with their names.
+    pub fn sections(&self) -> [(&str, &[Item]); 3] {
+        [("recovered", &self.recovered), ("unrecoverable", &self.unrecoverable), ("missing", &self.missing)]
+    }
+
+    /// The length of each list.
+    pub fn summary(&self) -> String {
+        self.sections().map(|(name, items)| format!("{} {name}", items.len())).join(", ")
+    }
+
+    /// Records in the audit trail that an operator has seen this report.
+    pub async fn acknowledge(&self, servers: &Servers, decider: Decider<'_>) -> Result<()> {
+        let subjects: Vec<&str> = self.unrecoverable.iter().map(|item| item.subject.as_str()).collect();
+        let client = servers.open(self.database).await?;
+        client.execute(ACKNOWLEDGE, &[&subjects, &decider.who, &decider.why, &self.summary()]).await?;
+        Ok(())
+    }
+}

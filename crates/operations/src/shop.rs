@@ -1,0 +1,77 @@
+//! The coffee shop's databases and consumers.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use events::topic;
+use messaging::KafkaOptions;
+use tokio_postgres::Client;
+
+use crate::{Error, Result, connect, database_url, error::Context};
+
+/// order-service's database.
+pub const ORDERS: &str = "order_service";
+/// inventory-service's database.
+pub const INVENTORY: &str = "inventory_service";
+/// payment-service's database.
+pub const PAYMENTS: &str = "payment_service";
+/// The sandbox provider's database.
+pub const GATEWAY: &str = "payment_gateway";
+/// Every database. The first three belong to the [`SERVICES`].
+pub const DATABASES: [&str; 4] = [ORDERS, INVENTORY, PAYMENTS, GATEWAY];
+
+/// The services that have an outbox and an inbox.
+pub const SERVICES: [&str; 3] = ["order-service", "inventory-service", "payment-service"];
+
+/// Consumers that have a dead letter topic, with the topic that they read.
+pub const CONSUMERS: [(&str, &str); 4] = [
+    (topic::ORDERS, "inventory-service"),
+    (topic::ORDERS, "payment-service"),
+    (topic::INVENTORY, "order-service"),
+    (topic::PAYMENTS, "order-service"),
+];
+
+/// Where a shop keeps its data.
+pub struct Servers {
+    /// Any database on the Postgres server.
+    pub postgres: String,
+    /// The URLs of those [`DATABASES`] that need another server or login.
+    pub overrides: BTreeMap<&'static str, String>,
+    /// The brokers and the login.
+    pub kafka: KafkaOptions,
+}
+
+impl Servers {
+    /// The URL of one of the [`DATABASES`].
+    pub fn database_url(&self, database: &str) -> Result<String> {
+        self.overrides.get(database).cloned().map_or_else(|| database_url(&self.postgres, database), Ok)
+    }
+
+    /// Connects to one of the [`DATABASES`].
+    pub async fn open(&self, database: &str) -> Result<Client> {
+        let client = connect(&self.database_url(database)?).await;
+        client.context(format!("cannot connect to database {database} (`make db-init` creates it)"))
+    }
+}
+
+/// Which of the [`DATABASES`] exist on the server at `url`.
+pub async fn existing_databases(url: &str) -> Result<Vec<String>> {
+    let find = "select array(select datname::text from pg_database where datname = any($1) order by datname)";
+    Ok(connect(url).await?.query_one(find, &[&DATABASES.as_slice()]).await?.try_get(0)?)
+}
+
+/// Waits until the service of this database has compared it with Kafka.
+pub async fn await_restore_check(client: &Client, limit: Duration) -> Result<()> {
+    let deadline = Instant::now() + limit;
+    while client.query_opt("select from restore_check where restore_check_passed()", &[]).await?.is_none() {
+        if Instant::now() >= deadline {
+            return Err(Error::Unfinished(format!(
+                "the restore check has not passed after {limit:?}; check that the service and Kafka are running"
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Creates the event, dead letter and progress topics.
+
+use std::time::Duration;
+
+use events::topic;
+use messaging::{
+    KafkaOptions,
+    admin::{self, Created, TopicSpec},
+};
+
+use crate::shop::{CONSUMERS, SERVICES};
+
+/// As in every service's default settings.
+pub const PARTITIONS: usize = 6;
+
+const WEEK_MS: i64 = 7 * 24 * 3600 * 1000;
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The topics to create.
+pub struct TopicNames<'a> {
+    /// The topics that carry events.
+    pub events: &'a [&'a str],
+    /// Each pair of a topic and its consumer has a dead letter topic.
+    pub consumers: &'a [(&'a str, &'a str)],
+    /// Each has a progress topic for exactly-once delivery.
+    pub outboxes: &'a [&'a str],
+}
+
+impl TopicNames<'_> {
+    /// The coffee shop's topics.
+    pub const SHOP: Self = Self { events: &topic::ALL, consumers: &CONSUMERS, outboxes: &SERVICES };
+
+    /// The settings of each topic.
+    pub fn specs(&self, partitions: usize, replication: i32) -> Vec<TopicSpec> {
+        let plain = |name| spec(name, partitions, replication);
+        let events = self.events.iter().map(|name| plain((*name).to_owned()));
+        let dead = self
+            .consumers
+            .iter()
+            .map(|(topic, consumer)| plain(topic::dead_letter(topic, consumer)).of_dead_letters());
+        let progress = self.outboxes.iter().map(|outbox| TopicSpec {
+            compacted: true,
+            partitions: topic::PROGRESS_PARTITIONS,
+            ..plain(topic::progress(outbox))
+        });
+        events.chain(dead).chain(progress).collect()
+    }
+}
+
+/// The shop's event and dead letter topics.
+pub fn topic_specs() -> Vec<TopicSpec> {
+    TopicNames { outboxes: &[], ..TopicNames::SHOP }.specs(PARTITIONS, 1)
+}
+
+fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
+    TopicSpec {
+        name,
+        partitions,
+        replication,
+        // One replica may be down.
+        min_in_sync: (replication - 1).max(1),
+        retention_ms: WEEK_MS,
+        extra_bytes: 0,
+        compacted: false,
+    }
+}
+
+/// Creates the missing topics, and returns a description of each.
+pub async fn create(
+    kafka: &KafkaOptions,
+    names: &TopicNames<'_>,
+    partitions: usize,
+    replication: Option<i32>,
+) -> Result<Vec<String>, messaging::Error> {
+    let replication = match replication {
+        Some(given) => given,
+        None => admin::broker_count(kafka, TIMEOUT).await?.clamp(1, 3) as i32,
+    };
+    let specs = names.specs(partitions, replication);
+    let found = admin::create(kafka, &specs, TIMEOUT).await?;
+    let describe = |(spec, found): (&TopicSpec, Created)| {
+        let what = match found {
+            Created::New => format!("created with replication factor {replication}"),
+            Created::Existed => "already exists".to_owned(),
+        };
+        format!("{:<42} {} partitions, {what}", spec.name, spec.partitions)
+    };
+    Ok(specs.iter().zip(found).map(describe).collect())
+}

@@ -1,0 +1,14 @@
+//! An independent reconciliation: reads every database, every topic and the provider's books, and says of each
+//! invariant whether it holds. Shares no code with the services beyond the events. Run it when the shop is
+//! quiet, or have it wait for that.
+
+mod audit;
+mod evidence;
+mod invariants;
+mod rest;
+mod sources;
+mod spool;
+
+pub use audit::{Totals, audit};
+pub use invariants::{Finding, Verdict};
+pub use rest::{Patience, at_rest};
