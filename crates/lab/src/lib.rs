@@ -11,6 +11,8 @@ pub mod interrupt;
 pub mod load;
 pub mod local;
 pub mod output;
+#[cfg_attr(target_os = "linux", path = "resources/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "resources/unsupported.rs")]
 mod resources;
 pub mod selftest;
 pub mod shop;

@@ -5,7 +5,7 @@ use opentelemetry::{
     metrics::{Counter, Gauge, Histogram},
 };
 use opentelemetry_sdk::{Resource, metrics::SdkMeterProvider};
-use prometheus::{Registry, TextEncoder, process_collector::ProcessCollector};
+use prometheus::{Registry, TextEncoder};
 
 use crate::catalogue::Metric;
 
@@ -55,7 +55,8 @@ pub fn text() -> Result<String, prometheus::Error> {
 pub(crate) fn provider(resource: Resource) -> Result<SdkMeterProvider, crate::Error> {
     let registry: &Registry = prometheus::default_registry();
     // A second start in one process, as in tests, finds it there.
-    let _twice = registry.register(Box::new(ProcessCollector::for_self()));
+    #[cfg(target_os = "linux")]
+    let _twice = registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()));
     // The names are Prometheus' own already.
     let exporter = opentelemetry_prometheus::exporter()
         .with_registry(registry.clone())

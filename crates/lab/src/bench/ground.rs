@@ -9,7 +9,6 @@ use messaging::{
     admin::{self, TopicSpec},
 };
 use operations::database_url;
-use procfs::{CpuInfo, Current};
 use serde::Serialize;
 use tokio_postgres::Client;
 use uuid::Uuid;
@@ -216,7 +215,7 @@ impl Ground {
                             'full_page_writes', 'fsync', 'synchronous_commit')
              order by name";
         let rows = client.query(sql, &[]).await?;
-        let processor = CpuInfo::current()?.model_name(0).unwrap_or("unknown CPU model").to_owned();
+        let processor = crate::resources::cpu_model()?;
         let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
         Ok(Setting {
             machine: format!("{cores} cores, {processor}"),

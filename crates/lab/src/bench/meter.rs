@@ -2,13 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use procfs::{CurrentSI, KernelStats};
 use serde::Serialize;
 use tokio_postgres::Client;
 
 use super::ground::Ground;
 pub(crate) use crate::resources::peak_resident_mb;
-use crate::resources::{cpu_s, family_cpu_s};
+use crate::resources::{cpu_s, family_cpu_s, machine_cpu_s};
 
 /// A span in which the rest of the machine used more cores than this was disturbed.
 const QUIET_CORES: f64 = 0.3;
@@ -57,21 +56,13 @@ struct Reading {
 
 impl Reading {
     fn now(ground: &Ground, service: Option<i32>) -> anyhow::Result<Self> {
-        let ticks = procfs::ticks_per_second() as f64;
-        let total = KernelStats::current()?.total;
-        let busy = total.user
-            + total.nice
-            + total.system
-            + total.irq.unwrap_or_default()
-            + total.softirq.unwrap_or_default()
-            + total.steal.unwrap_or_default();
         let pid = |pid: Option<i32>| pid.map(cpu_s).transpose();
         Ok(Self {
             service: pid(service)?.unwrap_or_default(),
             postgres: ground.postgres_pid().ok().map(family_cpu_s).transpose()?,
             kafka: pid(ground.kafka_pid().ok())?,
             this: cpu_s(i32::try_from(std::process::id())?)?,
-            machine: busy as f64 / ticks,
+            machine: machine_cpu_s()?,
         })
     }
 }

@@ -178,11 +178,14 @@ pub(crate) async fn measure(
         return Ok(Run { offered_per_second: plan.rate, acceptance, completion: None, usage: None });
     };
     let window = Window::open(state.open(ORDERS).await?).await?;
-    let meter = Meter::start(state, shop).await?;
+    let meter = if cfg!(target_os = "linux") { Some(Meter::start(state, shop).await?) } else { None };
     let acceptance = place_orders(plan, server).await?;
     note("waiting for the orders to finish ...");
     window.await_final(REST).await?;
-    let usage = Some(meter.stop(acceptance.accepted).await?);
+    let usage = match meter {
+        Some(meter) => Some(meter.stop(acceptance.accepted).await?),
+        None => None,
+    };
     Ok(Run { offered_per_second: plan.rate, acceptance, completion: window.completion().await?, usage })
 }
 

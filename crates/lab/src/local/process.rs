@@ -70,6 +70,9 @@ impl Process {
 /// When process `pid` began, in clock ticks since boot (field 22 of `/proc/<pid>/stat`, see proc(5)); none if it is
 /// gone or a zombie.
 fn began(pid: i32) -> Option<u64> {
+    if !cfg!(target_os = "linux") {
+        return start_time_from_ps(pid);
+    }
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command's name is in parentheses and may hold anything, so what follows is counted from the last one.
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
@@ -79,6 +82,15 @@ fn began(pid: i32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
+/// Like [`began`], for systems without `/proc`. The number consists of the digits of the start time.
+fn start_time_from_ps(pid: i32) -> Option<u64> {
+    let mut ps = Command::new("ps");
+    ps.env("LC_ALL", "C").env("TZ", "UTC").args(["-o", "stat=", "-o", "lstart=", "-p", &pid.to_string()]);
+    let line =
+        String::from_utf8(ps.output().ok()?.stdout).ok().filter(|line| !line.trim().starts_with('Z'))?;
+    line.chars().filter(char::is_ascii_digit).collect::<String>().parse().ok()
+}
+
 /// A port of the loopback for a server that is yet to start. It stays bound, without anybody listening, for as long as
 /// this process lives: so the server can have it, and nobody else gets it who asks for any.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
@@ -86,7 +98,10 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
     socket.set_reuseaddr(true)?;
     socket.bind(([127, 0, 0, 1], 0).into()).context("failed to find a free port")?;
     let port = socket.local_addr()?.port();
-    std::mem::forget(socket);
+    // Only Linux lets the server bind a port that is still bound here.
+    if cfg!(target_os = "linux") {
+        std::mem::forget(socket);
+    }
     Ok(port)
 }
 
@@ -100,4 +115,18 @@ pub(crate) async fn runs(program: &str, arguments: &[&str]) -> bool {
         .kill_on_drop(true)
         .status();
     matches!(tokio::time::timeout(Duration::from_secs(10), status).await, Ok(Ok(status)) if status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ps_reports_a_start_time_only_for_a_live_process() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        assert!(start_time_from_ps(pid).is_some());
+        child.wait().unwrap();
+        assert_eq!(start_time_from_ps(pid), None);
+    }
 }

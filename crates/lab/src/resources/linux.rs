@@ -1,7 +1,7 @@
-//! CPU time and memory of local processes.
+//! CPU time and memory of local processes, from `/proc`.
 
 use anyhow::Context;
-use procfs::process;
+use procfs::{CpuInfo, Current, CurrentSI, KernelStats, process};
 
 /// User and system time of one process, in seconds.
 pub(crate) fn cpu_s(pid: i32) -> anyhow::Result<f64> {
@@ -32,6 +32,23 @@ pub(crate) fn peak_resident_mb(pid: i32) -> anyhow::Result<f64> {
         .and_then(|process| process.status())
         .with_context(|| format!("failed to read the memory use of process {pid}"))?;
     Ok(status.vmhwm.context("the process reports no peak memory (VmHWM)")? as f64 / 1024.0)
+}
+
+/// The busy time of all cores since boot, in seconds.
+pub(crate) fn machine_cpu_s() -> anyhow::Result<f64> {
+    let ticks = procfs::ticks_per_second() as f64;
+    let total = KernelStats::current()?.total;
+    let busy = total.user
+        + total.nice
+        + total.system
+        + total.irq.unwrap_or_default()
+        + total.softirq.unwrap_or_default()
+        + total.steal.unwrap_or_default();
+    Ok(busy as f64 / ticks)
+}
+
+pub(crate) fn cpu_model() -> anyhow::Result<String> {
+    Ok(CpuInfo::current()?.model_name(0).unwrap_or("unknown CPU model").to_owned())
 }
 
 #[cfg(test)]
