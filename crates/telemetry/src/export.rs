@@ -95,6 +95,9 @@ impl TlsFiles {
     fn http(self) -> reqwest::Result<reqwest::blocking::Client> {
         let timeout_ms = otlp("TIMEOUT").and_then(|ms| ms.parse().ok()).unwrap_or(DEFAULT_TIMEOUT_MS);
         let mut client = reqwest::blocking::Client::builder().timeout(Duration::from_millis(timeout_ms));
+        if otlp("ENDPOINT").is_some_and(|url| crate::proxy::is_internal(&url)) {
+            client = client.no_proxy();
+        }
         if let Some(pem) = self.authority {
             client = client.tls_certs_only(reqwest::Certificate::from_pem_bundle(&pem)?);
         }

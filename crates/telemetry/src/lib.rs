@@ -6,6 +6,8 @@ pub mod context;
 mod export;
 mod init;
 pub mod metrics;
+#[doc(hidden)]
+pub mod proxy;
 pub mod rpc;
 pub mod spans;
 

@@ -72,7 +72,7 @@ impl Answer {
 
 impl Gateway {
     pub(crate) fn new(url: &str, timeout: Duration, key_retention: Duration) -> Result<Self, reqwest::Error> {
-        let client = reqwest::Client::builder().timeout(timeout).build()?;
+        let client = telemetry::proxy::client_for(url).timeout(timeout).build()?;
         let host = reqwest::Url::parse(url).ok().and_then(|url| Some(url.host_str()?.to_owned()));
         let url = url.trim_end_matches('/').to_owned();
         Ok(Self { client, url, host: host.unwrap_or_default(), key_retention })

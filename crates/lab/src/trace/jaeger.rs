@@ -102,7 +102,7 @@ impl Jaeger {
     /// fault.
     pub(crate) async fn traces_of(&self, order_id: &str, since: SystemTime) -> anyhow::Result<Vec<Trace>> {
         let start = since.duration_since(SystemTime::UNIX_EPOCH)?.as_micros().to_string();
-        let client = reqwest::Client::builder().timeout(TIMEOUT).build()?;
+        let client = telemetry::proxy::client_for(&self.url).timeout(TIMEOUT).build()?;
         let tags = json!({"messaging.kafka.message.key": order_id}).to_string();
         let mut seen = BTreeSet::new();
         let mut traces = Vec::new();

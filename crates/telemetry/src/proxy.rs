@@ -1,0 +1,36 @@
+//! Keeps HTTP calls inside the stack away from the proxy that `http_proxy` names.
+
+use std::net::IpAddr;
+
+/// A client builder for calls to `url`. It uses the environment's proxy only for hosts outside the stack.
+pub fn client_for(url: &str) -> reqwest::ClientBuilder {
+    let builder = reqwest::Client::builder();
+    if is_internal(url) { builder.no_proxy() } else { builder }
+}
+
+/// Whether the host is on loopback, or has the name of a Compose or Kubernetes service.
+pub(crate) fn is_internal(url: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(url) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback(),
+        Err(_) => !host.contains('.') || host.ends_with(".svc") || host.ends_with(".svc.cluster.local"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_internal;
+
+    #[test]
+    fn only_hosts_inside_the_stack_bypass_the_proxy() {
+        for host in
+            ["127.0.0.1:80", "[::1]", "localhost", "payment-gateway:8080", "jaeger.brew.svc.cluster.local."]
+        {
+            assert!(is_internal(&format!("http://{host}/")), "{host}");
+        }
+        for host in ["pay.example.com", "pay.svc.example.com", "192.0.2.1", "[2001:db8::1]"] {
+            assert!(!is_internal(&format!("https://{host}/")), "{host}");
+        }
+    }
+}
