@@ -16,8 +16,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("messaging", &["events", "telemetry"]),
     ("relay", &["events", "messaging", "outbox", "runtime", "telemetry"]),
     ("operations", &["database", "events", "inbox", "messaging", "outbox", "proto", "telemetry"]),
-    ("lab", &["database", "events", "inbox", "messaging", "operations", "outbox", "proto", "telemetry"]),
-    ("cli", &["events", "lab", "messaging", "operations", "outbox", "proto", "telemetry"]),
+    (
+        "lab",
+        &[
+            "database",
+            "events",
+            "inbox",
+            "messaging",
+            "operations",
+            "outbox",
+            "proto",
+            "settings",
+            "telemetry",
+        ],
+    ),
+    ("cli", &["events", "lab", "messaging", "operations", "outbox", "proto", "settings", "telemetry"]),
     ("testkit", &["database", "events", "inbox", "messaging", "outbox", "relay", "runtime", "telemetry"]),
     ("xtask", &[]),
 ];

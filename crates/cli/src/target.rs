@@ -112,7 +112,11 @@ impl Target {
             self.config.iter().map(|path| File::from(path.as_path()).format(FileFormat::Toml)).collect();
         let merged = Config::builder()
             .add_source(files)
-            .add_source(Environment::with_prefix("BREW").separator("__"))
+            .add_source(
+                Environment::with_prefix("BREW")
+                    .separator("__")
+                    .source(Some(settings::variables(std::env::vars())?.into_iter().collect())),
+            )
             .build();
         // The parser's error would quote the line, which may hold a password.
         merged

@@ -55,7 +55,7 @@ fn topic_name(name: &str) -> Result<String, &'static str> {
 /// of partitions, which is not changed (docs/runbook.md says how).
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let kafka =
-        if args.target.config.is_some() { args.target.kafka(false)? } else { kafka_options(&args.brokers) };
+        if args.target.config.is_some() { args.target.kafka(false)? } else { kafka_options(&args.brokers)? };
     let [events, consumers, outboxes] = [&args.topic, &args.consumer, &args.outbox]
         .map(|names| names.iter().map(String::as_str).collect::<Vec<_>>());
     let pairs: Vec<_> =

@@ -3,7 +3,10 @@
 
 mod check;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use config::{Config, Environment, File, FileFormat};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
@@ -57,7 +60,7 @@ pub fn load<T: DeserializeOwned>(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<T, Error> {
     let pattern: Value = toml::from_str(defaults)?;
-    let variables = env.into_iter().filter(|(name, _)| name.starts_with("BREW__")).collect();
+    let variables = variables(env)?.into_iter().collect();
     let mut builder = Config::builder().add_source(File::from_str(defaults, FileFormat::Toml));
     if let Some(path) = file {
         if !path.is_file() {
@@ -75,6 +78,27 @@ pub fn load<T: DeserializeOwned>(
         return Err(Error::Invalid(problems));
     }
     Ok(serde_path_to_error::deserialize(merged)?)
+}
+
+/// The `BREW__` variables of `env`. `NAME__FILE` stands for `NAME` with the contents of that file, without trailing
+/// line breaks.
+///
+/// # Errors
+/// A file cannot be read, or both forms of a variable are set.
+pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTreeMap<String, String>, Error> {
+    let ours = env.into_iter().filter(|(name, _)| name.starts_with("BREW__"));
+    let (files, mut values): (BTreeMap<_, _>, _) = ours.partition(|(name, _)| name.ends_with("__FILE"));
+    for (name, path) in files {
+        let invalid = |problem| Error::Invalid(vec![format!("{name}: {problem}")]);
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| invalid(format!("cannot read the file: {error}")))?;
+        let plain = name.trim_end_matches("__FILE");
+        let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        if values.insert(plain.to_owned(), text.to_owned()).is_some() {
+            return Err(invalid(format!("{plain} is set too; remove one of them")));
+        }
+    }
+    Ok(values)
 }
 
 fn check_toml(path: &Path) -> Result<(), Error> {
@@ -97,7 +121,6 @@ pub fn empty_is_none<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Strin
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use super::*;
 
@@ -120,6 +143,17 @@ mod tests {
 
     fn load_value(pairs: &[(&str, &str)]) -> Result<Value, Error> {
         load(DEFAULTS, None, env(pairs))
+    }
+
+    #[test]
+    fn a_variable_can_come_from_a_file() {
+        let path = std::env::temp_dir().join(format!("brew-secret-{}", std::process::id()));
+        let from_file = ("BREW__DATABASE__URL__FILE", path.to_str().unwrap());
+        std::fs::write(&path, "a secret \r\n").unwrap();
+        assert_eq!(load_value(&[from_file]).unwrap()["database"]["url"], "a secret ");
+        assert!(load_value(&[from_file, ("BREW__DATABASE__URL", "x")]).is_err());
+        std::fs::remove_file(&path).unwrap();
+        assert!(load_value(&[from_file]).unwrap_err().to_string().contains(from_file.0));
     }
 
     #[test]

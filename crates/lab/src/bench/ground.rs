@@ -150,7 +150,7 @@ impl Ground {
     }
 
     pub(crate) fn kafka(&self) -> anyhow::Result<KafkaOptions> {
-        Ok(kafka_options(self.state.brokers()?))
+        kafka_options(self.state.brokers()?)
     }
 
     pub(crate) fn postgres_pid(&self) -> Result<i32, &'static str> {
@@ -162,11 +162,11 @@ impl Ground {
     }
 
     pub(crate) fn url(&self, part: Part) -> anyhow::Result<String> {
-        database_url(self.state.postgres_url()?, &self.name(part, '_'))
+        Ok(database_url(self.state.postgres_url()?, &self.name(part, '_'))?)
     }
 
     pub(crate) async fn connect(&self, part: Part) -> anyhow::Result<Client> {
-        operations::connect(&self.url(part)?).await
+        Ok(operations::connect(&self.url(part)?).await?)
     }
 
     /// Makes a part's database, empty, and connects to it.

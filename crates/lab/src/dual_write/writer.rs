@@ -59,7 +59,7 @@ impl Draft {
             .with(header::EVENT_TYPE, event.event_type())
             .with(header::CONTENT_TYPE, header::JSON);
         let record = Record { topic: topic::ORDERS, key: key.as_bytes(), payload: &payload, headers };
-        let mut producer = Producer::connect(&kafka_options(brokers), "dual-write", TIMEOUT).await?;
+        let mut producer = Producer::connect(&kafka_options(brokers)?, "dual-write", TIMEOUT).await?;
         let outcome = producer.send(vec![record], Instant::now() + TIMEOUT).await;
         if outcome.acks.iter().flatten().count() == 0 {
             bail!("Kafka did not acknowledge the event: {outcome:?}");

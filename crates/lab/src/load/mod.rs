@@ -148,7 +148,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn await_consumers(state: &State) -> anyhow::Result<()> {
     // A group is briefly stable between the rounds of a cooperative rebalance.
     const STABLE_POLLS: u32 = 3;
-    let client = messaging::Group::new(&kafka_options(state.brokers()?), "brew-load")?;
+    let client = messaging::Group::new(&kafka_options(state.brokers()?)?, "brew-load")?;
     let stable = async {
         for (_, group) in CONSUMERS {
             let mut polls = 0;

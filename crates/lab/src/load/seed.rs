@@ -55,7 +55,7 @@ pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()
     note("waiting for their events to be published and consumed ...");
     let (began, topics) = (Instant::now(), [events::topic::ORDERS.to_owned()]);
     for consumer in ["inventory-service", "payment-service"] {
-        let group = Group::new(&kafka_options(state.brokers()?), consumer)?;
+        let group = Group::new(&kafka_options(state.brokers()?)?, consumer)?;
         while !group.committed(&topics).await?.offsets.has_reached(&group.ends(&topics).await?)
             || outbox::status(&orders).await?.pending > 0
         {

@@ -230,21 +230,21 @@ const LOG4J: &str = "Configuration:
 ";
 
 async fn topics(brokers: &str) -> anyhow::Result<BTreeMap<String, usize>> {
-    Ok(admin::topics(&kafka_options(brokers), TIMEOUT).await?)
+    Ok(admin::topics(&kafka_options(brokers)?, TIMEOUT).await?)
 }
 
 async fn delete_topics(brokers: &str) -> anyhow::Result<()> {
     let specs = TopicNames::SHOP.specs(PARTITIONS, 1);
     let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
-    Ok(admin::delete(&kafka_options(brokers), &names, TIMEOUT).await?)
+    Ok(admin::delete(&kafka_options(brokers)?, &names, TIMEOUT).await?)
 }
 
 /// The brokers, with the login from the `BREW__KAFKA__CLIENT__` variables.
-pub fn kafka_options(brokers: &str) -> KafkaOptions {
-    let login = std::env::vars().filter_map(|(name, value)| {
+pub fn kafka_options(brokers: &str) -> anyhow::Result<KafkaOptions> {
+    let login = settings::variables(std::env::vars())?.into_iter().filter_map(|(name, value)| {
         Some((name.strip_prefix("BREW__KAFKA__CLIENT__")?.to_lowercase(), value.into()))
     });
-    KafkaOptions { client: login.collect(), ..KafkaOptions::new(brokers) }
+    Ok(KafkaOptions { client: login.collect(), ..KafkaOptions::new(brokers) })
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub struct Profile {
     /// Also start Jaeger in Docker, or use the one at JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, hide = true)]
     pub(crate) jaeger: bool,
-    /// For measuring: with more memory, code compiled as far as it goes, and no checkpoint in between.
+    /// For benchmarks: more memory, full JIT compilation in Kafka, and no scheduled checkpoints.
     #[arg(skip)]
     pub(crate) measured: bool,
 }
@@ -172,7 +172,7 @@ impl State {
         Ok(Servers {
             postgres: self.postgres_url()?.to_owned(),
             overrides: DATABASES.into_iter().filter(|_| self.from_environment).filter_map(variable).collect(),
-            kafka: super::kafka_options(self.brokers()?),
+            kafka: super::kafka_options(self.brokers()?)?,
         })
     }
 

@@ -12,17 +12,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {
-    Ok(topics::create(&kafka_options(state.brokers()?), &TopicNames::SHOP, PARTITIONS, None).await?)
+    Ok(topics::create(&kafka_options(state.brokers()?)?, &TopicNames::SHOP, PARTITIONS, None).await?)
 }
 
 /// How many records each partition of `topic` has had.
 pub(crate) async fn end_offsets(state: &State, topic: &str) -> anyhow::Result<Vec<i64>> {
-    let ranges = admin::offsets(&kafka_options(state.brokers()?), topic, TIMEOUT).await?;
+    let ranges = admin::offsets(&kafka_options(state.brokers()?)?, topic, TIMEOUT).await?;
     Ok(ranges.into_iter().map(|range| range.end).collect())
 }
 
 /// How many records a reader of what is committed meets in `topic`.
 pub(crate) async fn committed_records(state: &State, topic: &str) -> anyhow::Result<u64> {
     let count = |all: &mut u64, _| *all += 1;
-    Ok(messaging::fold(&kafka_options(state.brokers()?), topic, READ_TIMEOUT, 0, count).await?)
+    Ok(messaging::fold(&kafka_options(state.brokers()?)?, topic, READ_TIMEOUT, 0, count).await?)
 }
