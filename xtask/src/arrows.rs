@@ -8,6 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 const ARROWS: &[(&str, &[&str])] = &[
     ("brew-outbox", &["database", "events", "inbox", "messaging", "outbox", "relay", "runtime", "telemetry"]),
     ("recovery", &["database", "events", "inbox", "messaging", "outbox", "telemetry"]),
+    ("auth", &["settings", "telemetry"]),
     ("database", &["telemetry"]),
     ("events", &["proto"]),
     ("runtime", &["telemetry"]),

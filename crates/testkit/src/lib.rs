@@ -4,6 +4,7 @@
 
 mod broker;
 mod history;
+mod issuer;
 mod local;
 mod postgres;
 mod process;
@@ -18,6 +19,7 @@ mod until;
 
 pub use broker::{Broker, Second};
 pub use history::{History, history};
+pub use issuer::Issuer;
 pub use postgres::{TestDatabase, database};
 pub use process::{Service, asked, free_address, ready_while_the_database_is_there, run_to_end};
 pub use proxy::{Proxy, Replies, server_of};

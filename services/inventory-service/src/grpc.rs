@@ -1,5 +1,6 @@
 //! gRPC: request to command, stock to message.
 
+use auth::Guard;
 use database::Gate;
 use events::Sku;
 use proto::inventory::v1::{
@@ -18,6 +19,7 @@ const MAX_QUANTITY: i32 = 1_000_000;
 
 /// The service's gRPC face.
 pub(crate) struct Inventory {
+    pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
     pub(crate) gate: Gate,
 }
@@ -28,6 +30,7 @@ impl InventoryService for Inventory {
         &self,
         request: Request<GetStockRequest>,
     ) -> Result<Response<GetStockResponse>, Status> {
+        self.guard.caller(request.metadata()).await?;
         let sku = sku(request.into_inner().sku)?;
         let _place = self.gate.enter().await.map_err(Error::from)?;
         let available = get_stock(&self.db, &sku).await?;
@@ -36,8 +39,9 @@ impl InventoryService for Inventory {
 
     async fn list_stock(
         &self,
-        _request: Request<ListStockRequest>,
+        request: Request<ListStockRequest>,
     ) -> Result<Response<ListStockResponse>, Status> {
+        self.guard.caller(request.metadata()).await?;
         let _place = self.gate.enter().await.map_err(Error::from)?;
         let levels = list_stock(&self.db).await?;
         let levels = levels.into_iter().map(|(sku, available)| level(sku, available)).collect();
@@ -45,6 +49,8 @@ impl InventoryService for Inventory {
     }
 
     async fn restock(&self, request: Request<RestockRequest>) -> Result<Response<RestockResponse>, Status> {
+        let caller = self.guard.caller(request.metadata()).await?;
+        caller.require_operator()?;
         let body = request.into_inner();
         let sku = sku(body.sku)?;
         if !(1..=MAX_QUANTITY).contains(&body.quantity) {
@@ -58,6 +64,7 @@ impl InventoryService for Inventory {
         }
         let _place = self.gate.enter().await.map_err(Error::from)?;
         let available = restock(&self.db, &sku, body.quantity, &body.idempotency_key).await?;
+        tracing::info!(by = caller.subject(), sku = sku.0, quantity = body.quantity, "accepted a restock");
         Ok(Response::new(RestockResponse { level: Some(level(sku, available)) }))
     }
 }

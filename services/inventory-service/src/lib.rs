@@ -13,5 +13,5 @@ mod grpc;
 mod serve;
 
 pub use error::Error;
-pub use serve::{Options, serve};
+pub use serve::{Options, serve, serve_with};
 pub use store::migrations;

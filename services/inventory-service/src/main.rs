@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use args::{Args, Command};
 use clap::Parser;
-use inventory_service::{Options, migrations, serve, settings};
+use inventory_service::{Options, migrations, serve_with, settings};
 use messaging::Tally;
 
 /// A record is some thirty small allocations, made in one thread and freed in another.
@@ -18,7 +18,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let settings = settings::load(args.config.as_deref())?;
+    let (settings, security) = settings::load_all(args.config.as_deref())?;
     let telemetry = telemetry::init("inventory-service")?;
     runtime::fault::arm_from_env()?;
     let command = args.command.unwrap_or(Command::Serve);
@@ -34,7 +34,10 @@ async fn main() -> anyhow::Result<()> {
         }
         Command::Healthcheck => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
         Command::Serve => {
-            serve(settings, options, Arc::new(Tally::default()), shutdown).await.map_err(Into::into)
+            let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
+            serve_with(settings, guard, options, Arc::new(Tally::default()), shutdown)
+                .await
+                .map_err(Into::into)
         }
     };
 

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use auth::Guard;
 use brew_outbox::Consumer;
 use database::Gate;
 use messaging::{ConsumeMode, Tally, retention_asker, wait_for_topics};
@@ -42,6 +43,20 @@ pub async fn serve(
     tally: Arc<Tally>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    serve_with(settings, Guard::default(), options, tally, shutdown).await
+}
+
+/// Like [`serve`], with authentication and TLS.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with(
+    settings: Settings,
+    guard: Guard,
+    options: Options,
+    tally: Arc<Tally>,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
     let db = database::connect_for_lookups(&settings.database).await?;
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
@@ -62,7 +77,7 @@ pub async fn serve(
         database::pinger(db.clone(), &settings.database),
     );
     tasks.spawn("readiness", watch);
-    let inventory = Inventory { db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
+    let inventory = Inventory { guard, db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
     tasks.spawn("grpc", serve_grpc(settings.clone(), inventory, servers.clone()));
 
     let wake = Wake::default();
@@ -126,7 +141,9 @@ async fn serve_grpc(
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
     };
     let ending = grpc::ending::<InventoryServiceServer<Inventory>>(reporter, shutdown);
-    grpc::server(Duration::from_millis(settings.grpc.timeout_ms))
+    inventory
+        .guard
+        .secure(grpc::server(Duration::from_millis(settings.grpc.timeout_ms)))?
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
         .add_service(reflection().build_v1()?)

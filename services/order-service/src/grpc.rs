@@ -2,6 +2,7 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
+use auth::{Caller, Guard};
 use database::{Gate, Place, answered};
 use events::{OrderId, Sku};
 use outbox::Wake;
@@ -34,6 +35,7 @@ const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// The service's gRPC face.
 pub(crate) struct Orders {
+    pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
     pub(crate) gate: Arc<Gate>,
     pub(crate) admission: Admission,
@@ -60,6 +62,13 @@ impl Orders {
         })
     }
 
+    /// Another customer's order is reported as missing, so that customers cannot find out which orders exist.
+    async fn own_order(&self, caller: &Caller, id: OrderId) -> Result<Order, Error> {
+        Some(get_order(&self.db, id).await?)
+            .filter(|order| caller.acts_for(&order.customer))
+            .ok_or(Error::NoOrder(id.to_string()))
+    }
+
     /// Admits the call, and waits for a database connection.
     async fn enter(&self) -> Result<(SemaphorePermit<'_>, Place), Status> {
         Ok((self.admit()?, self.gate.enter().await.map_err(Error::from)?))
@@ -72,6 +81,7 @@ impl OrderService for Orders {
         &self,
         request: Request<PlaceOrderRequest>,
     ) -> Result<Response<PlaceOrderResponse>, Status> {
+        let caller = self.guard.caller(request.metadata()).await?;
         self.admission.check()?;
         let _admitted = self.admit()?;
         let body = request.into_inner();
@@ -80,8 +90,9 @@ impl OrderService for Orders {
             .into_iter()
             .map(|line| RequestedLine { sku: Sku(line.sku), quantity: line.quantity })
             .collect();
-        let new = NewOrder::parse(body.customer, lines, body.idempotency_key, body.payment_token)
-            .map_err(Error::Invalid)?;
+        let new =
+            NewOrder::parse(caller.customer(body.customer)?, lines, body.idempotency_key, body.payment_token)
+                .map_err(Error::Invalid)?;
         let placed = self.group_commit.place(new).await?;
         if !placed.replayed {
             self.admission.count_placed();
@@ -96,9 +107,10 @@ impl OrderService for Orders {
         &self,
         request: Request<GetOrderRequest>,
     ) -> Result<Response<GetOrderResponse>, Status> {
+        let caller = self.guard.caller(request.metadata()).await?;
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
-        let order = get_order(&self.db, id).await?;
+        let order = self.own_order(&caller, id).await?;
         Ok(Response::new(GetOrderResponse { order: Some(message(order)) }))
     }
 
@@ -106,6 +118,7 @@ impl OrderService for Orders {
         &self,
         request: Request<ListOrdersRequest>,
     ) -> Result<Response<ListOrdersResponse>, Status> {
+        let caller = self.guard.caller(request.metadata()).await?;
         let _place = self.enter().await?;
         let body = request.into_inner();
         let size = match body.page_size {
@@ -116,7 +129,8 @@ impl OrderService for Orders {
         if body.customer.contains('\0') {
             return Err(invalid("customer", "must not contain U+0000".to_owned()));
         }
-        let customer = Some(body.customer.as_str()).filter(|customer| !customer.is_empty());
+        let customer = caller.customer(body.customer)?;
+        let customer = Some(customer.as_str()).filter(|customer| !customer.is_empty());
         let before = match body.page_token.as_str() {
             "" => None,
             token => Some(
@@ -136,6 +150,7 @@ impl OrderService for Orders {
         &self,
         request: Request<CancelOrderRequest>,
     ) -> Result<Response<CancelOrderResponse>, Status> {
+        let caller = self.guard.caller(request.metadata()).await?;
         if let Some(check) = &self.restore_check {
             tokio::time::timeout(RESTORE_CHECK_WAIT, check.passed())
                 .await
@@ -143,8 +158,12 @@ impl OrderService for Orders {
         }
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
+        self.own_order(&caller, id).await?;
         let fence = if self.restore_check.is_some() { Fence::Required } else { Fence::Optional };
         let order = cancel_order_behind(fence, &self.db, &self.topic, id).await?;
+        if self.guard.checks_tokens() {
+            tracing::info!(by = caller.subject(), order = %id, "accepted a cancellation");
+        }
         self.wake.wake();
         Ok(Response::new(CancelOrderResponse { order: Some(message(order)) }))
     }
@@ -155,12 +174,13 @@ impl OrderService for Orders {
         &self,
         request: Request<WatchOrderRequest>,
     ) -> Result<Response<Self::WatchOrderStream>, Status> {
+        let caller = self.guard.caller(request.metadata()).await?;
         let watching = Arc::clone(&self.watches).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted("too many WatchOrder streams are open; poll with GetOrder instead")
         })?;
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
-        let first = get_order(&self.db, id).await?;
+        let first = self.own_order(&caller, id).await?;
         let (changes, stream) = mpsc::channel(1);
         let pool = (self.db.clone(), Arc::clone(&self.gate));
         let watch = watch(pool, first, self.watched.clone(), changes, self.shutdown.clone());

@@ -55,7 +55,8 @@ async fn main() -> anyhow::Result<()> {
             let address = settings.grpc.address;
             let listener =
                 TcpListener::bind(address).await.with_context(|| format!("failed to bind {address}"))?;
-            serve_with(all_settings, listener, shutdown).await.map_err(Into::into)
+            let guard = auth::Guard::for_listener(&all_settings.security, address).await?;
+            serve_with(all_settings, guard, listener, shutdown).await.map_err(Into::into)
         }
     };
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use auth::Guard;
 use brew_outbox::Consumer;
 use database::Gate;
 use messaging::{ConsumeMode, retention_asker, wait_for_topics};
@@ -39,7 +40,7 @@ pub async fn serve(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    serve_with(settings.into(), listener, shutdown).await
+    serve_with(settings.into(), Guard::default(), listener, shutdown).await
 }
 
 /// Like [`serve`], with every setting.
@@ -48,6 +49,7 @@ pub async fn serve(
 /// As [`serve`].
 pub async fn serve_with(
     settings: AllSettings,
+    guard: Guard,
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
@@ -65,6 +67,7 @@ pub async fn serve_with(
     let gate = Arc::new(Gate::new(db.clone(), &settings.database));
     let watched = WatchedOrders::default();
     let orders = OrderServiceServer::new(Orders {
+        guard: guard.clone(),
         restore_check: settings.orders.background.then(|| monitor.clone()),
         db: db.clone(),
         gate: Arc::clone(&gate),
@@ -86,7 +89,8 @@ pub async fn serve_with(
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
     };
     tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
-    let server = grpc::server(Duration::from_millis(settings.grpc.timeout_ms))
+    let server = guard
+        .secure(grpc::server(Duration::from_millis(settings.grpc.timeout_ms)))?
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
         .add_service(reflection().build_v1()?)

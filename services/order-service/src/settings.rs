@@ -93,7 +93,9 @@ pub struct Topics {
 /// # Errors
 /// All misspelt keys and misfit values at once.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    Ok(load_all(file)?.base)
+    let all = load_all(file)?;
+    all.security.require_off()?;
+    Ok(all.base)
 }
 
 /// [`Settings`] and the keys that were added after its fields were released.
@@ -108,11 +110,19 @@ pub struct AllSettings {
     pub max_backlog_ms: u64,
     /// `orders.max_open`: the most orders that may be open, also during an outage.
     pub max_open: u64,
+    /// The `[auth]` and `[tls]` tables.
+    pub security: auth::Options,
 }
 
 impl From<Settings> for AllSettings {
     fn from(base: Settings) -> Self {
-        Self { base, max_wait_ms: 3_600_000, max_backlog_ms: 5000, max_open: 100_000 }
+        Self {
+            base,
+            max_wait_ms: 3_600_000,
+            max_backlog_ms: 5000,
+            max_open: 100_000,
+            security: auth::Options::default(),
+        }
     }
 }
 
@@ -121,8 +131,8 @@ impl From<Settings> for AllSettings {
 /// # Errors
 /// As [`load`].
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
-    let mut all: serde_json::Value =
-        settings::load(include_str!("../config/default.toml"), file, std::env::vars())?;
+    let (mut all, security): (serde_json::Value, _) =
+        auth::load(include_str!("../config/default.toml"), file)?;
     let mut take = |key, least| {
         let value = all["orders"].as_object_mut().and_then(|orders| orders.remove(key)?.as_u64());
         value.filter(|value| *value >= least).ok_or_else(|| {
@@ -133,6 +143,7 @@ pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
         max_wait_ms: take("max_wait_ms", 0)?,
         max_backlog_ms: take("max_backlog_ms", 0)?,
         max_open: take("max_open", 1)?,
+        security,
         base: serde_path_to_error::deserialize(all)?,
     })
 }

@@ -1,5 +1,6 @@
 //! gRPC: payment to message.
 
+use auth::Guard;
 use database::Gate;
 use events::OrderId;
 use proto::payment::v1::{
@@ -12,6 +13,7 @@ use crate::{Error, app::get_payment};
 
 /// The service's gRPC face.
 pub(crate) struct Payments {
+    pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
     pub(crate) gate: Gate,
 }
@@ -22,6 +24,7 @@ impl PaymentService for Payments {
         &self,
         request: Request<GetPaymentRequest>,
     ) -> Result<Response<GetPaymentResponse>, Status> {
+        self.guard.caller(request.metadata()).await?.require_operator()?;
         let id: OrderId = request
             .into_inner()
             .order_id

@@ -17,5 +17,5 @@ mod serve;
 mod worker;
 
 pub use error::Error;
-pub use serve::serve;
+pub use serve::{serve, serve_with};
 pub use store::migrations;

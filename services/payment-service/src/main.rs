@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use payment_service::{migrations, serve, settings};
+use payment_service::{migrations, serve_with, settings};
 
 /// Takes payments for orders. Each call to the payment provider is stored before it is sent. A call that gets no
 /// response is retried with the same idempotency key and body.
@@ -36,7 +36,7 @@ enum Command {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let settings = settings::load(args.config.as_deref())?;
+    let (settings, security) = settings::load_all(args.config.as_deref())?;
     let telemetry = telemetry::init("payment-service")?;
     runtime::fault::arm_from_env()?;
     let command = args.command.unwrap_or(Command::Serve);
@@ -50,7 +50,10 @@ async fn main() -> anyhow::Result<()> {
             database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
         }
         Command::Healthcheck => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
-        Command::Serve => serve(settings, shutdown).await.map_err(Into::into),
+        Command::Serve => {
+            let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
+            serve_with(settings, guard, shutdown).await.map_err(Into::into)
+        }
     };
 
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;

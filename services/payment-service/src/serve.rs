@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use auth::Guard;
 use brew_outbox::Consumer;
 use database::Gate;
 use messaging::{ConsumeMode, retention_asker, wait_for_topics};
@@ -34,6 +35,14 @@ use crate::{
 /// # Errors
 /// Settings that make no pool, client, consumer or server; a task that failed.
 pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<(), Error> {
+    serve_with(settings, Guard::default(), shutdown).await
+}
+
+/// Like [`serve`], with authentication and TLS.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with(settings: Settings, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
     let db = database::connect_for_lookups(&settings.database).await?;
     let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
     let lawful = inbox::check(&settings.inbox, &ask).await?;
@@ -50,7 +59,7 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
         database::pinger(db.clone(), &settings.database),
     );
     tasks.spawn("readiness", watch);
-    let payments = Payments { db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
+    let payments = Payments { guard, db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
     tasks.spawn("grpc", serve_grpc(settings.clone(), payments, shutdown.clone()));
 
     let (wake, new_calls) = (Wake::default(), Wake::default());
@@ -123,7 +132,9 @@ async fn serve_grpc(
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
     };
     let ending = grpc::ending::<PaymentServiceServer<Payments>>(reporter, shutdown);
-    grpc::server(Duration::from_millis(settings.grpc.timeout_ms))
+    payments
+        .guard
+        .secure(grpc::server(Duration::from_millis(settings.grpc.timeout_ms)))?
         .layer(telemetry::rpc::GrpcLayer)
         .add_service(health_service)
         .add_service(reflection().build_v1()?)

@@ -79,5 +79,15 @@ pub struct Topics {
 /// # Errors
 /// All misspelt keys and misfit values at once.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    settings::load(include_str!("../config/default.toml"), file, std::env::vars())
+    let (settings, security) = load_all(file)?;
+    security.require_off()?;
+    Ok(settings)
+}
+
+/// Like [`load`], with the `[auth]` and `[tls]` tables.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
+    auth::load(include_str!("../config/default.toml"), file)
 }

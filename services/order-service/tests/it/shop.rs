@@ -39,7 +39,7 @@ impl Shop {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(serve_with(all, listener, shutdown.clone()));
+        let running = tokio::spawn(serve_with(all, auth::Guard::default(), listener, shutdown.clone()));
         let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();
         let client = OrderServiceClient::new(channel.clone()).max_encoding_message_size(16 << 20);
         Self { database, client, channel, shutdown, running }

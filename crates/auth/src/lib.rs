@@ -1,0 +1,120 @@
+//! Bearer tokens and TLS for Brew's listeners. A [`Guard`] turns a request's token into a [`Caller`].
+
+mod caller;
+mod keys;
+mod options;
+mod verifier;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use tonic::{
+    metadata::MetadataMap,
+    transport::{Identity, Server, ServerTlsConfig},
+};
+
+pub use caller::{Caller, Denied};
+pub use options::{Options, load};
+use verifier::Verifier;
+
+/// A setting that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("`{setting}` cannot be used: {problem}")]
+pub struct Error {
+    setting: &'static str,
+    problem: String,
+}
+
+impl Error {
+    fn new(setting: &'static str, problem: impl ToString) -> Self {
+        Self { setting, problem: problem.to_string() }
+    }
+}
+
+/// A listener's certificate chain and private key.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Certificate {
+    /// In PEM.
+    pub chain: Vec<u8>,
+    /// In PEM.
+    pub key: Vec<u8>,
+}
+
+/// Protects one listener. The default has neither authentication nor TLS.
+#[derive(Clone, Default)]
+pub struct Guard {
+    verifier: Option<Arc<Verifier>>,
+    certificate: Option<Certificate>,
+}
+
+impl Guard {
+    /// Checks the settings and reads the files that they name.
+    pub async fn new(options: &Options) -> Result<Self, Error> {
+        let mut guard =
+            Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), certificate: None };
+        if options.tls.is_set() {
+            // Two providers are linked in, so rustls has no default.
+            let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
+            let read =
+                async |setting, path| tokio::fs::read(path).await.map_err(|error| Error::new(setting, error));
+            guard.certificate = Some(Certificate {
+                chain: read("tls.cert_file", &options.tls.cert_file).await?,
+                key: read("tls.key_file", &options.tls.key_file).await?,
+            });
+            let mismatch = |_| {
+                Error::new("tls.key_file", "it must be the PEM key of the certificate in `tls.cert_file`")
+            };
+            guard.secure(Server::builder()).map_err(mismatch)?;
+        }
+        Ok(guard)
+    }
+
+    /// Like [`Self::new`], with a warning if other machines can reach an unprotected listener at `address`.
+    pub async fn for_listener(options: &Options, address: SocketAddr) -> Result<Self, Error> {
+        let guard = Self::new(options).await?;
+        match (address.ip().is_loopback(), guard.checks_tokens(), &guard.certificate) {
+            (false, false, _) => {
+                tracing::warn!(%address, "authentication is off, so every caller is an operator; set `auth.jwks`")
+            }
+            (false, true, None) => tracing::warn!(%address, "tokens arrive unencrypted; set `tls.cert_file`"),
+            _ => {}
+        }
+        Ok(guard)
+    }
+
+    /// Whether authentication is on.
+    pub fn checks_tokens(&self) -> bool {
+        self.verifier.is_some()
+    }
+
+    /// `None` if TLS is off.
+    pub fn certificate(&self) -> Option<&Certificate> {
+        self.certificate.as_ref()
+    }
+
+    /// Adds TLS to a gRPC server, if TLS is on.
+    pub fn secure(&self, server: Server) -> Result<Server, tonic::transport::Error> {
+        let Some(Certificate { chain, key }) = &self.certificate else { return Ok(server) };
+        let handshake = std::time::Duration::from_secs(10);
+        server.tls_config(ServerTlsConfig::new().identity(Identity::from_pem(chain, key)).timeout(handshake))
+    }
+
+    /// The holder of `token`. With authentication off, every caller is an operator.
+    pub async fn identify(&self, token: Option<&str>) -> Result<Caller, Denied> {
+        match &self.verifier {
+            Some(verifier) => verifier.verify(token.ok_or(Denied::NoToken)?).await,
+            None => Ok(Caller::operator("")),
+        }
+    }
+
+    /// The caller of a gRPC request.
+    pub async fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Denied> {
+        self.identify(metadata.get("authorization").and_then(|value| bearer(value.to_str().ok()?))).await
+    }
+}
+
+/// The token in the value of an `Authorization` header.
+pub fn bearer(header: &str) -> Option<&str> {
+    let (scheme, token) = header.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
