@@ -8,9 +8,9 @@ use lab::{
     output::{line, note, table},
     trace,
 };
-use operations::client::{Orders, Server, status_name, status_text, trace_id};
+use operations::client::{Orders, status_name, status_text, trace_id};
 use proto::order::v1::{
-    CancelOrderRequest, GetOrderRequest, ListOrdersRequest, Order, OrderLine, OrderStatus, PlaceOrderRequest,
+    CancelOrderRequest, GetOrderRequest, ListOrdersRequest, Order, OrderLine, PlaceOrderRequest,
     WatchOrderRequest,
 };
 use serde_json::{Value as Json, json};
@@ -20,6 +20,8 @@ pub(crate) struct OrderArgs {
     /// URL of order-service.
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051", global = true)]
     order_service: String,
+    #[command(flatten)]
+    login: lab::login::Login,
     /// Print JSON, for scripts. `watch` prints one document per line.
     #[arg(long, global = true)]
     json: bool,
@@ -36,9 +38,9 @@ enum Command {
         /// Items to order, as SKU=QUANTITY. The quantity defaults to 1.
         #[arg(required = true)]
         lines: Vec<String>,
-        /// The customer's name.
-        #[arg(long, default_value = "me")]
-        customer: String,
+        /// The customer's name. The default is `me`, or the subject of a customer's bearer token.
+        #[arg(long)]
+        customer: Option<String>,
         /// The payment token. Tokens such as tok_declined and tok_timeout_once simulate failures.
         #[arg(long, default_value = "tok_good")]
         token: String,
@@ -83,15 +85,24 @@ pub(crate) async fn run(args: OrderArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn call(args: OrderArgs) -> anyhow::Result<()> {
-    let mut client = Server::at(&args.order_service)?.orders().await.with_context(|| {
+    let mut client = args.login.server(&args.order_service)?.orders().await.with_context(|| {
         format!("cannot connect to order-service at {} (--order-service)", args.order_service)
     })?;
     match args.command {
         Command::Place { lines, customer, token, key, jaeger } => {
+            let is_implied = customer.is_none() && args.login.has_token();
+            let customer = customer.unwrap_or_else(|| if is_implied { "" } else { "me" }.to_owned());
             let idempotency_key = key.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
             let lines = lines.iter().map(|text| order_line(text)).collect::<anyhow::Result<_>>()?;
             let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
-            let placed = client.place_order(request).await.map_err(said)?;
+            let placed = match client.place_order(request.clone()).await {
+                // Only a customer's token implies a customer.
+                Err(status) if is_implied && status.message().starts_with("customer") => {
+                    client.place_order(PlaceOrderRequest { customer: "me".to_owned(), ..request }).await
+                }
+                answer => answer,
+            }
+            .map_err(said)?;
             let trace = trace_id(&placed);
             let order = placed.into_inner().order.context("the response has no order")?;
             line(if args.json { pretty(&as_json(&order)) } else { order.order_id });

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use lab::output::line;
-use operations::client::Server;
 use proto::inventory::v1::{ListStockRequest, RestockRequest};
 
 use serde_json::json;
@@ -15,6 +14,8 @@ pub(crate) struct StockArgs {
     /// URL of inventory-service.
     #[arg(long, env = "BREW_INVENTORY_SERVICE", default_value = "http://127.0.0.1:50052", global = true)]
     inventory_service: String,
+    #[command(flatten)]
+    login: lab::login::Login,
     /// Print JSON, for scripts.
     #[arg(long, global = true)]
     json: bool,
@@ -37,10 +38,10 @@ enum Command {
 
 pub(crate) async fn run(args: StockArgs) -> anyhow::Result<ExitCode> {
     let place = args.inventory_service;
-    let mut client = Server::at(&place)?
-        .inventory()
-        .await
-        .with_context(|| format!("cannot connect to inventory-service at {place} (--inventory-service)"))?;
+    let mut client =
+        args.login.server(&place)?.inventory().await.with_context(|| {
+            format!("cannot connect to inventory-service at {place} (--inventory-service)")
+        })?;
     let levels = match args.command.unwrap_or(Command::List) {
         Command::List => client.list_stock(ListStockRequest {}).await?.into_inner().levels,
         Command::Add { sku, quantity } => {

@@ -7,7 +7,7 @@ use std::{process::ExitCode, time::Instant};
 
 use anyhow::{Context, bail};
 use comfy_table::ContentArrangement;
-use operations::{client::Server, verify};
+use operations::verify;
 
 use crate::{
     findings,
@@ -29,6 +29,8 @@ pub struct Args {
     /// It checks one trace if JAEGER_URL is set. It runs `verify` if DATABASE_URL and KAFKA_BROKERS are set.
     #[arg(long, env = "BREW_ORDER_SERVICE")]
     order_service: Option<String>,
+    #[command(flatten)]
+    login: crate::login::Login,
 }
 
 struct Step {
@@ -60,7 +62,7 @@ impl Story {
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(order_service) = &args.order_service {
-        return stack::run(&Server::at(order_service)?).await;
+        return stack::run(&args.login.server(order_service)?).await;
     }
     if args.batch_size > args.count {
         bail!("--batch-size must not exceed --count");

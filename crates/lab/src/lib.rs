@@ -10,6 +10,7 @@ pub mod findings;
 pub mod interrupt;
 pub mod load;
 pub mod local;
+pub mod login;
 pub mod output;
 #[cfg_attr(target_os = "linux", path = "resources/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "resources/unsupported.rs")]

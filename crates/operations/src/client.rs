@@ -5,24 +5,65 @@ use proto::{
     order::v1::{OrderStatus, order_service_client::OrderServiceClient},
 };
 use telemetry::rpc::{TRACE_ID, Traced};
-use tonic::transport::{Channel, Endpoint};
+use tonic::{
+    Request, Status,
+    metadata::AsciiMetadataValue,
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::{Certificate, Channel, ClientTlsConfig, Endpoint},
+};
 
-use crate::Result;
+use crate::{Error, Result};
 
 /// A client of order-service. Its calls join the caller's trace.
 pub type Orders = OrderServiceClient<Connection>;
-type Connection = Traced<Channel>;
+type Connection = InterceptedService<Traced<Channel>, Bearer>;
+
+/// Adds the `authorization` header.
+#[derive(Clone)]
+pub struct Bearer(Option<AsciiMetadataValue>);
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(value) = &self.0 {
+            request.metadata_mut().insert("authorization", value.clone());
+        }
+        Ok(request)
+    }
+}
 
 /// How to reach a gRPC server.
 #[derive(Clone)]
 pub struct Server {
     endpoint: Endpoint,
+    bearer: Bearer,
 }
 
 impl Server {
     /// The server at `url`, for example `http://127.0.0.1:50051`.
     pub fn at(url: &str) -> Result<Self> {
-        Ok(Self { endpoint: Endpoint::from_shared(url.to_owned())? })
+        Self::trusting(url, None)
+    }
+
+    /// Like [`Self::at`]. An https server's certificate must come from `ca_pem`, or else from a system authority.
+    pub fn trusting(url: &str, ca_pem: Option<Vec<u8>>) -> Result<Self> {
+        let mut endpoint = Endpoint::from_shared(url.to_owned())?;
+        if endpoint.uri().scheme_str() == Some("https") {
+            endpoint = endpoint.tls_config(match ca_pem {
+                Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
+                None => ClientTlsConfig::new().with_native_roots(),
+            })?;
+        } else if ca_pem.is_some() {
+            return Err(Error::Invalid("a certificate authority needs an https:// URL".to_owned()));
+        }
+        Ok(Self { endpoint, bearer: Bearer(None) })
+    }
+
+    /// Sends this bearer token with every call.
+    pub fn with_token(self, token: &str) -> Result<Self> {
+        let invalid = |_| Error::Invalid("the bearer token must be one line of text".to_owned());
+        let mut value: AsciiMetadataValue = format!("Bearer {}", token.trim()).parse().map_err(invalid)?;
+        value.set_sensitive(true);
+        Ok(Self { bearer: Bearer(Some(value)), ..self })
     }
 
     /// Connects to order-service.
@@ -36,7 +77,7 @@ impl Server {
     }
 
     async fn connect(&self) -> Result<Connection> {
-        Ok(Traced(self.endpoint.connect().await?))
+        Ok(InterceptedService::new(Traced(self.endpoint.connect().await?), self.bearer.clone()))
     }
 }
 

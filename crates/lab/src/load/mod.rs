@@ -40,6 +40,8 @@ pub struct Args {
     /// URL of order-service.
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051")]
     order_service: String,
+    #[command(flatten)]
+    login: crate::login::Login,
     /// Start a shop on the local Postgres and Kafka for this run, instead of using a running one.
     #[arg(long)]
     shop: bool,
@@ -111,7 +113,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         provider_delay: args.provider_delay,
     };
     let state = state.filter(|_| !args.no_verify);
-    let run = measure(plan, &Server::at(&address)?, state.as_ref(), shop.as_ref()).await?;
+    let run = measure(plan, &args.login.server(&address)?, state.as_ref(), shop.as_ref()).await?;
     let verified = match &state {
         Some(state) => Some(at_rest(&state.servers()?, REST).await?),
         None => None,

@@ -1,0 +1,32 @@
+//! The options for a service that has authentication or TLS on.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use operations::client::Server;
+
+#[derive(clap::Args)]
+pub struct Login {
+    /// The bearer token to send. Prefer the variable, because other users can see a command line.
+    #[arg(long, env = "BREW_TOKEN", hide_env_values = true, global = true)]
+    auth_token: Option<String>,
+    /// A PEM file with the certificate authority of an https:// service. The default is the system's authorities.
+    #[arg(long, env = "BREW_CA", global = true)]
+    ca: Option<PathBuf>,
+}
+
+impl Login {
+    pub fn server(&self, url: &str) -> anyhow::Result<Server> {
+        let ca = self.ca.as_ref().map(std::fs::read).transpose().context("cannot read --ca")?;
+        let server =
+            Server::trusting(url, ca).with_context(|| format!("cannot use the service URL {url}"))?;
+        match &self.auth_token {
+            Some(token) => server.with_token(token).context("--auth-token"),
+            None => Ok(server),
+        }
+    }
+
+    pub fn has_token(&self) -> bool {
+        self.auth_token.is_some()
+    }
+}
