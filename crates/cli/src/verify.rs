@@ -1,13 +1,17 @@
 //! `brew verify`.
 
-use std::{process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode, time::Duration};
 
+use anyhow::Context;
 use lab::{
     findings::{exit_code, show},
     local::{Profile, State},
     output::line,
 };
-use operations::verify::{Patience, at_rest};
+use operations::{
+    shop::Servers,
+    verify::{Finding, Patience, at_rest, check_acknowledged},
+};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -16,6 +20,9 @@ pub(crate) struct Args {
     /// Repeat the check for up to this long until all invariants hold. Use it while orders are in progress.
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     wait: Duration,
+    /// Also check that every order in this journal of `brew storm` is stored.
+    #[arg(long)]
+    acknowledged: Option<PathBuf>,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
@@ -24,10 +31,10 @@ pub(crate) struct Args {
 /// Exit codes: 0 all hold, 1 at least one is broken, 2 not all could be looked at.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let servers = State::running(&args.profile)?.servers()?;
-    let findings = match at_rest(&servers, Patience { whole: args.wait, quiet: args.wait }).await {
-        Ok((_, findings)) => findings,
+    let findings = match check(&servers, &args).await {
+        Ok(findings) => findings,
         Err(error) => {
-            line(format_args!("unknown: could not run the checks: {:#}", anyhow::Error::from(error)));
+            line(format_args!("unknown: could not run the checks: {error:#}"));
             return Ok(ExitCode::from(2));
         }
     };
@@ -37,4 +44,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         show(&findings);
     }
     Ok(exit_code(&findings))
+}
+
+async fn check(servers: &Servers, args: &Args) -> anyhow::Result<Vec<Finding>> {
+    let mut acknowledged = None;
+    if let Some(path) = &args.acknowledged {
+        let journal = tokio::fs::read(path).await.context("cannot read --acknowledged")?;
+        let orders: Result<Vec<_>, _> = serde_json::Deserializer::from_slice(&journal).into_iter().collect();
+        acknowledged =
+            Some(check_acknowledged(servers, &orders.context("cannot read --acknowledged")?).await?);
+    }
+    let (_, mut findings) = at_rest(servers, Patience { whole: args.wait, quiet: args.wait }).await?;
+    findings.extend(acknowledged);
+    Ok(findings)
 }

@@ -1,8 +1,10 @@
 //! The whole shop as processes: four services, two publishers, and the infrastructure that a lab or a demo has.
 
+mod customers;
 mod foreground;
 mod orders;
 mod services;
+mod steady;
 mod storm;
 
 pub use foreground::{Args, run};

@@ -6,23 +6,24 @@ use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 use anyhow::Context;
 use futures::StreamExt;
 use operations::{
+    client::Server,
     shop::ORDERS,
     verify::{Patience, at_rest},
 };
-use proto::{
-    inventory::v1::{RestockRequest, inventory_service_client::InventoryServiceClient},
-    order::v1::{CancelOrderRequest, OrderLine, PlaceOrderRequest, order_service_client::OrderServiceClient},
-};
+use proto::inventory::v1::{RestockRequest, inventory_service_client::InventoryServiceClient};
 use tokio::sync::Mutex;
 
 use crate::{
     findings,
     local::{Profile, State},
     output::{line, note},
-    steps::MENU,
 };
 
-use super::services::{Shop, ground, open};
+use super::{
+    customers::Customers,
+    services::{Shop, ground, open},
+    steady::{self, Steady},
+};
 
 /// Customers that wait at the same time.
 const CUSTOMERS: usize = 50;
@@ -62,12 +63,24 @@ pub struct Args {
     /// Seed for the kill schedule, the SKUs and the cancellations. Random by default.
     #[arg(long)]
     seed: Option<u64>,
+    #[command(flatten)]
+    steady: Steady,
 }
 
 /// Exit codes as of `brew verify`.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let state = ground(&args.profile).await?;
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
+    let customers = |server, patience| Customers {
+        server,
+        seed,
+        sku: args.sku.as_deref(),
+        cancel_percent: args.cancel,
+        patience,
+    };
+    if let Some(url) = &args.steady.order_service {
+        return steady::run(&args.steady, &customers(args.steady.login.server(url)?, steady::PATIENCE)).await;
+    }
+    let state = ground(&args.profile).await?;
     line(format_args!(
         "seed={seed} orders={} kills={} misbehave={} cancel={}",
         args.orders, args.kills, args.misbehave, args.cancel
@@ -79,10 +92,10 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if args.backlog {
         hold_orders_back(&state, true).await?;
     }
-    let orders = shop.orders.clone();
+    let customers = customers(Server::at(&format!("http://{}", shop.orders))?, ACCEPTED);
     let shop = Mutex::new(shop);
     let (accepted, killed) =
-        tokio::join!(place_all(&orders, &args, seed), kill_some(&shop, args.kills, seed));
+        tokio::join!(place_all(&customers, args.orders), kill_some(&shop, args.kills, seed));
     let (accepted, killed) = (accepted?, killed?);
     line(format_args!("accepted={accepted}"));
     if args.backlog {
@@ -127,11 +140,10 @@ async fn restock(address: &str, sku: &str, quantity: i32) -> anyhow::Result<()> 
     }
 }
 
-async fn place_all(address: &str, args: &Args, seed: u64) -> anyhow::Result<u64> {
+async fn place_all(customers: &Customers<'_>, orders: u64) -> anyhow::Result<u64> {
     let mut accepted = 0;
-    let mut placing = futures::stream::iter(0..args.orders)
-        .map(|number| customer(address, args, seed, number))
-        .buffer_unordered(CUSTOMERS);
+    let mut placing =
+        futures::stream::iter(0..orders).map(|number| customers.order(number)).buffer_unordered(CUSTOMERS);
     while let Some(placed) = placing.next().await {
         placed?;
         accepted += 1;
@@ -140,46 +152,6 @@ async fn place_all(address: &str, args: &Args, seed: u64) -> anyhow::Result<u64>
         }
     }
     Ok(accepted)
-}
-
-/// Places one order, and cancels it if this is such a customer.
-async fn customer(address: &str, args: &Args, seed: u64, number: u64) -> anyhow::Result<()> {
-    let mut random = fastrand::Rng::with_seed(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let sku = args.sku.as_deref().unwrap_or_else(|| MENU[random.usize(..MENU.len())]);
-    let order_id = place(address, sku, seed, number).await?;
-    if random.u64(..100) < args.cancel {
-        // Refused when it is completed already; lost when the service has just been killed. Both are as in life.
-        if let Ok(mut client) = OrderServiceClient::connect(format!("http://{address}")).await {
-            let _answer = client.cancel_order(CancelOrderRequest { order_id }).await;
-        }
-    }
-    Ok(())
-}
-
-/// Places one order; while the service is away, again with the same key and body. Returns its id.
-async fn place(address: &str, sku: &str, seed: u64, number: u64) -> anyhow::Result<String> {
-    let request = PlaceOrderRequest {
-        customer: format!("customer-{}", number % 20),
-        lines: vec![OrderLine { sku: sku.to_owned(), quantity: 1 }],
-        idempotency_key: format!("storm-{seed:016x}-{number:08}-{:08x}", std::process::id()),
-        payment_token: "tok_good".to_owned(),
-    };
-    let deadline = tokio::time::Instant::now() + ACCEPTED;
-    loop {
-        let sent = async {
-            let mut client = OrderServiceClient::connect(format!("http://{address}")).await?;
-            anyhow::Ok(client.place_order(request.clone()).await?)
-        };
-        match sent.await {
-            Ok(placed) => {
-                return Ok(placed.into_inner().order.context("the response has no order")?.order_id);
-            }
-            Err(error) if tokio::time::Instant::now() > deadline => {
-                return Err(error).context("an order was not accepted");
-            }
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    }
 }
 
 /// Kills processes by the seed's schedule, one at a time, each started again a moment later; every one before any is

@@ -12,7 +12,7 @@ use super::evidence::{
     Record,
 };
 
-const MAX_EXAMPLES: usize = 10_000;
+pub(super) const MAX_EXAMPLES: usize = 10_000;
 
 /// What became of one invariant.
 #[derive(Debug, Serialize)]

@@ -2,6 +2,7 @@
 //! invariant whether it holds. Shares no code with the services beyond the events. Run it when the shop is
 //! quiet, or have it wait for that.
 
+mod acknowledged;
 mod audit;
 mod evidence;
 mod invariants;
@@ -9,6 +10,7 @@ mod rest;
 mod sources;
 mod spool;
 
+pub use acknowledged::{Acknowledged, check_acknowledged};
 pub use audit::{Totals, audit};
 pub use invariants::{Finding, Verdict};
 pub use rest::{Patience, at_rest};

@@ -1,0 +1,58 @@
+//! `brew storm --order-service`: steady orders for a running shop whose faults come from elsewhere.
+
+use std::{path::PathBuf, process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use futures::{StreamExt, TryStreamExt};
+use tokio::{io::AsyncWriteExt, time::MissedTickBehavior};
+
+use super::customers::Customers;
+use crate::{interrupt::Interrupt, login::Login, output::line};
+
+/// Longer than a database failover.
+pub(super) const PATIENCE: Duration = Duration::from_secs(300);
+const MAX_WAITING: usize = 200;
+
+#[derive(clap::Args)]
+pub(super) struct Steady {
+    /// Place orders on the running shop at this URL. The storm then starts, kills and verifies nothing.
+    #[arg(long, conflicts_with_all = ["orders", "kills", "misbehave", "backlog", "restock"], requires = "journal")]
+    pub(super) order_service: Option<String>,
+    /// Orders per second, with --order-service.
+    #[arg(long, default_value_t = 5, requires = "order_service")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rate: u32,
+    /// How long to place orders, with --order-service. SIGTERM ends that time early.
+    #[arg(long, default_value = "10m", requires = "order_service", value_parser = humantime::parse_duration)]
+    duration: Duration,
+    /// Append each acknowledged order to this file, for `brew verify --acknowledged`.
+    #[arg(long, requires = "order_service")]
+    journal: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) login: Login,
+}
+
+pub(super) async fn run(args: &Steady, customers: &Customers<'_>) -> anyhow::Result<ExitCode> {
+    let path = args.journal.as_ref().context("--journal is required")?;
+    let mut journal = tokio::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .await
+        .context("cannot open --journal")?;
+    let mut pace = tokio::time::interval(Duration::from_secs(1) / args.rate);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let orders = futures::stream::poll_fn(|context| pace.poll_tick(context).map(Some))
+        .take_until(tokio::time::timeout(args.duration, Interrupt::listen()?.heard()))
+        .enumerate()
+        .map(|(number, _)| customers.order(number as u64))
+        .buffer_unordered(MAX_WAITING);
+    let (mut orders, mut accepted) = (std::pin::pin!(orders), 0);
+    while let Some(order) = orders.try_next().await? {
+        journal.write_all((serde_json::to_string(&order)? + "\n").as_bytes()).await?;
+        journal.flush().await?;
+        accepted += 1;
+    }
+    line(format_args!("accepted={accepted}"));
+    Ok(ExitCode::SUCCESS)
+}
