@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use lab::{bench, demo, dual_write, interrupt::Interrupt, load, local, shop, steps, trace};
 
-use crate::{dlq, end_offsets, order, outbox, reconcile, stock, topics, verify};
+use crate::{audit, dlq, end_offsets, order, outbox, reconcile, stock, topics, verify};
 
 /// Run, operate and test Brew, a coffee shop built on the transactional outbox.
 #[derive(Parser)]
@@ -32,6 +32,8 @@ enum Command {
     /// Inspect, redrive or discard dead letters (records that a consumer could not apply).
     #[command(subcommand)]
     Dlq(dlq::Command),
+    /// Show the audit trail of operator actions, newest first.
+    Audit(audit::Args),
     /// Create any missing Kafka topics. Run this before the services start.
     Topics(topics::Args),
     /// Sleep until SIGTERM. Keeps a pod alive for `kubectl exec`.
@@ -82,6 +84,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Stock(args) => stock::run(args).await,
         Command::Outbox(command) => outbox::run(command).await,
         Command::Dlq(command) => dlq::run(command).await,
+        Command::Audit(args) => audit::run(args).await,
         Command::Topics(args) => topics::run(args).await,
         Command::Wait => {
             Interrupt::listen()?.heard().await;

@@ -1,5 +1,6 @@
 //! The `brew` command, which is also installed as `brewctl`.
 
+mod audit;
 mod because;
 mod commands;
 mod dlq;

@@ -39,3 +39,8 @@ pub fn verdict(text: &str, good: bool) -> String {
         text.to_owned()
     }
 }
+
+/// Replaces control characters, so that stored text cannot send commands to the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

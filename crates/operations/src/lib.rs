@@ -1,5 +1,6 @@
 //! What an operator can read and do, as functions that return data. The CLI and the console both call them.
 
+pub mod audit;
 pub mod client;
 mod connection;
 pub mod dead_letters;

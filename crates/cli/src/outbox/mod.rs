@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use lab::selftest;
-use operations::Database;
+use operations::{Database, Databases};
 use tokio_postgres::Client;
 
 use crate::target::Target;
@@ -93,7 +93,7 @@ pub(crate) enum Command {
 #[derive(Args)]
 pub(crate) struct Which {
     #[command(flatten)]
-    target: Target,
+    pub(crate) target: Target,
     /// A source in --config, or a service of the shop: order-service (the default), inventory-service or
     /// payment-service.
     #[arg(long)]
@@ -129,15 +129,15 @@ impl Which {
 
     /// Every known outbox, unless an option selects one. The first release ignored BREW_OUTBOX_URL here, so that
     /// variable counts only if no other outbox is known.
-    async fn all(&self) -> anyhow::Result<Vec<Database>> {
+    pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         let url_is_option = self.url().is_some() && self.url != std::env::var("BREW_OUTBOX_URL").ok();
         if self.of.is_none()
             && !url_is_option
             && let Ok(known) = self.target.databases().await
         {
-            return Ok(known.all().to_vec());
+            return Ok(known);
         }
-        Ok(vec![self.one().await?])
+        Ok(Databases::Own(vec![self.one().await?]))
     }
 
     async fn open(&self) -> anyhow::Result<Client> {

@@ -13,7 +13,7 @@ const COUNTED: i64 = 10_000;
 
 pub(super) async fn run(which: &Which, count: bool, json: bool) -> anyhow::Result<ExitCode> {
     let mut all = Vec::new();
-    for database in which.all().await? {
+    for database in which.all_for_status().await?.all() {
         all.push(status(&mut database.open().await?, &database.name, count).await?);
     }
     if json {

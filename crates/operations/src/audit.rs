@@ -1,0 +1,60 @@
+//! The audit trail: who did what to an outbox or a dead letter, and why.
+
+use serde::Serialize;
+use tokio_postgres::{error::SqlState, types::Type};
+
+use crate::{Database, Result};
+
+const OUTBOX: &str = "
+    select at, action, by_whom, why, concat_ws(', ', 'row ' || outbox_id, aggregate_id, detail) as subject
+      from outbox_decisions order by id desc limit $1";
+
+const INBOX: &str = "
+    select at, action, by_whom, why, 'dead letter of ' || origin as subject
+      from dead_letter_decisions order by id desc limit $1";
+
+/// One operator action.
+#[derive(Serialize)]
+pub struct Entry {
+    /// In RFC 3339, UTC.
+    pub at: String,
+    /// The database that recorded it.
+    pub database: String,
+    /// For example `redrive`.
+    pub action: String,
+    /// The row or dead letter, if the action had one.
+    pub subject: String,
+    /// The operator.
+    pub by: String,
+    /// The operator's reason.
+    pub why: String,
+}
+
+/// The last `limit` entries from the outbox of `database`, and as many from its inbox. Either may be absent.
+pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
+    let (client, mut entries) = (database.open().await?, Vec::new());
+    for sql in [OUTBOX, INBOX] {
+        let rows = match client.query_typed(sql, &[(&i64::from(limit), Type::INT8)]).await {
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => continue,
+            rows => rows?,
+        };
+        for row in rows {
+            entries.push(Entry {
+                at: humantime::format_rfc3339_millis(row.try_get("at")?).to_string(),
+                database: database.name.clone(),
+                action: row.try_get("action")?,
+                subject: row.try_get("subject")?,
+                by: row.try_get("by_whom")?,
+                why: row.try_get("why")?,
+            });
+        }
+    }
+    Ok(entries)
+}
+
+/// The newest `limit` of `entries`, newest first.
+pub fn newest(mut entries: Vec<Entry>, limit: u16) -> Vec<Entry> {
+    entries.sort_by(|a, b| b.at.cmp(&a.at));
+    entries.truncate(limit.into());
+    entries
+}
