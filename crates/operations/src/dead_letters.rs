@@ -139,6 +139,18 @@ impl Queue {
         })
     }
 
+    /// Like [`Self::read`], but refuses a topic with more than 10,000 records.
+    pub async fn read_bounded(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
+        let topic = subscription.dead_letter_topic();
+        let partitions = messaging::admin::offsets(kafka, &topic, TIMEOUT).await?;
+        match partitions.iter().map(|range| range.end - range.start).sum() {
+            ..=10_000_i64 => Self::read(subscription, kafka).await,
+            records => Err(Error::Invalid(format!(
+                "{topic} has {records} records, too many to read here; use `brew dlq`"
+            ))),
+        }
+    }
+
     /// Takes dead letters out of the list, to redrive or discard them.
     pub fn take(&mut self, is_selected: impl Fn(&Letter) -> bool) -> Vec<Letter> {
         self.letters.extract_if(.., |letter| is_selected(letter)).collect()

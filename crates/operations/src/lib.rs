@@ -5,6 +5,7 @@ pub mod client;
 mod connection;
 pub mod dead_letters;
 mod error;
+pub mod find;
 pub mod money;
 pub mod reconcile;
 pub mod shop;

@@ -1,6 +1,7 @@
 //! What stands in the services' outboxes, and what a person can do about it.
 
 mod explain;
+mod find;
 mod parked;
 mod republish;
 mod status;
@@ -45,6 +46,8 @@ pub(crate) enum Command {
     Discard(parked::Decision),
     /// Send published rows again, selected by topic, aggregate or time. Consumers skip the events they have applied.
     Republish(republish::Args),
+    /// Follow an event from its row through Kafka to each consumer.
+    Find(find::Args),
     /// Show a row's state, what blocks it, and what to do about it.
     Explain {
         #[command(flatten)]
@@ -127,17 +130,23 @@ impl Which {
         }
     }
 
-    /// Every known outbox, unless an option selects one. The first release ignored BREW_OUTBOX_URL here, so that
-    /// variable counts only if no other outbox is known.
+    /// Every known outbox, unless an option selects one.
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
-        let url_is_option = self.url().is_some() && self.url != std::env::var("BREW_OUTBOX_URL").ok();
-        if self.of.is_none()
-            && !url_is_option
+        if self.of.is_none() && self.url().is_none() {
+            return self.target.databases().await;
+        }
+        Ok(Databases::Own(vec![self.one().await?]))
+    }
+
+    /// The first release's `status` ignored BREW_OUTBOX_URL, so there it counts only if no other outbox is known.
+    async fn all_for_status(&self) -> anyhow::Result<Databases> {
+        if self.url().is_some()
+            && self.url == std::env::var("BREW_OUTBOX_URL").ok()
             && let Ok(known) = self.target.databases().await
         {
             return Ok(known);
         }
-        Ok(Databases::Own(vec![self.one().await?]))
+        self.all().await
     }
 
     async fn open(&self) -> anyhow::Result<Client> {
@@ -155,6 +164,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Discard(decision) => parked::decide(Action::Discard, decision).await,
         Command::Explain { which, outbox_id, json } => explain::run(&which, outbox_id, json).await,
         Command::Republish(args) => republish::run(args).await,
+        Command::Find(args) => find::run(args).await,
         Command::Pause(why) => parked::pause(true, &why).await,
         Command::Resume(why) => parked::pause(false, &why).await,
         Command::EnableBinary(why) => parked::enable_binary(&why).await,

@@ -1,0 +1,62 @@
+//! `brew outbox find`.
+
+use std::process::ExitCode;
+
+use lab::output::{line, note, printable};
+use operations::find::{DEFAULT_DEPTH, Event, find};
+
+use super::Which;
+
+#[derive(clap::Args)]
+#[command(after_help = "Exits with 1 if nothing was found, or if a database or Kafka could not be read.")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    which: Which,
+    /// An order id, aggregate id, outbox id or event id.
+    id: String,
+    /// Search this many of the newest rows of each outbox. An outbox id is found at any age.
+    #[arg(long, default_value_t = DEFAULT_DEPTH, value_parser = clap::value_parser!(u32).range(1..))]
+    depth: u32,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let databases = args.which.all().await?;
+    let search =
+        find(&databases, &args.which.target.kafka(databases.is_shop())?, &args.id, args.depth).await?;
+    if args.json {
+        line(serde_json::to_string_pretty(&search)?);
+    } else {
+        search.events.iter().for_each(show);
+        note(format_args!("found {} event(s)", search.events.len()));
+        search.searched.iter().for_each(|range| note(format_args!("searched {range}")));
+        search.problems.iter().for_each(|problem| note(format_args!("error: {problem}")));
+    }
+    Ok(if search.events.is_empty() || !search.problems.is_empty() {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    })
+}
+
+fn show(event: &Event) {
+    let field = |name: &str, value: &str| line(format_args!("{name:<10} {}", printable(value)));
+    field("event", &format!("{} of {}, id {}", event.event_type, event.aggregate_id, event.event_id));
+    field(
+        "row",
+        &format!("{} in {}, {}, created {}", event.outbox_id, event.outbox, event.state, event.created_at),
+    );
+    event.waits_because.iter().for_each(|cause| field("waiting", cause));
+    for (copy, position) in event.records.iter().enumerate() {
+        field(if copy == 0 { "record" } else { "duplicate" }, position);
+    }
+    for verdict in &event.verdicts {
+        field("consumer", &format!("{}: {}", verdict.consumer, verdict.outcome));
+        verdict.reason.iter().for_each(|reason| field("", reason));
+    }
+    event.trace_id.iter().for_each(|id| field("trace", id));
+    field("payload", &event.payload);
+    line("");
+}

@@ -1,0 +1,77 @@
+//! Finds each event's Kafka records, in its key's partition and around the time of publishing.
+
+use std::ops::Range;
+
+use events::header;
+use messaging::{Group, KafkaOptions, Offsets, RangeReader, partition_of};
+
+use super::{Event, Search};
+use crate::Result;
+
+/// The offsets that are read on each side of the time of publishing.
+const REACH: i64 = 10_000;
+
+struct Window {
+    topic: String,
+    partition: i32,
+    offsets: Range<i64>,
+}
+
+pub(super) async fn add(kafka: &KafkaOptions, search: &mut Search) -> Result<()> {
+    for Window { topic, partition, offsets } in windows(kafka, &search.events).await? {
+        let only_at = |offset| {
+            (0..=partition)
+                .map(|one| (topic.as_str(), one, if one == partition { offset } else { 0 }))
+                .collect::<Offsets>()
+        };
+        let mut reader = RangeReader::new(kafka, &topic, &only_at(offsets.start), &only_at(offsets.end));
+        while let Some(batch) = reader.next_batch().await? {
+            for record in batch {
+                let ids =
+                    record.outbox_id().zip(record.header(header::EVENT_ID).and_then(|id| id.parse().ok()));
+                if let Some(event) =
+                    search.events.iter_mut().find(|event| ids == Some((event.outbox_id, event.event_id)))
+                {
+                    event.records.push(record.place().to_string());
+                }
+            }
+        }
+        search.searched.push(format!(
+            "{topic}: partition {partition}, offsets {} to {}",
+            offsets.start,
+            offsets.end - 1
+        ));
+    }
+    Ok(())
+}
+
+/// The ranges to read, in offset order and without overlap.
+async fn windows(kafka: &KafkaOptions, events: &[Event]) -> Result<Vec<Window>> {
+    let (client, mut windows) = (Group::new(kafka, "brew-reader")?, Vec::new());
+    for Event { topic, aggregate_id, unix_ms, .. } in
+        events.iter().filter(|one| events::topic::is_name(&one.topic))
+    {
+        let topics = std::slice::from_ref(topic);
+        let (starts, published, ends) =
+            tokio::try_join!(client.starts(topics), client.at_time(topics, *unix_ms), client.ends(topics))?;
+        let partition = partition_of(aggregate_id.as_bytes(), ends.iter().count().max(1)) as i32;
+        let [start, published, end] = [starts, published, ends].map(|offsets| offsets.get(topic, partition));
+        let middle = published.min(end);
+        windows.push(Window {
+            topic: topic.clone(),
+            partition,
+            offsets: start.max(middle - REACH)..end.min(middle + REACH),
+        });
+    }
+    windows.retain(|window| !window.offsets.is_empty());
+    windows.sort_by_key(|window| (window.topic.clone(), window.partition, window.offsets.start));
+    windows.dedup_by(|next, kept| {
+        let overlaps = (&next.topic, next.partition) == (&kept.topic, kept.partition)
+            && next.offsets.start <= kept.offsets.end;
+        if overlaps {
+            kept.offsets.end = kept.offsets.end.max(next.offsets.end);
+        }
+        overlaps
+    });
+    Ok(windows)
+}
