@@ -93,7 +93,8 @@ ENTRYPOINT ["outbox-publisher"]
 
 FROM runtime AS brew
 LABEL org.opencontainers.image.title="brew" \
-      org.opencontainers.image.description="The command line: topics, orders, demo, load, verify"
-COPY --from=built /out/brew /usr/local/bin/
+      org.opencontainers.image.description="The web console and the command line: topics, orders, demo, load, verify"
+# The console's crash lab starts publishers.
+COPY --from=built /out/brew /out/outbox-publisher /usr/local/bin/
 COPY --from=built /out/brew /usr/local/bin/brewctl
 ENTRYPOINT ["brew"]

@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use lab::{bench, demo, dual_write, interrupt::Interrupt, load, local, shop, steps, trace};
 
-use crate::{audit, dlq, end_offsets, order, outbox, reconcile, stock, topics, verify};
+use crate::{audit, console, dlq, end_offsets, order, outbox, reconcile, stock, topics, verify};
 
 /// Run, operate and test Brew, a coffee shop built on the transactional outbox.
 #[derive(Parser)]
@@ -18,6 +18,8 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Serve the web console and the HTTP API, for the shop or for your own outbox (docs/console.md).
+    Console(console::Args),
     /// Place, show, watch, list and cancel orders.
     Order(order::OrderArgs),
     /// Show an order's trace from Jaeger.
@@ -85,6 +87,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Outbox(command) => outbox::run(command).await,
         Command::Dlq(command) => dlq::run(command).await,
         Command::Audit(args) => audit::run(args).await,
+        Command::Console(args) => console::run(args).await,
         Command::Topics(args) => topics::run(args).await,
         Command::Wait => {
             Interrupt::listen()?.heard().await;
@@ -109,5 +112,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
             clap_complete::generate(shell, &mut Args::command(), name, &mut std::io::stdout());
             Ok(ExitCode::SUCCESS)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_two_options_clash() {
+        Args::command().debug_assert();
     }
 }

@@ -3,6 +3,7 @@
 mod audit;
 mod because;
 mod commands;
+mod console;
 mod dlq;
 mod end_offsets;
 mod moment;

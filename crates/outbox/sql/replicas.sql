@@ -1,5 +1,6 @@
 -- The live replicas, in an order on which they all agree.
-select id, name, coalesce(recent_rows / nullif(sum(recent_rows) over (), 0), 0)::float8 as share
+select id, name, coalesce(recent_rows / nullif(sum(recent_rows) over (), 0), 0)::float8 as share,
+       recent_rows::float8, extract(epoch from seen_at)::float8 as seen_at_s
   from outbox_replicas
  where seen_at > clock_timestamp() - interval '10 seconds'
  order by id

@@ -15,6 +15,19 @@ pub struct Replica {
     pub name: String,
     /// Its fraction of the recently published rows.
     pub share: f64,
+    recent_rows: f64,
+    seen_at_s: f64,
+}
+
+impl Replica {
+    /// The rows per second that it has published since an `earlier` reading. `None` if it has not reported since.
+    #[must_use]
+    pub fn rate_since(&self, earlier: &Self) -> Option<f64> {
+        // announce_replica.sql halves the count every 30 seconds.
+        let seconds = self.seen_at_s - earlier.seen_at_s;
+        let rows = self.recent_rows - earlier.recent_rows * 0.5_f64.powf(seconds / 30.0);
+        (self.id == earlier.id && seconds > 0.0).then(|| rows.max(0.0) / seconds)
+    }
 }
 
 /// The live replicas, ordered by id. Empty if the table is missing or this role may not read it.
@@ -28,7 +41,13 @@ pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
     let rows = client.query_typed(include_str!("../sql/replicas.sql"), &[]).await?;
     rows.iter()
         .map(|row| {
-            Ok(Replica { id: row.try_get("id")?, name: row.try_get("name")?, share: row.try_get("share")? })
+            Ok(Replica {
+                id: row.try_get("id")?,
+                name: row.try_get("name")?,
+                share: row.try_get("share")?,
+                recent_rows: row.try_get("recent_rows")?,
+                seen_at_s: row.try_get("seen_at_s")?,
+            })
         })
         .collect()
 }

@@ -28,6 +28,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     for (name, value) in state.jaeger.iter().flat_map(|jaeger| jaeger.variables()) {
         line(format_args!("export {name}={value}"));
     }
+    line(format_args!("export BREW_CONSOLE_METRICS={}", shop.consumer_admin_urls.join(",")));
     note("the shop is running; press Ctrl-C to stop it");
     interrupt.heard().await;
     note("stopping ...");

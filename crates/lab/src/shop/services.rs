@@ -42,6 +42,7 @@ pub(crate) struct Shop {
     pub(crate) orders: String,
     /// Of inventory-service's gRPC.
     pub(crate) inventory: String,
+    pub(crate) consumer_admin_urls: Vec<String>,
     running: Vec<(Spec, Option<Child>)>,
 }
 
@@ -56,12 +57,17 @@ pub(crate) async fn ground(profile: &Profile) -> anyhow::Result<State> {
 /// Starts the whole shop and waits until orders are accepted. So many of 100 calls to the provider go wrong.
 pub(crate) async fn open(state: &State, misbehave_percent: u64) -> anyhow::Result<Shop> {
     let (orders, inventory, gateway) = (free_address()?, free_address()?, free_address()?);
-    let mut running = Vec::new();
-    for spec in specs(state, [&orders, &inventory, &gateway], misbehave_percent)? {
+    let (mut running, mut consumer_admin_urls) = (Vec::new(), Vec::new());
+    for mut spec in specs(state, [&orders, &inventory, &gateway], misbehave_percent)? {
+        if operations::shop::SERVICES.contains(&spec.name) {
+            let address = free_address()?;
+            consumer_admin_urls.push(format!("http://{address}"));
+            spec.settings.push(("BREW__ADMIN__ADDRESS", address));
+        }
         let child = spec.start()?;
         running.push((spec, Some(child)));
     }
-    let mut shop = Shop { orders, inventory, running };
+    let mut shop = Shop { orders, inventory, consumer_admin_urls, running };
     shop.answers().await?;
     for database in [ORDERS, INVENTORY, PAYMENTS] {
         await_restore_check(&state.open(database).await?, RESTORE_CHECK_WAIT).await?;
@@ -74,7 +80,7 @@ fn specs(
     [orders, inventory, gateway]: [&str; 3],
     misbehave_percent: u64,
 ) -> anyhow::Result<Vec<Spec>> {
-    let url = |database| database_url(state.postgres_url()?, database);
+    let url = |database| anyhow::Ok(database_url(state.postgres_url()?, database)?);
     let brokers = || ("BREW__KAFKA__BROKERS", state.brokers().unwrap_or_default().to_owned());
     let database = |name| anyhow::Ok(("BREW__DATABASE__URL", url(name)?));
     let publisher = || {

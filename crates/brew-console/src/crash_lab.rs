@@ -1,0 +1,242 @@
+//! The crash lab: a small shop with its own database and topic, and a real publisher process that crashes.
+
+use std::{collections::BTreeSet, os::unix::process::ExitStatusExt, time::Duration};
+
+use axum::http::StatusCode;
+use brew_outbox::{
+    Consumer, Event, Failure, Message,
+    consumer::each,
+    sea_orm::{self, ConnectionTrait, DatabaseTransaction, raw_sql},
+};
+use messaging::KafkaOptions;
+use nix::sys::signal::Signal;
+use operations::connect;
+use secrecy::ExposeSecret;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::{Client, error::SqlState};
+
+use crate::{
+    Options,
+    problem::{Problem, Result},
+};
+
+const DATABASE: &str = "brew_crash_lab";
+/// The name of both the outbox and the consumer.
+const NAME: &str = "crash-lab";
+const ORDERS: i32 = 20;
+const ACKS_BEFORE_CRASH: &str = "5";
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `receipts` has no unique key, so only the inbox prevents a second effect.
+const TABLES: &str = "
+    create table run (topic text not null, steps_done int not null);
+    create table orders (number int primary key);
+    create table receipts (order_number int not null)";
+
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Step {
+    Place,
+    Crash,
+    Publish,
+    Consume,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OrderPlaced {
+    number: i32,
+}
+
+/// What the database and the topic contain now.
+#[derive(Default)]
+pub(crate) struct Progress {
+    pub(crate) steps_done: i32,
+    /// Each outbox id, and whether its row is marked as published.
+    pub(crate) rows: Vec<(i64, bool)>,
+    /// Each record's outbox id, and whether an earlier record has the same.
+    pub(crate) records: Vec<(i64, bool)>,
+    pub(crate) receipts: Vec<i32>,
+}
+
+struct Run {
+    client: Client,
+    topic: String,
+    steps_done: i32,
+}
+
+pub(crate) struct CrashLab {
+    server_url: String,
+    url: String,
+    kafka: KafkaOptions,
+}
+
+impl CrashLab {
+    pub(crate) fn new(options: &Options) -> Result<Self> {
+        let database = options.databases.all().first().filter(|_| options.access.development);
+        let server_url =
+            database.ok_or_else(|| Problem::not_found("the crash lab needs --development"))?.url.clone();
+        Ok(Self {
+            url: operations::database_url(&server_url, DATABASE)?,
+            server_url,
+            kafka: options.kafka.clone(),
+        })
+    }
+
+    pub(crate) async fn progress(&self) -> Result<Progress> {
+        let Some(Run { client, topic, steps_done }) = self.current_run().await? else {
+            return Ok(Progress::default());
+        };
+        let rows = client
+            .query("select id, published_at is not null as marked from outbox order by id", &[])
+            .await?;
+        let receipts =
+            client.query_one("select array(select order_number from receipts order by 1)", &[]).await?;
+        let (records, mut seen) = (messaging::read_all(&self.kafka, &topic, TIMEOUT).await?, BTreeSet::new());
+        Ok(Progress {
+            steps_done,
+            rows: rows
+                .iter()
+                .map(|row| Ok((row.try_get("id")?, row.try_get("marked")?)))
+                .collect::<Result<_>>()?,
+            records: records
+                .iter()
+                .filter_map(|record| record.outbox_id())
+                .map(|id| (id, !seen.insert(id)))
+                .collect(),
+            receipts: receipts.try_get(0)?,
+        })
+    }
+
+    /// The first step starts the lab again at any time. The others must come in order.
+    pub(crate) async fn run(&self, step: Step) -> Result<()> {
+        let current = self.current_run().await?;
+        let mut run = match current {
+            _ if step == Step::Place => self.reset(current).await?,
+            Some(run) if run.steps_done == step as i32 => run,
+            _ => return Err(Problem::new(StatusCode::CONFLICT, "this is not the lab's next step")),
+        };
+        match step {
+            Step::Place => place_orders(&mut run).await?,
+            Step::Crash | Step::Publish => self.run_publisher(step == Step::Crash).await?,
+            Step::Consume => self.consume(&run.topic).await?,
+        }
+        Ok(run.client.batch_execute("update run set steps_done = steps_done + 1").await?)
+    }
+
+    async fn current_run(&self) -> Result<Option<Run>> {
+        let exists = "select from pg_database where datname = $1";
+        if connect(&self.server_url).await?.query_opt(exists, &[&DATABASE]).await?.is_none() {
+            return Ok(None);
+        }
+        let client = connect(&self.url).await?;
+        let row = match client.query_opt("select topic, steps_done from run", &[]).await {
+            // The first step was interrupted.
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => None,
+            row => row?,
+        };
+        row.map(|row| {
+            Ok(Run { client, topic: row.try_get("topic")?, steps_done: row.try_get("steps_done")? })
+        })
+        .transpose()
+    }
+
+    async fn reset(&self, previous: Option<Run>) -> Result<Run> {
+        if let Some(Run { topic, .. }) = previous {
+            messaging::admin::delete(
+                &self.kafka,
+                &[&topic, &events::topic::dead_letter(&topic, NAME)],
+                TIMEOUT,
+            )
+            .await?;
+        }
+        let server = connect(&self.server_url).await?;
+        server.batch_execute(&format!("drop database if exists {DATABASE} with (force)")).await?;
+        server.batch_execute(&format!("create database {DATABASE}")).await?;
+        brew_outbox::migrate(&self.url, NAME).await?;
+
+        // Kafka deletes topics in the background, so each run has a new name. One partition keeps the order of sending.
+        let topic = format!("brew.{NAME}.{}", uuid::Uuid::new_v4().simple());
+        brew_outbox::create_topic(&KafkaOptions { partitions: 1, ..self.kafka.clone() }, &topic).await?;
+        let client = connect(&self.url).await?;
+        client.batch_execute(TABLES).await?;
+        client.execute("insert into run values ($1, 0)", &[&topic]).await?;
+        Ok(Run { client, topic, steps_done: 0 })
+    }
+
+    async fn run_publisher(&self, crashes: bool) -> Result<()> {
+        let failed =
+            |why: String| Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("outbox-publisher {why}"));
+        let program =
+            std::env::current_exe().map_err(Problem::unavailable)?.with_file_name("outbox-publisher");
+        let mut publisher = tokio::process::Command::new(program);
+        publisher
+            .arg("--exit-when-drained")
+            .kill_on_drop(true)
+            // The console's own variables may name real outboxes.
+            .env_clear()
+            .envs(std::env::vars().filter(|(name, _)| !name.starts_with("BREW") && !name.starts_with("OTEL")))
+            .envs(
+                self.kafka
+                    .client
+                    .iter()
+                    .map(|(key, value)| (format!("BREW__KAFKA__CLIENT__{key}"), value.expose_secret())),
+            )
+            .env("BREW__KAFKA__BROKERS", &self.kafka.brokers)
+            .env("BREW__KAFKA__PARTITIONS", self.kafka.partitions.to_string())
+            .env("BREW__SOURCES__LAB__URL", &self.url)
+            .env("BREW__ADMIN__ADDRESS", "127.0.0.1:0")
+            .env("BREW__RELAY__MAX_SHARDS", outbox::SHARDS.to_string())
+            .env("RUST_LOG", "error");
+        if crashes {
+            publisher
+                .env("BREW_FAULT_INJECTION", "after-ack-before-mark")
+                .args(["--batch-size", ACKS_BEFORE_CRASH]);
+        }
+        let output =
+            publisher.output().await.map_err(|error| failed(format!("cannot be started: {error}")))?;
+        let as_planned = if crashes {
+            output.status.signal() == Some(Signal::SIGABRT as i32)
+        } else {
+            output.status.success()
+        };
+        if !as_planned {
+            return Err(failed(format!(
+                "ended with {}: {}",
+                output.status,
+                String::from_utf8_lossy(&output.stderr)
+            )));
+        }
+        Ok(())
+    }
+
+    async fn consume(&self, topic: &str) -> Result<()> {
+        let pool =
+            database::Options { url: self.url.as_str().into(), max_connections: 2, acquire_timeout_ms: 5000 };
+        let db = database::connect(&pool).await.map_err(Problem::unavailable)?;
+        let consumed = Consumer::new(NAME, &db, &self.kafka, &[topic]).drain(each(write_receipt)).await;
+        database::close(db).await;
+        Ok(consumed.map(drop)?)
+    }
+}
+
+async fn place_orders(run: &mut Run) -> Result<()> {
+    for number in 1..=ORDERS {
+        let tx = run.client.transaction().await?;
+        tx.execute("insert into orders values ($1)", &[&number]).await?;
+        brew_outbox::append(
+            &tx,
+            Event::json(&run.topic, &format!("order-{number}"), &OrderPlaced { number })?,
+        )
+        .await?;
+        tx.commit().await?;
+    }
+    Ok(())
+}
+
+async fn write_receipt(
+    tx: &DatabaseTransaction,
+    order: Message<'_, OrderPlaced>,
+) -> std::result::Result<(), Failure> {
+    tx.execute_raw(raw_sql!(Postgres, "insert into receipts values ({order.event.number})")).await?;
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Reads each consumer's lag from Kafka, and its skipped duplicates from its metrics.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use messaging::Group;
+use operations::dead_letters::{self, Filter};
+use telemetry::catalogue::CONSUMER_EVENTS;
+use url::Url;
+
+use crate::{
+    Options,
+    problem::{Problem, Result, panel},
+};
+
+/// How often new consumers are searched for.
+const DISCOVERY: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Default)]
+pub(crate) struct Consumers {
+    pub(crate) all: Vec<Consumer>,
+    pub(crate) problems: Vec<Problem>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Consumer {
+    pub(crate) name: String,
+    pub(crate) topics: Vec<String>,
+    /// `None` if no consumer group of this name has committed an offset.
+    pub(crate) lag: Option<i64>,
+    pub(crate) applied: Option<i64>,
+    pub(crate) skipped: Option<i64>,
+}
+
+#[derive(Default)]
+pub(super) struct Reader {
+    groups: Vec<(Consumer, Group)>,
+    discovered_at: Option<Instant>,
+    admin_ports: Vec<(Url, reqwest::Client)>,
+}
+
+impl Reader {
+    pub(super) async fn read(&mut self, options: &Options) -> Consumers {
+        let mut consumers = match panel("the consumer groups in Kafka", self.lags(options)).await {
+            Ok(all) => Consumers { all, problems: Vec::new() },
+            Err(problem) => return Consumers { all: Vec::new(), problems: vec![problem] },
+        };
+        let mut metrics = String::new();
+        for scraped in join_all(self.admin_ports.iter().map(scrape)).await {
+            match scraped {
+                Ok(text) => metrics += &text,
+                Err(problem) => consumers.problems.push(problem),
+            }
+        }
+        for consumer in &mut consumers.all {
+            consumer.applied = events(&metrics, &consumer.name, "inserted");
+            consumer.skipped = events(&metrics, &consumer.name, "skipped").or(consumer.applied.map(|_| 0));
+        }
+        consumers
+    }
+
+    async fn lags(&mut self, options: &Options) -> Result<Vec<Consumer>> {
+        if self.discovered_at.is_none_or(|at| at.elapsed() > DISCOVERY) {
+            *self = Self::discover(options).await?;
+        }
+        let mut all = Vec::new();
+        for (consumer, group) in &self.groups {
+            let topics = &consumer.topics;
+            let (starts, committed, ends) =
+                tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
+            let lags = ends.zip(&starts.zip(&committed.offsets, i64::max), |end, next| (end - next).max(0));
+            let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
+            let is_known = lag == 0 || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
+            all.push(Consumer { lag: is_known.then_some(lag), ..consumer.clone() });
+        }
+        Ok(all)
+    }
+
+    async fn discover(options: &Options) -> Result<Self> {
+        let dead_letter_topics = dead_letters::topics(&options.kafka).await?;
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for one in
+            dead_letters::subscriptions(&options.databases, &dead_letter_topics, Filter::default()).await?
+        {
+            by_name.entry(one.consumer).or_default().push(one.topic);
+        }
+        let mut reader = Self { discovered_at: Some(Instant::now()), ..Self::default() };
+        for (name, topics) in by_name {
+            let group = Group::new(&options.kafka, &name)?;
+            reader.groups.push((Consumer { name, topics, lag: None, applied: None, skipped: None }, group));
+        }
+        for url in &options.metrics {
+            let builder = telemetry::proxy::client_for(url.as_str());
+            // Building a client reads the system's certificates.
+            let client =
+                tokio::task::spawn_blocking(|| builder.build()).await.map_err(Problem::unavailable)?;
+            reader.admin_ports.push((
+                url.join("metrics").map_err(Problem::unavailable)?,
+                client.map_err(Problem::unavailable)?,
+            ));
+        }
+        Ok(reader)
+    }
+}
+
+async fn scrape((url, client): &(Url, reqwest::Client)) -> Result<String> {
+    let get = async { client.get(url.clone()).send().await?.error_for_status()?.text().await };
+    let source = format!("the metrics at {}", url.origin().ascii_serialization());
+    panel(&source, async { get.await.map_err(|error| Problem::unavailable(error.without_url())) }).await
+}
+
+/// Sums one outcome of a group in Prometheus's text format.
+fn events(metrics: &str, group: &str, outcome: &str) -> Option<i64> {
+    let labels = [format!("group=\"{group}\""), format!("outcome=\"{outcome}\"")];
+    let samples = metrics.lines().filter(|line| {
+        line.starts_with(CONSUMER_EVENTS.name) && labels.iter().all(|label| line.contains(label))
+    });
+    samples.filter_map(|line| line.rsplit(' ').next()?.parse::<i64>().ok()).reduce(|sum, value| sum + value)
+}

@@ -1,0 +1,88 @@
+//! Reads an outbox's backlog and its publishers' rates.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use operations::{
+    Database,
+    status::{OutboxStatus, status},
+};
+use serde::Serialize;
+use tokio_postgres::Client;
+use utoipa::ToSchema;
+
+use crate::problem::{Result, panel};
+
+const HISTORY: Duration = Duration::from_secs(60);
+
+type History = VecDeque<(Instant, i64)>;
+
+#[derive(Clone, Serialize, ToSchema)]
+pub(crate) struct Backlog {
+    /// Unpublished rows. Above 10,000, this is an estimate.
+    pub(crate) pending: i64,
+    pub(crate) oldest_pending_age_ms: u64,
+    pub(crate) parked: i64,
+    pub(crate) paused: bool,
+    /// The live polling replicas.
+    pub(crate) replicas: Vec<Replica>,
+    /// The pending rows at each reading of the last minute.
+    #[serde(skip)]
+    pub(crate) history: History,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub(crate) struct Replica {
+    pub(crate) name: String,
+    /// Its fraction of the recently published rows.
+    pub(crate) share: f64,
+    /// Null unless the outbox was also read in the previous minute.
+    pub(crate) rows_per_second: Option<f64>,
+}
+
+#[derive(Default)]
+pub(super) struct Reader {
+    /// Dropped after an error.
+    client: Option<Client>,
+    replicas: Vec<outbox::Replica>,
+    history: History,
+}
+
+impl Reader {
+    pub(super) async fn read(&mut self, database: &Database) -> Result<Backlog> {
+        let OutboxStatus { gauges, replicas, .. } = panel("Postgres", self.status(database)).await?;
+        self.history.retain(|(at, _)| at.elapsed() < HISTORY);
+        if self.history.is_empty() {
+            self.replicas.clear();
+        }
+        self.history.push_back((Instant::now(), gauges.pending));
+        let before = std::mem::replace(&mut self.replicas, replicas);
+        let with_rate = |now: &outbox::Replica| Replica {
+            name: now.name.clone(),
+            share: now.share,
+            rows_per_second: before.iter().find_map(|earlier| now.rate_since(earlier)),
+        };
+        let mut replicas: Vec<_> = self.replicas.iter().map(with_rate).collect();
+        replicas.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(Backlog {
+            pending: gauges.pending,
+            oldest_pending_age_ms: (gauges.oldest_pending_age_s * 1000.0) as u64,
+            parked: gauges.parked,
+            paused: gauges.paused,
+            replicas,
+            history: self.history.clone(),
+        })
+    }
+
+    async fn status(&mut self, database: &Database) -> Result<OutboxStatus> {
+        let mut client = match self.client.take() {
+            Some(client) if !client.is_closed() => client,
+            _ => database.open().await?,
+        };
+        let status = status(&mut client, &database.name, false).await?;
+        self.client = Some(client);
+        Ok(status)
+    }
+}

@@ -1,0 +1,139 @@
+//! Failures: parked rows and dead letters, grouped by cause.
+
+use askama::Template;
+use axum::extract::Query;
+use events::header;
+use futures::future::join_all;
+use operations::{
+    Database,
+    dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, position},
+};
+use serde::Deserialize;
+
+use super::{Frame, Rendered, encoded, html};
+use crate::{
+    App, Options,
+    monitor::Outboxes,
+    problem::{Result, panel},
+};
+
+/// How many failures of each outbox and topic the page offers to act on.
+const OFFERED: usize = REDRIVE_BATCH;
+const PREVIEW_CHARS: usize = 300;
+
+#[derive(Template)]
+#[template(path = "failures.html")]
+struct Page {
+    frame: Frame,
+    done: Done,
+    sections: [Section; 2],
+    outboxes: Outboxes,
+}
+
+/// The result of the action that led here.
+#[derive(Deserialize)]
+pub(crate) struct Done {
+    redriven: Option<usize>,
+    discarded: Option<usize>,
+}
+
+struct Section {
+    title: &'static str,
+    path: &'static str,
+    sources: Vec<Result<Source>>,
+}
+
+impl Section {
+    fn is_empty(&self) -> bool {
+        self.sources.iter().all(|source| source.as_ref().is_ok_and(|source| source.causes.is_empty()))
+    }
+}
+
+/// An outbox or a dead letter topic.
+struct Source {
+    name: String,
+    /// Each list has one cause, and starts with the one to redrive first.
+    causes: Vec<Vec<Failure>>,
+    has_more: bool,
+}
+
+struct Failure {
+    /// An outbox id, or a position in the dead letter topic.
+    id: String,
+    aggregate: String,
+    event_type: String,
+    reason: String,
+    detail: String,
+}
+
+impl Source {
+    /// Reasons that differ only in their numbers, such as sizes and offsets, count as one cause.
+    fn group(name: &str, failures: impl ExactSizeIterator<Item = Failure>) -> Self {
+        let cause = |failure: &Failure| failure.reason.replace(|c: char| c.is_ascii_digit(), "");
+        let has_more = failures.len() > OFFERED;
+        let mut groups: Vec<(String, Vec<Failure>)> = Vec::new();
+        for (cause, failure) in failures.take(OFFERED).map(|failure| (cause(&failure), failure)) {
+            // A dead letter that only waits for another is redriven with it.
+            let is_head = |other: &Failure| {
+                failure.reason.starts_with("waits behind") && other.aggregate == failure.aggregate
+            };
+            match groups.iter_mut().find(|(known, group)| *known == cause || group.iter().any(is_head)) {
+                Some((_, group)) => group.push(failure),
+                None => groups.push((cause, vec![failure])),
+            }
+        }
+        Self { name: name.to_owned(), causes: groups.into_iter().map(|(_, group)| group).collect(), has_more }
+    }
+}
+
+pub(crate) async fn page(console: App, Query(done): Query<Done>) -> Rendered {
+    let options = &console.options;
+    let rows = join_all(options.databases.all().iter().map(|one| panel(&one.name, parked_rows(one))));
+    let letters = async {
+        match panel("the dead letter topics in Kafka", subscriptions(options)).await {
+            Ok(all) => {
+                join_all(all.iter().map(|one| panel(&one.consumer, dead_letters_of(one, options)))).await
+            }
+            Err(problem) => vec![Err(problem)],
+        }
+    };
+    let (rows, letters, outboxes) = tokio::join!(rows, letters, console.monitor.outboxes(options));
+    let sections = [
+        Section { title: "Parked or retrying rows", path: "rows", sources: rows },
+        Section { title: "Dead letters", path: "dead-letters", sources: letters },
+    ];
+    html(Page { frame: Frame::new(&console, "Failures"), done, sections, outboxes })
+}
+
+pub(super) async fn subscriptions(options: &Options) -> Result<Vec<Subscription>> {
+    let topics = dead_letters::topics(&options.kafka).await?;
+    Ok(dead_letters::subscriptions(&options.databases, &topics, Filter::default()).await?)
+}
+
+async fn parked_rows(database: &Database) -> Result<Source> {
+    let rows = outbox::parked(&database.open().await?, i64::MIN, OFFERED as i64 + 1).await?;
+    let failure = |row: outbox::Parked| {
+        let state = if row.parked { "parked" } else { "retrying" };
+        Failure {
+            id: row.outbox_id.to_string(),
+            detail: format!("to {}, {state}, blocks {} later row(s)", row.topic, row.behind),
+            aggregate: row.aggregate_id,
+            event_type: row.event_type,
+            reason: row.reason,
+        }
+    };
+    Ok(Source::group(&database.name, rows.into_iter().map(failure)))
+}
+
+async fn dead_letters_of(subscription: &Subscription, options: &Options) -> Result<Source> {
+    let queue = Queue::read_bounded(subscription, &options.kafka).await?;
+    let preview = |bytes: &[u8]| String::from_utf8_lossy(bytes).chars().take(PREVIEW_CHARS).collect();
+    let failure = |letter: messaging::Letter| Failure {
+        id: position(&letter.received.place()),
+        aggregate: preview(&letter.received.key),
+        event_type: letter.received.header(header::EVENT_TYPE).unwrap_or_default().to_owned(),
+        detail: preview(&letter.received.payload),
+        reason: letter.reason,
+    };
+    Ok(Source::group(&queue.topic, queue.letters.into_iter().map(failure)))
+}

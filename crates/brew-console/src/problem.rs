@@ -1,0 +1,150 @@
+//! Failed requests. The API reports them as JSON, and the pages as HTML.
+
+use std::time::Duration;
+
+use askama::Template;
+use axum::{
+    Json,
+    extract::Request,
+    http::{HeaderValue, StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use serde::Serialize;
+use tonic::Code;
+
+use crate::{
+    App,
+    pages::{Frame, html, login},
+};
+
+const PANEL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Why a request failed.
+#[derive(Debug, Clone, Serialize, thiserror::Error, utoipa::ToSchema)]
+#[error("{error}")]
+pub(crate) struct Problem {
+    #[serde(skip)]
+    status: StatusCode,
+    error: String,
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Problem>;
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
+        Self { status, error: error.into() }
+    }
+
+    pub(crate) fn invalid(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, error)
+    }
+
+    pub(crate) fn not_found(error: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, error)
+    }
+
+    pub(crate) fn busy() -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "the console is busy; try again")
+    }
+
+    pub(crate) fn unavailable(error: impl std::error::Error + 'static) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, telemetry::chain(&error))
+    }
+}
+
+/// Reads the data of one panel from `source`. A source that is down must not hold up the rest of the page.
+pub(crate) async fn panel<T, E: Into<Problem>>(
+    source: &str,
+    read: impl Future<Output = std::result::Result<T, E>>,
+) -> Result<T> {
+    let cause = match tokio::time::timeout(PANEL_TIMEOUT, read).await {
+        Ok(Ok(data)) => return Ok(data),
+        Ok(Err(error)) => error.into().error,
+        Err(_) => format!("no answer within {PANEL_TIMEOUT:?}"),
+    };
+    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot read {source}: {cause}")))
+}
+
+impl From<operations::Error> for Problem {
+    fn from(error: operations::Error) -> Self {
+        match error {
+            operations::Error::Invalid(why) => Self::invalid(why),
+            other => Self::unavailable(other),
+        }
+    }
+}
+
+macro_rules! unavailable_from {
+    ($($error:ty),*) => {$(
+        impl From<$error> for Problem {
+            fn from(error: $error) -> Self {
+                Self::unavailable(error)
+            }
+        }
+    )*};
+}
+unavailable_from!(askama::Error, brew_outbox::Error, messaging::Error, outbox::Error, tokio_postgres::Error);
+
+impl From<auth::Denied> for Problem {
+    fn from(denied: auth::Denied) -> Self {
+        tonic::Status::from(denied).into()
+    }
+}
+
+impl From<tonic::Status> for Problem {
+    fn from(grpc: tonic::Status) -> Self {
+        let status = match grpc.code() {
+            Code::InvalidArgument => StatusCode::BAD_REQUEST,
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, grpc.message())
+    }
+}
+
+/// Plain text, as axum's own rejections are. [`render`] converts both.
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        (self.status, self.error).into_response()
+    }
+}
+
+#[derive(Template)]
+#[template(path = "problem.html")]
+struct Page {
+    frame: Frame,
+    problem: Problem,
+}
+
+pub(crate) async fn render(console: App, request: Request, next: Next) -> Response {
+    let (is_api, is_read) = (request.uri().path().starts_with("/api/"), request.method().is_safe());
+    let path = request.uri().path().to_owned();
+    let response = next.run(request).await;
+    if response.status() < StatusCode::BAD_REQUEST {
+        return response;
+    }
+    tracing::info!(path, status = response.status().as_u16(), "a request failed");
+    let (mut parts, body) = response.into_parts();
+    let title = parts.status.canonical_reason().unwrap_or("Error");
+    let text = axum::body::to_bytes(body, 1 << 20).await.ok().filter(|text| !text.is_empty());
+    let problem = Problem::new(parts.status, text.as_deref().map_or(title.into(), String::from_utf8_lossy));
+    parts.headers.remove(header::CONTENT_TYPE);
+    parts.headers.remove(header::CONTENT_LENGTH);
+    parts.headers.extend(match parts.status {
+        StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+        StatusCode::TOO_MANY_REQUESTS => Some((header::RETRY_AFTER, HeaderValue::from_static("1"))),
+        _ => None,
+    });
+    match parts.status {
+        _ if is_api => (parts, Json(problem)).into_response(),
+        StatusCode::UNAUTHORIZED => {
+            (parts, login::form(&console, (!is_read).then_some(problem))).into_response()
+        }
+        _ => (parts, html(Page { frame: Frame::new(&console, title), problem })).into_response(),
+    }
+}

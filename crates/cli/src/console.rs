@@ -1,0 +1,91 @@
+//! `brew console`.
+
+use std::{net::SocketAddr, process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use brew_console::{Access, Options};
+use lab::{login::Login, output::note};
+
+use crate::outbox::Which;
+
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args)]
+#[command(after_help = "The BREW__AUTH__ and BREW__TLS__ variables turn on JWT and TLS (docs/security.md).")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    which: Which,
+    /// The address to listen on.
+    #[arg(long, env = "BREW_CONSOLE_LISTEN", default_value = "127.0.0.1:8088")]
+    listen: SocketAddr,
+    /// Allow running without a token, and enable the crash lab, which creates a database and a topic.
+    #[arg(long)]
+    development: bool,
+    /// A shared operator token of at least 16 characters. Prefer the variable.
+    #[arg(long, env = "BREW_CONSOLE_TOKEN", hide_env_values = true)]
+    console_token: Option<String>,
+    /// Refuse every request that would change something.
+    #[arg(long)]
+    read_only: bool,
+    /// A host name or address, without a port, by which browsers reach the console. Loopback is always allowed.
+    #[arg(long, env = "BREW_CONSOLE_HOSTS", value_delimiter = ',', value_name = "HOST")]
+    allowed_host: Vec<String>,
+    /// The URL of a consumer's admin port, from which skipped duplicates are read. Can be repeated.
+    #[arg(long, env = "BREW_CONSOLE_METRICS", value_delimiter = ',', value_name = "URL")]
+    metrics: Vec<url::Url>,
+    /// URL of order-service.
+    #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051")]
+    order_service: String,
+    #[command(flatten)]
+    login: Login,
+    /// The address of the Jaeger UI for a browser. The default is JAEGER_URL, or http://127.0.0.1:16686.
+    #[arg(long, env = "JAEGER_LINK")]
+    jaeger_link: Option<String>,
+    /// Check that a console without TLS answers at --listen, then exit.
+    #[arg(long)]
+    healthcheck: bool,
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    if args.healthcheck {
+        runtime::healthcheck(args.listen).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let telemetry = telemetry::init("brew-console")?;
+    let guard = auth::Guard::new(&auth::Options::from_variables(std::env::vars())?).await?;
+    let scheme = if guard.certificate().is_some() { "https" } else { "http" };
+    let access = Access {
+        guard,
+        shared_token: args.console_token.map(Into::into),
+        development: args.development,
+        read_only: args.read_only,
+        allowed_hosts: args.allowed_host,
+    };
+    access.validate()?;
+    if !args.listen.ip().is_loopback() && (access.development || scheme == "http") {
+        note("warning: this address is not loopback, and the console is in development mode or has no TLS");
+    }
+    let databases = args.which.all().await?;
+    if databases.is_shop()
+        && let Ok(url) = std::env::var("DATABASE_URL")
+    {
+        // While that database is down, a user's own outbox would be taken for the shop.
+        operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
+    }
+    let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());
+    let options = Options {
+        access,
+        kafka: args.which.target.kafka(databases.is_shop())?,
+        databases,
+        order_service: args.login.server(&args.order_service)?,
+        jaeger: jaeger.as_deref().unwrap_or("http://127.0.0.1:16686").trim_end_matches('/').to_owned(),
+        metrics: args.metrics,
+    };
+    let listener = tokio::net::TcpListener::bind(args.listen)
+        .await
+        .with_context(|| format!("cannot listen on {} (--listen)", args.listen))?;
+    note(format_args!("the console is at {scheme}://{}", listener.local_addr()?));
+    brew_console::serve(options, listener, runtime::shutdown_within(true, SHUTDOWN_GRACE)?).await?;
+    tokio::task::spawn_blocking(|| telemetry.finish()).await?;
+    Ok(ExitCode::SUCCESS)
+}
