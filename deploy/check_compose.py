@@ -1,22 +1,27 @@
 #!/usr/bin/env python3
-"""Checks docker-compose.yml against the project's conventions. `make manifests` runs this after the schema check."""
+"""Checks docker-compose.yml and the deployment scripts. `make manifests` runs this after the schema check."""
 
 import pathlib
 import re
 import sys
+from collections.abc import Iterator
+from typing import Any
 
 import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 LIMIT_MB = 2048
+# Common constructs that bash 3.2 or the BSD tools of macOS lack.
+NOT_ON_MACOS = re.compile(r"%\(.*\)T|\b(shuf|mapfile|readarray|nproc|tac)\b|(declare|local) -[Agn]|mktemp --|sed -i|date -d|wait -n")
+
+Yaml = dict[str, Any]
 
 
-def megabytes(text):
-    number, unit = re.fullmatch(r"(\d+)([mg])", text).groups()
-    return int(number) * {"m": 1, "g": 1024}[unit]
+def megabytes(text: str) -> int:
+    return int(text[:-1]) * {"m": 1, "g": 1024}[text[-1]]
 
 
-def service(name, one, everything, variables):
+def service(name: str, one: Yaml, everything: Yaml, variables: dict[str, str]) -> Iterator[str]:
     is_job = one.get("restart") == "no"
     if "container_name" in one:
         yield "container_name is set, so a second stack would conflict with the first"
@@ -48,11 +53,18 @@ def service(name, one, everything, variables):
             yield "read_only must be true"
 
 
-def main():
+def portable_scripts() -> Iterator[str]:
+    for path in [*ROOT.glob("deploy/*.sh"), *ROOT.glob("k8s/*.sh"), *ROOT.glob("install/*.sh")]:
+        for found in NOT_ON_MACOS.finditer(path.read_text()):
+            yield f"{path.relative_to(ROOT)}: `{found.group()}` does not work on macOS"
+
+
+def main() -> int:
     compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     variables = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / ".env").read_text(), re.MULTILINE))
     services = compose["services"]
     complaints = [f"{name}: {text}" for name, one in services.items() for text in service(name, one, services, variables)]
+    complaints += portable_scripts()
     if "version" in compose:
         complaints.append("the top-level `version` key is obsolete")
     for variable in sorted(set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))):

@@ -17,9 +17,9 @@ for port in ORDER INVENTORY PAYMENT GATEWAY POSTGRES KAFKA JAEGER OTLP; do
     export "BREW_${port}_PORT=0"
 done
 
-WORK=$(mktemp --directory)
+WORK=$(mktemp -d)
 began=$SECONDS
-say() { printf '%(%H:%M:%S)T  %4d s  %s\n' -1 $((SECONDS - began)) "$*"; }
+say() { printf '%s  %4d s  %s\n' "$(date +%T)" $((SECONDS - began)) "$*"; }
 die() {
     say "FAIL: $*"
     dc logs --no-color --tail 60 "${SERVICES[@]}" >&2 || true
@@ -56,7 +56,7 @@ dc up --no-build --wait || die "a second \`up --wait\` failed"
 [ "$before" = "$(ids)" ] || die "a second \`up\` recreated a container"
 say "a second \`up --wait\` changed nothing"
 dc up --no-build --wait --scale outbox-publisher=3
-[ "$(dc ps --quiet outbox-publisher | wc -l)" = 3 ] || die "expected three running publishers"
+[ "$(dc ps --quiet outbox-publisher | wc -l)" -eq 3 ] || die "expected three running publishers"
 say "scaled to three publishers"
 brew demo >"$WORK/demo" || { cat "$WORK/demo"; die "brew demo failed"; }
 tail -n 1 "$WORK/demo"

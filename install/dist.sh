@@ -28,5 +28,6 @@ done
 git archive HEAD LICENSE README.md ARCHITECTURE.md docs docker-compose.yml .env deploy/postgres | tar -x -C "$root"
 
 chmod -R a+rX "$root"
-tar -czf "$output/$name.tar.gz" -C "$work" "$name"
+# COPYFILE_DISABLE stops the tar of macOS from adding ._* metadata files.
+COPYFILE_DISABLE=1 tar -czf "$output/$name.tar.gz" -C "$work" "$name"
 echo "$output/$name.tar.gz"

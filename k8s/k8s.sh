@@ -63,7 +63,7 @@ END
 
 k() { "${KUBECTL[@]}" --namespace "$NAMESPACE" "$@"; }
 brew() { k exec deployment/brew-tools -- brew "$@"; }
-say() { printf '%(%H:%M:%S)T  %s\n' -1 "$*"; }
+say() { printf '%s  %s\n' "$(date +%T)" "$*"; }
 die() { printf '%s\n' "$*" >&2; exit 1; }
 
 # Says the command, then does it.
@@ -100,7 +100,7 @@ up() {
 # Ours, and those of the others that Docker has here; the cluster pulls the rest.
 load_images() {
     local image
-    for image in $("${KUBECTL[@]}" kustomize "$OVERLAY" | sed -n 's/^ *\(- \)\{0,1\}image: *//p' | sort --unique); do
+    for image in $("${KUBECTL[@]}" kustomize "$OVERLAY" | sed -n 's/^ *\(- \)\{0,1\}image: *//p' | sort -u); do
         if [[ $image == brew/* ]]; then
             docker image inspect "$image" >/dev/null 2>&1 || die "image $image was not found; unset K8S_BUILD to build it"
             run "${LOAD_IMAGE[@]}" "$image"
@@ -185,7 +185,7 @@ scale() {
     BEGAN=$SECONDS
     [[ $replicas =~ ^[1-9][0-9]*$ ]] || die "REPLICAS must be a positive integer, for example: make k8s-scale REPLICAS=4"
     is_up
-    WORK=$(mktemp --directory)
+    WORK=$(mktemp -d)
     BEFORE=$(k get deployment outbox-publisher --output 'jsonpath={.spec.replicas}')
     trap clean_up EXIT
 
@@ -251,7 +251,7 @@ kills() {
         for service in "${SERVICES[@]}"; do
             kill_one "$service" || say "no pod of $service could be killed"
         done
-        if [ $((round % 5)) = 0 ]; then say "pods killed: $(wc -l <"$WORK/killed")"; fi
+        if [ $((round % 5)) = 0 ]; then say "pods killed: $(grep -c . "$WORK/killed")"; fi
         due=$((began + left * round / KILLS))
         if [ $SECONDS -lt $due ]; then sleep $((due - SECONDS)); fi
     done
@@ -263,7 +263,7 @@ kill_one() {
     local columns='N:.metadata.name,U:.metadata.uid,R:.status.conditions[?(@.type=="Ready")].status,D:.metadata.deletionTimestamp'
     while :; do
         read -r pod id < <(k get pods --selector "app.kubernetes.io/name=$service" --no-headers --output custom-columns="$columns" |
-            awk '$3 == "True" && $4 == "<none>" {print $1, $2}' | shuf --head-count 1) && break
+            awk -v pick="$RANDOM" '$3 == "True" && $4 == "<none>" {ready[n++] = $1 " " $2} END {if (n) print ready[pick % n]}') && break
         [ $SECONDS -lt $deadline ] || return 1
         sleep 0.5
     done
