@@ -13,9 +13,9 @@ trap 'rm -rf "$work"' EXIT
 root=$work/$name
 mkdir -p "$root"/{bin,completions,config}
 
-for service in services/*; do
-    install -s "$binaries/${service#*/}" "$root/bin"
-    cp "$service/config/default.toml" "$root/config/${service#*/}.toml"
+for service in order-service inventory-service payment-service payment-gateway outbox-publisher; do
+    install -s "$binaries/$service" "$root/bin"
+    cp "services/$service/config/default.toml" "$root/config/$service.toml"
 done
 install -s "$binaries/brew" "$root/bin/brewctl"
 ln -s brewctl "$root/bin/brew"
