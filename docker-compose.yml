@@ -219,7 +219,13 @@ services:
 
   postgres:
     <<: *server
-    image: postgres:17-bookworm
+    image: &postgres-image postgres:17-bookworm
+    # The image runs init scripts as the user postgres, which cannot read a checkout made with umask 077. Root copies it first.
+    entrypoint:
+      - sh
+      - -c
+      - install -m 644 /checkout/postgres/roles.sql /docker-entrypoint-initdb.d/ && exec docker-entrypoint.sh "$$@"
+      - sh
     command:
       - postgres
       - --wal_level=logical
@@ -244,7 +250,7 @@ services:
       - "127.0.0.1:${BREW_POSTGRES_PORT}:5432"
     volumes:
       - postgres:/var/lib/postgresql/data
-      - ./deploy/postgres:/docker-entrypoint-initdb.d:ro
+      - ./deploy/postgres:/checkout/postgres:ro,z
     healthcheck:
       <<: *health
       # Over TCP: during the first start the server listens on its socket only.
@@ -252,7 +258,7 @@ services:
     # Its start script gives the volume to the user that it then becomes.
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, SETGID, SETUID]
     read_only: true
-    tmpfs: [/tmp, /var/run/postgresql]
+    tmpfs: [/tmp, /var/run/postgresql, /docker-entrypoint-initdb.d]
     shm_size: 128m
     mem_limit: ${BREW_POSTGRES_MEMORY:-384m}
 
@@ -319,12 +325,31 @@ services:
     tmpfs: [/tmp]
     mem_limit: 256m
 
+  # Copies the configuration of Prometheus and Grafana into a volume, because their users may be unable to read the checkout.
+  obs-config:
+    <<: *any
+    profiles: [obs]
+    # Any image with a shell would do. The stack already has this one.
+    image: *postgres-image
+    entrypoint: [sh, -c, "rm -rf /etc/brew/* && cp -R /checkout/* /etc/brew && chmod -R a+rX /etc/brew"]
+    volumes:
+      - obs-config:/etc/brew
+      - ./deploy/prometheus:/checkout/prometheus:ro,z
+      - ./deploy/grafana:/checkout/grafana:ro,z
+    cap_add: [DAC_OVERRIDE]
+    network_mode: none
+    read_only: true
+    # Prevents an anonymous volume for the image's data directory.
+    tmpfs: [/var/lib/postgresql/data]
+    restart: "no"
+    mem_limit: 32m
+
   prometheus:
     <<: *server
     profiles: [obs]
     image: prom/prometheus:v2.53.3
     command:
-      - --config.file=/etc/prometheus/prometheus.yml
+      - --config.file=/etc/brew/prometheus/prometheus.yml
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.time=2d
     environment:
@@ -333,13 +358,15 @@ services:
       - "127.0.0.1:${BREW_PROMETHEUS_PORT}:9090"
     volumes:
       - prometheus:/prometheus
-      - ./deploy/prometheus:/etc/prometheus:ro
+      - obs-config:/etc/brew:ro
     healthcheck:
       <<: *health
       test: [CMD, wget, --quiet, --output-document=/dev/null, http://localhost:9090/-/ready]
     read_only: true
     tmpfs: [/tmp]
     mem_limit: 256m
+    depends_on:
+      obs-config: { condition: service_completed_successfully }
 
   grafana:
     <<: *server
@@ -351,6 +378,7 @@ services:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
       GF_SECURITY_ADMIN_PASSWORD: ${BREW_GRAFANA_PASSWORD}
+      GF_PATHS_PROVISIONING: /etc/brew/grafana/provisioning
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/brew/grafana/brew.json
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
@@ -359,8 +387,7 @@ services:
       - "127.0.0.1:${BREW_GRAFANA_PORT}:3000"
     volumes:
       - grafana:/var/lib/grafana
-      - ./deploy/grafana:/etc/brew/grafana:ro
-      - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro
+      - obs-config:/etc/brew:ro
     healthcheck:
       <<: *health
       test: [CMD, wget, --quiet, --output-document=/dev/null, http://localhost:3000/api/health]
@@ -389,5 +416,6 @@ services:
 volumes:
   postgres:
   kafka:
+  obs-config:
   prometheus:
   grafana:

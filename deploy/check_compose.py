@@ -59,12 +59,22 @@ def portable_scripts() -> Iterator[str]:
             yield f"{path.relative_to(ROOT)}: `{found.group()}` does not work on macOS"
 
 
+def bind_mounts(services: Yaml) -> Iterator[str]:
+    """A checkout can have any owner, file mode and SELinux label, so only a root entrypoint may read it."""
+    for name, one in services.items():
+        copies = "/checkout/" in " ".join(one.get("entrypoint", [])) and "DAC_OVERRIDE" in one.get("cap_add", [])
+        for mount in one.get("volumes", []):
+            if mount.startswith(".") and not (copies and re.search(r":/checkout/\w+:ro,z$", mount)):
+                yield f"{name}: mount {mount} under /checkout with `ro,z`, and copy it in an entrypoint that has DAC_OVERRIDE"
+
+
 def main() -> int:
     compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     variables = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / ".env").read_text(), re.MULTILINE))
     services = compose["services"]
     complaints = [f"{name}: {text}" for name, one in services.items() for text in service(name, one, services, variables)]
     complaints += portable_scripts()
+    complaints += bind_mounts(services)
     if "version" in compose:
         complaints.append("the top-level `version` key is obsolete")
     for variable in sorted(set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))):
