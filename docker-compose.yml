@@ -51,7 +51,12 @@ x-service: &service
   <<: [*server, *ours]
   mem_limit: 96m
 
+# Docker passes its client's proxy settings to every container, but all plain HTTP calls stay inside the stack.
+# no_proxy would not be enough, because BusyBox wget in the health checks ignores it. https_proxy still applies.
+x-no-proxy: &no-proxy { http_proxy: "", HTTP_PROXY: "", all_proxy: "", ALL_PROXY: "" }
+
 x-service-env: &service-env
+  <<: *no-proxy
   BREW__ADMIN__ADDRESS: 0.0.0.0:9100
   # Nobody waits for it: spans that it does not take are dropped.
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4317
@@ -77,6 +82,7 @@ x-cli: &cli
   mem_limit: 256m
 
 x-cli-env: &cli-env
+  <<: *no-proxy
   # `verify` looks at every database, so it is the superuser.
   DATABASE_URL: postgres://brew:${BREW_POSTGRES_PASSWORD}@postgres:5432/postgres
   KAFKA_BROKERS: kafka:9092
@@ -314,6 +320,7 @@ services:
     image: jaegertracing/jaeger:2.13.0
     command: [--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=2000]
     environment:
+      <<: *no-proxy
       GOMEMLIMIT: 200MiB
     ports:
       - "127.0.0.1:${BREW_JAEGER_PORT}:16686"
@@ -353,6 +360,7 @@ services:
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.time=2d
     environment:
+      <<: *no-proxy
       GOMEMLIMIT: 200MiB
     ports:
       - "127.0.0.1:${BREW_PROMETHEUS_PORT}:9090"
@@ -373,6 +381,7 @@ services:
     profiles: [obs]
     image: grafana/grafana:12.1.1
     environment:
+      <<: *no-proxy
       GOMEMLIMIT: 200MiB
       # Whoever can reach it may look.
       GF_AUTH_ANONYMOUS_ENABLED: "true"

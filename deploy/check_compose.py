@@ -68,6 +68,13 @@ def bind_mounts(services: Yaml) -> Iterator[str]:
                 yield f"{name}: mount {mount} under /checkout with `ro,z`, and copy it in an entrypoint that has DAC_OVERRIDE"
 
 
+def proxies(services: Yaml) -> Iterator[str]:
+    for name, one in services.items():
+        for variable in ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"):
+            if "http://" in str(one) and one.get("environment", {}).get(variable) != "":
+                yield f"{name}: {variable} must be empty, or calls inside the stack go to the host's proxy"
+
+
 def main() -> int:
     compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     variables = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / ".env").read_text(), re.MULTILINE))
@@ -75,6 +82,7 @@ def main() -> int:
     complaints = [f"{name}: {text}" for name, one in services.items() for text in service(name, one, services, variables)]
     complaints += portable_scripts()
     complaints += bind_mounts(services)
+    complaints += proxies(services)
     if "version" in compose:
         complaints.append("the top-level `version` key is obsolete")
     for variable in sorted(set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))):
