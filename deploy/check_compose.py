@@ -75,6 +75,12 @@ def proxies(services: Yaml) -> Iterator[str]:
                 yield f"{name}: {variable} must be empty, or calls inside the stack go to the host's proxy"
 
 
+def documented_ports() -> Iterator[str]:
+    for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]:
+        if re.search(r"BREW_\w+_PORT=\d+ +(\w+=\S+ +)*(docker compose|make stack)", path.read_text()):
+            yield f"{path.relative_to(ROOT)}: a port that is set for one command does not persist; set it in .env"
+
+
 def main() -> int:
     compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     variables = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / ".env").read_text(), re.MULTILINE))
@@ -83,6 +89,7 @@ def main() -> int:
     complaints += portable_scripts()
     complaints += bind_mounts(services)
     complaints += proxies(services)
+    complaints += documented_ports()
     if "version" in compose:
         complaints.append("the top-level `version` key is obsolete")
     for variable in sorted(set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))):
