@@ -75,7 +75,6 @@ x-migration: &migration
 x-cli: &cli
   <<: [*any, *ours]
   image: brew/brew:${BREW_VERSION:-dev}
-  build: { <<: *build, target: brew }
   # So that Ctrl-C ends it.
   init: true
   restart: "no"
@@ -217,6 +216,8 @@ services:
 
   topics:
     <<: *cli
+    # Builds the image for every service that uses it. Two builds of one tag can fail with "image already exists".
+    build: { <<: *build, target: brew }
     command: [topics]
     environment: { KAFKA_BROKERS: kafka:9092 }
     mem_limit: 64m

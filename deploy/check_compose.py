@@ -51,6 +51,9 @@ def service(name: str, one: Yaml, everything: Yaml, variables: dict[str, str]) -
     if one["image"].startswith("brew/"):
         if one.get("read_only") is not True:
             yield "read_only must be true"
+        builders = [other for other in everything.values() if other["image"] == one["image"] and "build" in other]
+        if len(builders) != 1 or builders[0].get("profiles"):
+            yield "exactly one service must build this image, and that service must have no profile"
 
 
 def portable_scripts() -> Iterator[str]:
