@@ -45,7 +45,7 @@ x-ours: &ours
 
 x-build: &build
   context: .
-  args: { VERSION: "${BREW_VERSION:-dev}" }
+  args: { VERSION: "${BREW_VERSION:-dev}", PROFILE: "${BREW_PROFILE:-quick}" }
 
 x-service: &service
   <<: [*server, *ours]
