@@ -40,8 +40,8 @@ x-health: &health
 x-ours: &ours
   read_only: true
   tmpfs: [/tmp]
-  # Built here, or there already: a registry's image of this name would be a stranger's.
-  pull_policy: never
+  # brew/* on Docker Hub does not belong to this project, so .env allows pulling only when BREW_REGISTRY is set.
+  pull_policy: ${BREW_PULL_POLICY:-never}
 
 x-build: &build
   context: .
@@ -74,7 +74,7 @@ x-migration: &migration
 
 x-cli: &cli
   <<: [*any, *ours]
-  image: brew/brew:${BREW_VERSION:-dev}
+  image: ${BREW_REGISTRY:-brew}/brew:${BREW_VERSION:-dev}
   # So that Ctrl-C ends it.
   init: true
   restart: "no"
@@ -95,7 +95,7 @@ x-cli-env: &cli-env
 services:
   order-service:
     <<: *service
-    image: brew/order-service:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/order-service:${BREW_VERSION:-dev}
     build: { <<: *build, target: order-service }
     environment:
       <<: *service-env
@@ -115,7 +115,7 @@ services:
 
   inventory-service:
     <<: *service
-    image: brew/inventory-service:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/inventory-service:${BREW_VERSION:-dev}
     build: { <<: *build, target: inventory-service }
     environment:
       <<: *service-env
@@ -135,7 +135,7 @@ services:
 
   payment-service:
     <<: *service
-    image: brew/payment-service:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/payment-service:${BREW_VERSION:-dev}
     build: { <<: *build, target: payment-service }
     environment:
       <<: *service-env
@@ -157,7 +157,7 @@ services:
 
   payment-gateway:
     <<: *service
-    image: brew/payment-gateway:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/payment-gateway:${BREW_VERSION:-dev}
     build: { <<: *build, target: payment-gateway }
     environment:
       <<: *service-env
@@ -175,7 +175,7 @@ services:
   # Without a port outside, so that there may be any number.
   outbox-publisher:
     <<: *service
-    image: brew/outbox-publisher:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/outbox-publisher:${BREW_VERSION:-dev}
     build: { <<: *build, target: outbox-publisher }
     environment:
       <<: *service-env
@@ -196,22 +196,22 @@ services:
 
   migrate-orders:
     <<: *migration
-    image: brew/order-service:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/order-service:${BREW_VERSION:-dev}
     environment: { BREW__DATABASE__URL: *orders-db }
 
   migrate-inventory:
     <<: *migration
-    image: brew/inventory-service:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/inventory-service:${BREW_VERSION:-dev}
     environment: { BREW__DATABASE__URL: *inventory-db }
 
   migrate-payments:
     <<: *migration
-    image: brew/payment-service:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/payment-service:${BREW_VERSION:-dev}
     environment: { BREW__DATABASE__URL: *payments-db }
 
   migrate-gateway:
     <<: *migration
-    image: brew/payment-gateway:${BREW_VERSION:-dev}
+    image: ${BREW_REGISTRY:-brew}/payment-gateway:${BREW_VERSION:-dev}
     environment: { BREW__DATABASE__URL: *gateway-db }
 
   topics:

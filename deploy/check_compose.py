@@ -48,7 +48,11 @@ def service(name: str, one: Yaml, everything: Yaml, variables: dict[str, str]) -
         yield "healthcheck is missing"
     if not is_job and "stop_grace_period" not in one:
         yield "stop_grace_period is missing"
-    if one["image"].startswith("brew/"):
+    if re.search(r"\bbrew}?/", one["image"]):
+        if not one["image"].startswith("${BREW_REGISTRY:-brew}/"):
+            yield "the image must start with ${BREW_REGISTRY:-brew}/"
+        if one.get("pull_policy") != "${BREW_PULL_POLICY:-never}" or variables.get("BREW_PULL_POLICY") != "${BREW_REGISTRY:+missing}":
+            yield "the image may be pulled only when BREW_REGISTRY is set"
         if one.get("read_only") is not True:
             yield "read_only must be true"
         builders = [other for other in everything.values() if other["image"] == one["image"] and "build" in other]

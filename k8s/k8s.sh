@@ -82,7 +82,7 @@ is_up() {
 
 up() {
     there
-    if [ "$BUILD" != no ]; then run env BREW_VERSION=dev docker compose build; fi
+    if [ "$BUILD" != no ]; then run env BREW_REGISTRY= BREW_VERSION=dev docker compose build; fi
     load_images
     # The image may be another one under the same name, which Kubernetes does not see: old Jobs are deleted, and what runs
     # already is restarted.

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Builds Brew's images with the release profile and pushes them: `make push REGISTRY=registry.example.com/brew`.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+IMAGES=(order-service inventory-service payment-service payment-gateway outbox-publisher brew)
+
+usage() {
+    printf '%s\n' "$1" "Usage: make push REGISTRY=HOST/PATH [VERSION=TAG], or deploy/push_images.sh HOST/PATH [TAG]" >&2
+    exit 2
+}
+
+registry=${1:-}
+registry=${registry%/}
+revision=$(git describe --always --dirty --exclude '*' 2>/dev/null) || revision=
+version=${2:-$revision}
+
+# Without a host, Docker would push to an account of that name on Docker Hub.
+registry_format='^(localhost|[a-zA-Z0-9.-]+(\.[a-zA-Z0-9-]+|:[0-9]+))(/[a-z0-9._-]+)*$'
+tag_format='^[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,127}$'
+[[ $registry =~ $registry_format ]] || usage "REGISTRY must be a host and a lower-case path, such as docker.io/yourname, without https://."
+[[ $version =~ $tag_format ]] || usage "VERSION must be an image tag, such as 1.2.0. In a git checkout, it defaults to the commit."
+
+# Build every image first, so that a failed build pushes nothing.
+for image in "${IMAGES[@]}"; do
+    docker build --target "$image" --tag "$registry/$image:$version" \
+        --build-arg PROFILE=release --build-arg "VERSION=$version" --build-arg "REVISION=${revision:-unknown}" .
+done
+for image in "${IMAGES[@]}"; do
+    docker push "$registry/$image:$version"
+done
+
+printf '\nTo run these images with Compose, set in .env:\n\nBREW_REGISTRY=%s\nBREW_VERSION=%s\n' "$registry" "$version"
