@@ -1,4 +1,4 @@
-# The whole stack: `docker compose up --build --wait`, then `docker compose run --rm brew demo`.
+# The whole stack: `docker compose up --build --wait`, then open the console at http://127.0.0.1:8088.
 #
 #   --profile obs                        Prometheus with the alerts, Grafana with the dashboard
 #   run --rm load                        orders at a steady rate, then a look whether all adds up
@@ -193,6 +193,29 @@ services:
       migrate-orders: { condition: service_completed_successfully }
       migrate-inventory: { condition: service_completed_successfully }
       migrate-payments: { condition: service_completed_successfully }
+
+  # Development mode needs no token, so the port must stay on loopback.
+  console:
+    <<: *service
+    image: ${BREW_REGISTRY:-brew}/brew:${BREW_VERSION:-dev}
+    command:
+      - console
+      - --listen=0.0.0.0:8088
+      - --development
+      - --metrics=http://order-service:9100
+      - --metrics=http://inventory-service:9100
+      - --metrics=http://payment-service:9100
+    environment: *cli-env
+    ports:
+      - "127.0.0.1:${BREW_CONSOLE_PORT:-8088}:8088"
+    healthcheck:
+      <<: *health
+      test: [CMD, brew, console, "--listen=0.0.0.0:8088", --healthcheck]
+    # The crash lab runs a publisher as a child process.
+    init: true
+    mem_limit: 160m
+    depends_on:
+      order-service: { condition: service_healthy }
 
   migrate-orders:
     <<: *migration

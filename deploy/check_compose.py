@@ -13,6 +13,12 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 LIMIT_MB = 2048
 # Common constructs that bash 3.2 or the BSD tools of macOS lack.
 NOT_ON_MACOS = re.compile(r"%\(.*\)T|\b(shuf|mapfile|readarray|nproc|tac)\b|(declare|local) -[Agn]|mktemp --|sed -i|date -d|wait -n")
+# The variables in the first release's .env. Any other variable needs a default in docker-compose.yml.
+RELEASED_VARIABLES = re.compile(
+    r"BREW_(VERSION|LOAD_RATE|LOAD_DURATION"
+    r"|(ORDER|INVENTORY|PAYMENT|GATEWAY|POSTGRES|KAFKA|JAEGER|OTLP|PROMETHEUS|GRAFANA)_PORT"
+    r"|(POSTGRES|(ORDER|INVENTORY|PAYMENT)_SERVICE|PAYMENT_GATEWAY|OUTBOX_PUBLISHER|GRAFANA)_PASSWORD)"
+)
 
 Yaml = dict[str, Any]
 
@@ -34,7 +40,7 @@ def service(name: str, one: Yaml, everything: Yaml, variables: dict[str, str]) -
     if "max-size" not in one.get("logging", {}).get("options", {}):
         yield "logging.options.max-size is missing, so the log can grow without limit"
     for port in one.get("ports", []):
-        found = re.fullmatch(r"127\.0\.0\.1:\$\{(\w+)\}:\d+", port)
+        found = re.fullmatch(r"127\.0\.0\.1:\$\{(\w+)(:-\d+)?\}:\d+", port)
         if not found or found.group(1) not in variables:
             yield f"port {port} must have the form 127.0.0.1:${{VARIABLE}}:number, with VARIABLE defined in .env"
     for other, how in dict(one.get("depends_on", {})).items():
@@ -88,6 +94,12 @@ def documented_ports() -> Iterator[str]:
             yield f"{path.relative_to(ROOT)}: a port that is set for one command does not persist; set it in .env"
 
 
+def defaults(services: Yaml) -> Iterator[str]:
+    for variable in sorted(set(re.findall(r"\$\{(\w+)\}", str(services)))):
+        if not RELEASED_VARIABLES.fullmatch(variable):
+            yield f"{variable} needs a default, because an older .env does not set it"
+
+
 def main() -> int:
     compose = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     variables = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / ".env").read_text(), re.MULTILINE))
@@ -97,6 +109,7 @@ def main() -> int:
     complaints += bind_mounts(services)
     complaints += proxies(services)
     complaints += documented_ports()
+    complaints += defaults(services)
     if "version" in compose:
         complaints.append("the top-level `version` key is obsolete")
     for variable in sorted(set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))):

@@ -12,7 +12,7 @@ LOAD_S=$((OUTAGE_S + 80))
 SERVICES=(order-service inventory-service payment-service payment-gateway outbox-publisher)
 # A project of its own, beside one that may run.
 export COMPOSE_PROJECT_NAME=brew-test
-for port in ORDER INVENTORY PAYMENT GATEWAY POSTGRES KAFKA JAEGER OTLP; do
+for port in CONSOLE ORDER INVENTORY PAYMENT GATEWAY POSTGRES KAFKA JAEGER OTLP; do
     # Any that is free.
     export "BREW_${port}_PORT=0"
 done
@@ -22,7 +22,7 @@ began=$SECONDS
 say() { printf '%s  %4d s  %s\n' "$(date +%T)" $((SECONDS - began)) "$*"; }
 die() {
     say "FAIL: $*"
-    dc logs --no-color --tail 60 "${SERVICES[@]}" >&2 || true
+    dc logs --no-color --tail 60 "${SERVICES[@]}" console >&2 || true
     exit 1
 }
 dc() { docker compose --progress quiet "$@"; }
@@ -35,6 +35,28 @@ end() {
     rm -rf "$WORK"
 }
 trap end EXIT
+
+# Usage: expect_status STATUS PATH [CURL ARGUMENTS]. Calls the console and saves the response body in $WORK/body.
+expect_status() {
+    local expected=$1 path=$2 status
+    status=$(curl --silent --show-error --noproxy '*' --max-time 120 --output "$WORK/body" --write-out '%{http_code}' \
+        "${@:3}" "http://$(dc port console 8088)$path") || die "the console did not respond to $path"
+    [ "$status" = "$expected" ] || { cat "$WORK/body"; die "$path returned $status instead of $expected"; }
+}
+
+check_console() {
+    local step count
+    expect_status 200 /api/v1/outboxes
+    expect_status 201 /api/v1/orders --header 'Content-Type: application/json' --header 'Idempotency-Key: stack-test-console-order' \
+        --data '{"customer":"me","lines":[{"sku":"latte","quantity":1}]}'
+    for step in place crash publish consume; do
+        expect_status 303 "/lab/$step" --data ''
+    done
+    expect_status 200 /lab
+    for count in 'id="records">25<' 'id="effects">20<'; do
+        grep --quiet "$count" "$WORK/body" || { cat "$WORK/body"; die "the crash lab does not show $count"; }
+    done
+}
 
 # A broker that takes its time: who needs it waits, and nothing gives up.
 cat >"$WORK/slow.yaml" <<'END'
@@ -60,11 +82,13 @@ dc up --no-build --wait --scale outbox-publisher=3
 say "scaled to three publishers"
 brew demo >"$WORK/demo" || { cat "$WORK/demo"; die "brew demo failed"; }
 tail -n 1 "$WORK/demo"
+check_console
+say "the console placed an order, and its crash lab shows 25 records and 20 effects"
 
 say "placing $RATE orders per second"
 brew load --rate "$RATE" --duration "${LOAD_S}s" --no-verify --json >"$WORK/load" 2>"$WORK/errors" &
 LOADING=$!
-# The demo has placed six.
+# The demo and the console have placed seven orders, so order-20 comes from the load.
 until brew order get order-20 >/dev/null 2>&1; do
     kill -0 "$LOADING" 2>/dev/null || { cat "$WORK/errors"; die "brew load exited early"; }
 done
