@@ -1,7 +1,8 @@
--- A database and a role for each service, and a role for the publisher. Run once, by psql, as the server's superuser, on
--- an empty data folder; tables are the services' own migrations.
+-- Creates a database and a role for each service, and a role for the publisher. Each service owns its tables, which suits
+-- development. production/roles.sql creates least-privilege roles instead.
 --
--- Passwords come from the environment. Without one the server does not start.
+-- Run it once with psql, as a superuser or as an administrator with CREATEROLE and CREATEDB. Passwords come from the
+-- environment, and all are required.
 \getenv order_service ORDER_SERVICE_PASSWORD
 \getenv inventory_service INVENTORY_SERVICE_PASSWORD
 \getenv payment_service PAYMENT_SERVICE_PASSWORD
@@ -14,18 +15,21 @@ create role payment_service login password :'payment_service';
 create role payment_gateway login password :'payment_gateway';
 create role outbox_publisher login password :'outbox_publisher';
 
+-- An administrator who is not a superuser must be a member of a role to create a database for it.
+select 'grant order_service, inventory_service, payment_service, payment_gateway to current_user'
+ where not current_setting('is_superuser')::boolean \gexec
+
 create database order_service owner order_service;
 create database inventory_service owner inventory_service;
 create database payment_service owner payment_service;
 create database payment_gateway owner payment_gateway;
 
--- By default anybody may connect to any database. Of the services, each keeps to its own.
-revoke all on database order_service, inventory_service, payment_service, payment_gateway, postgres, template1
-    from public;
+-- By default, every role can connect to every database. On a hosted server, the provider manages postgres and template1.
+revoke all on database order_service, inventory_service, payment_service, payment_gateway from public;
+select 'revoke all on database postgres, template1 from public' where current_setting('is_superuser')::boolean \gexec
 
--- The publisher makes and drops the outboxes' daily partitions, which only the owner of the table may do: there is no
--- right for that alone. What it makes belongs to the service, as if the service had made it; a partition of another
--- owner would stop the service's next migration.
+-- Only a table's owner can create and drop its partitions. The publisher acts as the service's role, because a partition
+-- with another owner would make the service's next migration fail.
 grant order_service, inventory_service, payment_service to outbox_publisher;
 alter role outbox_publisher in database order_service set role to order_service;
 alter role outbox_publisher in database inventory_service set role to inventory_service;
