@@ -1,0 +1,155 @@
+-- Gives the outbox tables to the role in `brew.outbox_role`, and DML rights to the role in `brew.service_role`.
+-- The role that runs the migrations runs this after them. docs/security.md lists the resulting privileges.
+--
+-- Only a change of owner blocks readers and writers, so a repeated run blocks neither. If a table stays locked, the
+-- block fails with lock_not_available, changes nothing and can be retried.
+do $$
+declare
+    service regrole := quote_ident(current_setting('brew.service_role'))::regrole;
+    outbox_role regrole := quote_ident(current_setting('brew.outbox_role'))::regrole;
+    migrator regrole := quote_ident(current_user)::regrole;
+    home regnamespace := (select relnamespace from pg_class where oid = 'outbox'::regclass);
+    owns_database boolean := (select pg_has_role(datdba, 'usage') from pg_database where datname = current_database());
+    outbox_names constant text := '^outbox($|_(?!migrations$))';
+    writers oid[];
+    item record;
+begin
+    -- Every migrator takes this lock. Concurrent GRANTs on one object would fail.
+    perform pg_advisory_xact_lock(4711001);
+    -- This is well below the default deadlock_timeout, so that this transaction gives way to a service's.
+    set local lock_timeout = '250ms';
+
+    if pg_has_role(service, migrator, 'member') or pg_has_role(service, outbox_role, 'member')
+       or pg_has_role(outbox_role, migrator, 'member') or pg_has_role(outbox_role, service, 'member') then
+        raise exception 'the service role % and the outbox role % must be separate from each other and from the owner %',
+            service, outbox_role, migrator;
+    end if;
+    if not pg_has_role(outbox_role, 'usage') then
+        raise exception '% must be a member of %', migrator, outbox_role;
+    end if;
+    if exists (select from pg_class where relnamespace = home and relowner = service) then
+        raise exception '% still owns tables; run deploy/postgres/production/upgrade.sql', service;
+    end if;
+
+    -- 1. Transfer the outbox. Postgres lets only a table's owner attach and drop partitions.
+    execute format('grant usage on schema %s to %s', home, service);
+    execute format('grant usage, create on schema %s to %s', home, outbox_role);
+    for item in
+        select oid::regclass as name, relowner::regrole as owner
+          from pg_class
+         where relnamespace = home and relname ~ outbox_names and relkind in ('r', 'p') and relowner <> outbox_role
+         -- A publisher locks the shards first, then the parent table, then its partitions.
+         order by relname <> 'outbox_shard', relname
+    loop
+        if not pg_has_role(item.owner, 'usage') then
+            raise exception '% belongs to %; as that role, run ALTER TABLE % OWNER TO %',
+                item.name, item.owner, item.name, outbox_role;
+        end if;
+        execute format('alter table %s owner to %s', item.name, outbox_role);
+    end loop;
+    -- A SECURITY DEFINER function must not read the outbox role's tables with the rights of the database's owner.
+    for item in
+        select oid::regprocedure as name
+          from pg_proc
+         where pronamespace = home and proname ~ outbox_names and prosecdef and proowner <> outbox_role
+    loop
+        execute format('alter function %s owner to %s', item.name, outbox_role);
+    end loop;
+
+    -- 2. Close the outbox to PUBLIC and to roles that receive default privileges. Default privileges never name a
+    -- column, so the grant of `select (id)` in docs/writers.md identifies a writer that an operator has named.
+    writers := array(
+        select acl.grantee
+          from pg_attribute, aclexplode(attacl) acl
+         where attrelid = 'outbox'::regclass and attname = 'id' and acl.privilege_type = 'SELECT' and acl.grantee <> 0
+           and has_any_column_privilege(acl.grantee, attrelid, 'insert'));
+    for item in
+        select distinct c.oid::regclass as name, coalesce(nullif(acl.grantee, 0)::regrole::text, 'public') as grantee
+          from pg_class c, aclexplode(c.relacl) acl
+         where c.relnamespace = home and c.relname ~ outbox_names and c.relowner = outbox_role
+           and acl.grantee <> outbox_role
+           and (acl.grantee = 0 or acl.grantee in (
+                   select (aclexplode(defaclacl)).grantee
+                     from pg_default_acl
+                    where defaclnamespace in (0, home) and defaclobjtype in ('r', 'S')))
+    loop
+        execute format('revoke all on %s from %s cascade', item.name, item.grantee);
+    end loop;
+    for item in
+        select writer::regrole from unnest(writers) writer where not has_any_column_privilege(writer, 'outbox', 'insert')
+            or not has_sequence_privilege(writer, 'outbox_id_seq', 'usage')
+    loop
+        execute format('grant insert, select (id) on outbox to %s', item.writer);
+        execute format('grant usage on sequence outbox_id_seq to %s', item.writer);
+    end loop;
+    -- The outbox role's own default privileges would expose every future partition.
+    for item in
+        select distinct case when defaclnamespace <> 0 then format('in schema %s', home) end as scope,
+               coalesce(nullif(acl.grantee, 0)::regrole::text, 'public') as grantee
+          from pg_default_acl, aclexplode(defaclacl) acl
+         where defaclrole = outbox_role and defaclnamespace in (0, home) and defaclobjtype = 'r'
+           and acl.grantee <> outbox_role
+    loop
+        execute format('alter default privileges for role %s %s revoke all on tables from %s',
+                       outbox_role, item.scope, item.grantee);
+    end loop;
+
+    -- 3. Grant what is missing. Partitions need no grants, because the service reaches them through the parent table.
+    for item in
+        with wanted as (
+            select oid, relacl, service as grantee, case
+                       when relname in ('seaql_migrations', 'outbox_migrations') then '{SELECT}'
+                       when relname in ('outbox', 'dead_letter_decisions') then '{SELECT, INSERT}'
+                       -- The pipeline probe checks whether rows are waiting for a publisher.
+                       when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked') then '{SELECT}'
+                       when relname ~ outbox_names and relname <> 'outbox_id_seq' then '{}'
+                       -- The restore check calls setval, which needs UPDATE.
+                       when relkind = 'S' then '{USAGE, SELECT, UPDATE}'
+                       else '{SELECT, INSERT, UPDATE, DELETE}'
+                   end::text[] as privileges
+              from pg_class
+             where relnamespace = home and relkind in ('r', 'p', 'S') and pg_has_role(relowner, 'usage')
+             union all
+            select oid, relacl, outbox_role, '{SELECT}'
+              from pg_class
+             where relnamespace = home and relname in ('seaql_migrations', 'outbox_migrations'))
+        select oid::regclass as name, grantee, array_to_string(privileges, ', ') as privileges
+          from wanted
+         where not privileges <@ array(select privilege_type from aclexplode(relacl) acl where acl.grantee = wanted.grantee)
+    loop
+        execute format('grant %s on %s to %s', item.privileges, item.name, item.grantee);
+    end loop;
+
+    if not owns_database then
+        return;
+    end if;
+
+    -- 4. Create the publication for CDC, as src/stream/setup.rs would. The outbox role cannot, because it lacks CREATE
+    -- on the database. A publication without a slot retains no WAL.
+    if not exists (select from pg_publication where pubname = 'brew_outbox') then
+        create publication brew_outbox for table outbox with (publish = 'insert', publish_via_partition_root = true);
+    end if;
+    if exists (select from pg_publication
+                where pubname = 'brew_outbox' and pubowner <> outbox_role and pg_has_role(pubowner, 'usage')) then
+        -- The new owner needs CREATE during the transfer only.
+        execute format('grant create on database %I to %s', current_database(), outbox_role);
+        execute format('alter publication brew_outbox owner to %s', outbox_role);
+        execute format('revoke create on database %I from %s', current_database(), outbox_role);
+    end if;
+
+    -- 5. Close the service's own database to PUBLIC. Roles with a grant on one of its tables can still connect.
+    -- A database with another name than the service role may be shared with other applications, so it stays open.
+    execute format('grant connect on database %I to %s, %s', current_database(), service, outbox_role);
+    if current_database() = current_setting('brew.service_role')
+       and has_database_privilege('public', current_database(), 'connect') then
+        for item in
+            select acl.grantee::regrole from pg_class, aclexplode(relacl) acl where relnamespace = home and acl.grantee <> 0
+             union
+            select unnest(writers)::regrole
+        loop
+            execute format('grant connect on database %I to %s', current_database(), item.grantee);
+        end loop;
+        execute format('revoke all on database %I from public', current_database());
+    end if;
+end
+$$;

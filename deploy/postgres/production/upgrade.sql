@@ -1,0 +1,57 @@
+-- Moves one database from a service that owns its tables to the least-privilege roles, in one transaction.
+-- Create the roles and stop the publishers first. Then run this with psql -f, as the administrator, in each service's
+-- database. The service can keep running, and the script can be run again.
+\set ON_ERROR_STOP on
+
+select current_database() as service,
+       current_database() || '_owner' as owner,
+       current_database() || '_outbox' as outbox \gset
+
+begin;
+set local brew.service_role = :'service';
+set local brew.outbox_role = :'outbox';
+
+-- REASSIGN OWNED needs the privileges of both roles.
+select format('grant %I to current_user', name)
+  from unnest(array[:'service', :'owner']) name
+ where not pg_has_role(name, 'usage') \gexec
+
+-- REASSIGN OWNED would also transfer any other database that the role owns.
+do $$
+begin
+    if exists (select from pg_database where datdba = to_regrole(current_database()) and datname <> current_database()) then
+        raise exception '% owns another database; give that database a different owner first', current_database();
+    end if;
+end
+$$;
+
+-- Every migrator takes this lock.
+select from pg_advisory_xact_lock(4711001) \gset
+alter database :"service" owner to :"owner";
+
+-- The transfer locks every table. An attempt that has to wait releases its locks, so that the service can continue.
+do $$
+declare
+    deadline timestamptz := clock_timestamp() + interval '1 minute';
+begin
+    set local lock_timeout = '100ms';
+    loop
+        begin
+            execute format('reassign owned by %I to %I', current_database(), current_database() || '_owner');
+            return;
+        exception when lock_not_available or deadlock_detected then
+            if clock_timestamp() > deadline then
+                raise;
+            end if;
+        end;
+        perform pg_sleep(0.2);
+    end loop;
+end
+$$;
+
+revoke :"service" from outbox_publisher;
+alter role outbox_publisher in database :"service" set role to :"outbox";
+
+set local role :"owner";
+\ir ../../../crates/outbox/sql/grant_roles.sql
+commit;
