@@ -155,6 +155,8 @@ def deployments(objects):
             pause = container.get("lifecycle", {}).get("preStop", {}).get("sleep", {}).get("seconds", 0)
             if pod.get("terminationGracePeriodSeconds", 30) <= pause + DRAIN_S:
                 yield f"{name}: no time to drain"
+            if not pause and any(port["name"] != "admin" for port in container["ports"]):
+                yield f"{name}: has no preStop sleep, so it stops listening while it still receives calls"
         if spec["strategy"].get("rollingUpdate", {}).get("maxUnavailable") != 0:
             yield f"{name}: a rollout takes pods away"
         spread = [rule["whenUnsatisfiable"] for rule in pod.get("topologySpreadConstraints", [])]
@@ -235,6 +237,7 @@ FAULTS = [
     ("Deployment order-service", ("spec", "template", "spec", "containers", 0, "livenessProbe", "httpGet", "path"), "/readyz"),
     ("Deployment order-service", ("spec", "template", "spec", "containers", 0, "resources", "limits"), None),
     ("Deployment order-service", ("spec", "template", "spec", "initContainers", 0, "securityContext"), None),
+    ("Deployment order-service", ("spec", "template", "spec", "containers", 0, "lifecycle"), None),
     ("Service order-service", ("spec", "ports", 0, "targetPort"), "gprc"),
     ("Service order-service", ("spec", "selector", "app.kubernetes.io/name"), "orders"),
     ("PodDisruptionBudget order-service", ("spec", "unhealthyPodEvictionPolicy"), None),

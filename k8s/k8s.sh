@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Brew on whichever cluster kubectl points to: `k8s/k8s.sh help`, or make k8s-up, k8s-demo, k8s-scale, k8s-down.
+# Brew on whichever cluster kubectl points to: `k8s/k8s.sh help`, or make k8s-up, k8s-demo, k8s-scale, k8s-roll, k8s-down.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -26,6 +26,8 @@ Run Brew in the namespace `brew` of the current kubectl context.
   k8s/k8s.sh scale [REPLICAS]  Under load, scale the publishers from 1 to REPLICAS (default 4), restart every service,
                                force-delete pods, and scale back to 1. Then run `brew verify`.
                                Exit code 0 means that no event was lost or applied twice.
+  k8s/k8s.sh roll              Under load, restart every service with a rolling update. Then run `brew verify`.
+                               Exit code 0 also means that no client call failed or needed a retry.
   k8s/k8s.sh down              Delete the namespace and all its data.
 
 Create a test cluster with `kind create cluster`, and remove it with `kind delete cluster`. The cluster pulls the
@@ -45,8 +47,8 @@ Environment variables:
   K8S_LOAD_IMAGE  The command that loads an image into the cluster [default: kind load docker-image]
   K8S_BUILD       Set to `no` to use the existing brew/*:dev images [default: yes]
   K8S_TIMEOUT     Timeout of each wait, in seconds [default: 600]
-  K8S_RATE        Orders per second during `scale` [default: 50]
-  K8S_DURATION    Minimum duration of the load during `scale`, in seconds [default: 120]
+  K8S_RATE        Orders per second during `scale` and `roll` [default: 50]
+  K8S_DURATION    Minimum duration of the load during `scale` and `roll`, in seconds [default: 120]
   K8S_KILLS       Pods to kill per service during `scale` [default: 20]
 
 To deploy and scale manually, once the images are in the cluster:
@@ -191,24 +193,64 @@ scale() {
 
     say "starting with one publisher and $RATE orders per second"
     publishers 1
-    # With its children in a process group of its own, so that they can be ended together.
-    set -m
-    load &
-    LOADING=$!
-    set +m
+    start_load
     publishers "$replicas"
     restarts
     kills
     say "share of each publisher (replicas divide the work only under a backlog)"
     brew outbox status
     publishers 1
-    touch "$WORK/enough"
-    wait "$LOADING" || true
+    finish_load
     say "orders accepted: $(sum accepted)"
     await_all >/dev/null
     local verdict=0
     verify || verdict=$?
     table "$replicas" "$verdict" $((SECONDS - BEGAN))
+}
+
+roll() {
+    is_up
+    await_all >/dev/null
+    WORK=$(mktemp -d)
+    trap clean_up EXIT
+
+    say "placing $RATE orders per second"
+    start_load
+    local service failures
+    for service in "${SERVICES[@]}"; do
+        replace_pods "$service"
+        # Later runs of `brew load` open new connections, so they could miss the shutdown of a pod.
+        if [ "$service" = order-service ] && [ -e "$WORK/load.1" ]; then
+            cat "$WORK/load.0.errors" >&2
+            die "FAIL: the load ended before order-service had restarted; unless it reported an error, raise K8S_DURATION"
+        fi
+    done
+    finish_load
+
+    say "orders: $(sum accepted) accepted, $(sum turned_away) retries, $(sum rejected) rejected, $(sum failed) failed"
+    # `brew load` retries a failed call and still exits with 0, so each retry counts as a failure here.
+    failures=$(($(sum turned_away) + $(sum rejected) + $(sum failed)))
+    if [ "$failures" -gt 0 ] || [ -e "$WORK/load-failed" ] || [ "$(sum accepted)" -eq 0 ]; then
+        cat "$WORK"/load.* >&2
+        die "FAIL: a client call failed during the rolling restart"
+    fi
+    verify || die "FAIL: brew verify did not pass"
+    echo "PASS: every service restarted, and no client call failed"
+}
+
+# Restarts a service and waits until its old pods have exited. `rollout status` returns while they still serve calls.
+replace_pods() {
+    local pod old deadline=$((SECONDS + TIMEOUT))
+    old=$(k get pods --selector "app.kubernetes.io/name=$1" --output name)
+    k rollout restart "deployment/$1" >/dev/null
+    await_rollout "deployment/$1" >/dev/null
+    for pod in $old; do
+        while [ -n "$(k get "$pod" --ignore-not-found --output name || echo unknown)" ]; do
+            [ $SECONDS -lt $deadline ] || stuck "$pod has not exited"
+            sleep 1
+        done
+    done
+    say "rolling restart: $1"
 }
 
 publishers() {
@@ -217,11 +259,25 @@ publishers() {
     say "publishers: $1"
 }
 
+start_load() {
+    # The load gets its own process group, so that clean_up can end it together with its children.
+    set -m
+    load &
+    LOADING=$!
+    set +m
+}
+
+finish_load() {
+    touch "$WORK/enough"
+    wait "$LOADING" || true
+}
+
 # Orders for as long as was asked, then until `enough`.
 load() {
     local number=0 seconds=$DURATION
     while :; do
-        brew load --rate "$RATE" --duration "${seconds}s" --no-verify --json >"$WORK/load.$number" 2>"$WORK/load.$number.errors" || true
+        brew load --rate "$RATE" --duration "${seconds}s" --no-verify --json >"$WORK/load.$number" 2>"$WORK/load.$number.errors" ||
+            touch "$WORK/load-failed"
         [ ! -e "$WORK/enough" ] || return 0
         sleep 1
         number=$((number + 1)) seconds=10
@@ -320,7 +376,7 @@ END
 
 clean_up() {
     if [ -n "${LOADING:-}" ]; then kill -- "-$LOADING" 2>/dev/null || true; fi
-    k scale deployment/outbox-publisher --replicas "$BEFORE" >/dev/null
+    if [ -n "${BEFORE:-}" ]; then k scale deployment/outbox-publisher --replicas "$BEFORE" >/dev/null; fi
     rm -rf "$WORK"
 }
 
@@ -330,7 +386,7 @@ down() {
 }
 
 case ${1:-help} in
-    up | demo | down) "$1" ;;
+    up | demo | roll | down) "$1" ;;
     scale) scale "${2:-}" ;;
     help | -h | --help) usage ;;
     *) usage >&2; exit 2 ;;
