@@ -7,3 +7,13 @@ resources:
   # The same alerts as without the operator, and the same dashboard.
   - ../../../deploy/prometheus
   - ../../../deploy/grafana
+patches:
+  # YOURS: the Helm release name of kube-prometheus-stack. By default it ignores monitors and rules without this label.
+  - target:
+      kind: PodMonitor|PrometheusRule
+    patch: |
+      kind: any
+      metadata:
+        name: any
+        labels:
+          release: kube-prometheus-stack
