@@ -65,6 +65,7 @@ metadata:
   name: brew
 spec:
   kafka:
+    # Each Strimzi release supports only a few Kafka versions. Strimzi 1.2 added this one.
     version: 4.3.1
     metadataVersion: 4.3-IV0
     listeners:
@@ -79,9 +80,9 @@ spec:
                 - key: app.kubernetes.io/name
                   operator: In
                   values: [order-service, inventory-service, payment-service, outbox-publisher, brew-tools]
-    # Copies of a partition in different zones.
-    rack:
-      topologyKey: topology.kubernetes.io/zone
+    # YOURS: enable this to spread each partition's replicas over zones. Brokers then run only on nodes that have the label.
+    # rack:
+    #   topologyKey: topology.kubernetes.io/zone
     config:
       auto.create.topics.enable: "false"
       default.replication.factor: 3

@@ -1,4 +1,4 @@
-# Kafka by the operator Strimzi (1.0 or later, whose API is v1): three nodes, three copies of each partition, two of which must
+# Kafka by the operator Strimzi (1.2 or later, whose API is v1): three nodes, three copies of each partition, two of which must
 # have a record before it counts. The topics are resources, so the topics Job goes.
 #
 # Brew's clients give no name unless they are told to (`kafka.client`). So the listener is plain, there are no KafkaUsers with
