@@ -20,11 +20,20 @@ spec:
       max_connections: "300"
       # A slot that nobody reads must not fill the disk: it is lost then, and the publisher makes it anew.
       max_slot_wal_keep_size: 10GB
+      # Slot synchronization needs both.
+      hot_standby_feedback: "on"
+      sync_replication_slots: "on"
     synchronous:
       # A commit is on one standby, too, before it is told: an event that Kafka has must not vanish with the primary.
       method: any
       number: 1
       dataDurability: required
+  replicationSlots:
+    highAvailability:
+      enabled: true
+      # Copies the CDC slots to the standbys. The operator also lists every standby in synchronized_standby_slots, so CDC
+      # never publishes a commit that a standby lacks. The operator rejects that setting under `parameters`.
+      synchronizeLogicalDecoding: true
   # The operator's pods are `restricted` as they come.
   managed:
     roles:
