@@ -23,6 +23,14 @@ spec:
       # Slot synchronization needs both.
       hot_standby_feedback: "on"
       sync_replication_slots: "on"
+    # Each role can connect only to its own databases, and only over TLS. The operator's own rules come before these.
+    # YOURS: add any other client before the last line.
+    pg_hba:
+      - hostssl order_service order_service,order_service_owner,outbox_publisher,brew_tools all scram-sha-256
+      - hostssl inventory_service inventory_service,inventory_service_owner,outbox_publisher,brew_tools all scram-sha-256
+      - hostssl payment_service payment_service,payment_service_owner,outbox_publisher,brew_tools all scram-sha-256
+      - hostssl postgres brew_tools all scram-sha-256
+      - host all all all reject
     synchronous:
       # A commit is on one standby, too, before it is told: an event that Kafka has must not vanish with the primary.
       method: any
@@ -36,15 +44,34 @@ spec:
       synchronizeLogicalDecoding: true
   # The operator's pods are `restricted` as they come.
   managed:
+    # The same roles as in deploy/postgres/production/roles.sql. A role must be listed before its members.
     roles:
+      - name: order_service_outbox
+      - name: order_service_owner
+        login: true
+        passwordSecret:
+          name: order-service-owner
+        inRoles: [order_service_outbox]
       - name: order_service
         login: true
         passwordSecret:
           name: order-service-database
+      - name: inventory_service_outbox
+      - name: inventory_service_owner
+        login: true
+        passwordSecret:
+          name: inventory-service-owner
+        inRoles: [inventory_service_outbox]
       - name: inventory_service
         login: true
         passwordSecret:
           name: inventory-service-database
+      - name: payment_service_outbox
+      - name: payment_service_owner
+        login: true
+        passwordSecret:
+          name: payment-service-owner
+        inRoles: [payment_service_outbox]
       - name: payment_service
         login: true
         passwordSecret:
@@ -53,15 +80,15 @@ spec:
         login: true
         passwordSecret:
           name: outbox-publisher-databases
-        # It makes and drops the outboxes' partitions, which only their owner may do.
-        inRoles: [order_service, inventory_service, payment_service]
+        # These roles own only the outbox tables. Partition maintenance needs ownership.
+        inRoles: [order_service_outbox, inventory_service_outbox, payment_service_outbox]
         # For CDC. Given by hand, the operator takes it back.
         replication: true
       - name: brew_tools
         login: true
         passwordSecret:
           name: brew-tools-database
-        inRoles: [order_service, inventory_service, payment_service]
+        inRoles: [order_service, inventory_service, payment_service, order_service_outbox, inventory_service_outbox, payment_service_outbox]
   storage:
     size: 50Gi
   walStorage:

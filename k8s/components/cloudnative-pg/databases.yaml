@@ -7,7 +7,7 @@ spec:
   cluster:
     name: brew-postgres
   name: order_service
-  owner: order_service
+  owner: order_service_owner
   databaseReclaimPolicy: retain
 ---
 apiVersion: postgresql.cnpg.io/v1
@@ -18,7 +18,7 @@ spec:
   cluster:
     name: brew-postgres
   name: inventory_service
-  owner: inventory_service
+  owner: inventory_service_owner
   databaseReclaimPolicy: retain
 ---
 apiVersion: postgresql.cnpg.io/v1
@@ -29,5 +29,5 @@ spec:
   cluster:
     name: brew-postgres
   name: payment_service
-  owner: payment_service
+  owner: payment_service_owner
   databaseReclaimPolicy: retain

@@ -1,7 +1,7 @@
 # A pod to run `brew` in, which docs/runbook.md wants: what is parked, dead letters, pauses. It reaches the databases and Kafka, so
 # whoever may `exec` into it may do everything; scale it to zero while nobody needs it.
 #
-# It wants the Secret brew-tools-database, with the `uri` of a role that is a member of all services'.
+# It needs the Secret brew-tools-database, with the `uri` of a role that is a member of every service role and outbox role.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
