@@ -214,6 +214,10 @@ spec:
           image: brew/brew:dev
           imagePullPolicy: IfNotPresent
           args: [topics, --wait=5min]
+          # Passes on the Kafka client settings.
+          envFrom:
+            - configMapRef:
+                name: brew-config
           env:
             - name: KAFKA_BROKERS
               valueFrom:

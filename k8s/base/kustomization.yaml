@@ -21,7 +21,7 @@ labels:
       app.kubernetes.io/managed-by: kustomize
     includeTemplates: true
 configMapGenerator:
-  # For the four services. Of BREW__* only what each of them knows: one that does not know a setting does not start.
+  # For the four services, the topics Job and the tools pod. A service does not start with a BREW__ setting that it lacks.
   - name: brew-config
     literals:
       - BREW__KAFKA__BROKERS=brew-kafka:9092

@@ -69,10 +69,12 @@ spec:
     version: 4.3.1
     metadataVersion: 4.3-IV0
     listeners:
-      - name: plain
+      - name: tls
         port: 9092
         type: internal
-        tls: false
+        tls: true
+        authentication:
+          type: scram-sha-512
         # Without these the operator's own policy lets everybody in.
         networkPolicyPeers:
           - podSelector:
@@ -80,6 +82,9 @@ spec:
                 - key: app.kubernetes.io/name
                   operator: In
                   values: [order-service, inventory-service, payment-service, outbox-publisher, brew-tools]
+    # Denies everything that the ACLs in users.yaml do not allow.
+    authorization:
+      type: simple
     # YOURS: enable this to spread each partition's replicas over zones. Brokers then run only on nodes that have the label.
     # rack:
     #   topologyKey: topology.kubernetes.io/zone
@@ -98,6 +103,13 @@ spec:
           memory: 384Mi
         limits:
           memory: 384Mi
+    userOperator:
+      resources:
+        requests:
+          cpu: 50m
+          memory: 384Mi
+        limits:
+          memory: 384Mi
     template:
       pod:
         metadata:
@@ -109,6 +121,11 @@ spec:
           seccompProfile:
             type: RuntimeDefault
       topicOperatorContainer:
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop: [ALL]
+      userOperatorContainer:
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

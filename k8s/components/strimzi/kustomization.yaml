@@ -1,13 +1,11 @@
-# Kafka by the operator Strimzi (1.2 or later, whose API is v1): three nodes, three copies of each partition, two of which must
-# have a record before it counts. The topics are resources, so the topics Job goes.
-#
-# Brew's clients give no name unless they are told to (`kafka.client`). So the listener is plain, there are no KafkaUsers with
-# rights of their own, and network policies say who reaches it. Where that is not enough, add a listener with TLS and a login.
+# Kafka from the Strimzi operator (1.2 or later): three nodes, replication factor 3 and min.insync.replicas 2.
+# The only listener requires SCRAM over TLS, so the overlay also needs the kafka-login component.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
   - kafka.yaml
   - topics.yaml
+  - users.yaml
   - network-policies.yaml
 configMapGenerator:
   - name: brew-config
@@ -15,6 +13,7 @@ configMapGenerator:
     literals:
       - BREW__KAFKA__BROKERS=brew-kafka-bootstrap:9092
 patches:
+  # The Topic Operator creates the topics, so the topics Job and its Kafka user are removed.
   - target:
       kind: Job|ServiceAccount
       labelSelector: app.kubernetes.io/name=topics
@@ -24,3 +23,9 @@ patches:
       kind: any
       metadata:
         name: any
+  - patch: |
+      $patch: delete
+      apiVersion: kafka.strimzi.io/v1
+      kind: KafkaUser
+      metadata:
+        name: brew-topics

@@ -45,6 +45,10 @@ spec:
           image: brew/brew:dev
           imagePullPolicy: IfNotPresent
           args: [wait]
+          # Passes on the Kafka client settings.
+          envFrom:
+            - configMapRef:
+                name: brew-config
           env:
             # A role that may read and change the tables of all services: `brew outbox`, `brew dlq`.
             - name: DATABASE_URL

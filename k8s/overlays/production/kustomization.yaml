@@ -14,6 +14,7 @@ components:
   - ../../components/tools
   - ../../components/cloudnative-pg
   - ../../components/strimzi
+  - ../../components/kafka-login
   - ../../components/keda
   - ../../components/prometheus-operator
 labels:

@@ -4,7 +4,7 @@
 # | --- | --- | --- |
 # | the ingress | order-service | 50051 |
 # | payment-service | the provider, outside | 443 |
-# | order-service, inventory-service, payment-service, outbox-publisher | the collector | 4317 |
+# | order-service, inventory-service, payment-service, outbox-publisher, brew-tools | the collector | 4317 |
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -50,7 +50,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/name
         operator: In
-        values: [order-service, inventory-service, payment-service, outbox-publisher]
+        values: [order-service, inventory-service, payment-service, outbox-publisher, brew-tools]
   policyTypes: [Egress]
   egress:
     - to:
