@@ -1,9 +1,7 @@
-# Brew in a cluster that has the operators CloudNativePG, Strimzi and KEDA, and the Prometheus operator. A pattern to copy: what
-# is yours to say is marked with YOURS, here and in the components. Leave a component out to bring its part yourself; a Postgres or
-# a Kafka outside of the namespace wants a network policy that lets the pods there.
+# A template for a cluster that runs CloudNativePG, Strimzi, KEDA and the Prometheus operator. Copy it, and replace every value
+# marked YOURS, here and in the components. It contains no Secrets; docs/kubernetes.md lists the ones to create.
 #
-# It wants the Secrets that components/cloudnative-pg names. Keep them where secrets are kept, and let External Secrets or Sealed
-# Secrets bring them; none is in here.
+# To use your own Postgres or Kafka, leave out its component and add a network policy that allows egress to it.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: brew
@@ -15,6 +13,7 @@ components:
   - ../../components/cloudnative-pg
   - ../../components/strimzi
   - ../../components/kafka-login
+  - ../../components/grpc-security
   - ../../components/keda
   - ../../components/prometheus-operator
 labels:

@@ -4,6 +4,7 @@
 # | --- | --- | --- |
 # | the ingress | order-service | 50051 |
 # | payment-service | the provider, outside | 443 |
+# | order-service, inventory-service, payment-service | the JWKS URL | 443 |
 # | order-service, inventory-service, payment-service, outbox-publisher, brew-tools | the collector | 4317 |
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -38,6 +39,26 @@ spec:
         - ipBlock:
             cidr: 0.0.0.0/0
             except: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 169.254.0.0/16]
+      ports:
+        - port: 443
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: to-jwks
+spec:
+  podSelector:
+    matchExpressions:
+      - key: app.kubernetes.io/name
+        operator: In
+        values: [order-service, inventory-service, payment-service]
+  policyTypes: [Egress]
+  egress:
+    - to:
+        # YOURS: the identity provider's addresses, or a selector if it runs in the cluster. This allows any public address.
+        - ipBlock:
+            cidr: 0.0.0.0/0
+            except: [10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16, 169.254.0.0/16]
       ports:
         - port: 443
 ---
