@@ -4,22 +4,30 @@
     make manifests
 
 Needs kubectl (KUBECTL names another one, in one word or several) and the packages of k8s/check.txt. Custom resources
-have no schema here: their API version is held to the list below, the rest is not looked at.
+have no schema here: their API version is held to the list below, and production_rules.py checks their settings.
 """
 
 import copy
-import os
-import pathlib
 import re
-import shlex
-import subprocess
 import sys
+from collections.abc import Iterator
 
 import kubernetes_validate
+import production_rules
 import yaml
+from manifests import (
+    ROOT,
+    Fault,
+    Rule,
+    Yaml,
+    is_in,
+    name_of,
+    of_kind,
+    pods,
+    render,
+    template,
+)
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-OVERLAYS = ["local", "production"]
 SCHEMA = "1.34"
 CUSTOM = {
     "Cluster": "postgresql.cnpg.io/v1",
@@ -32,28 +40,16 @@ CUSTOM = {
     "PodMonitor": "monitoring.coreos.com/v1",
     "PrometheusRule": "monitoring.coreos.com/v1",
 }
-WORKLOADS = ("Deployment", "StatefulSet", "Job")
 # Not ours: their images have users of their own.
 FOREIGN_USERS = 999
 # The longest drain_grace_ms among the services.
 DRAIN_S = 15
 
-
-def kubectl():
-    return shlex.split(os.environ.get("KUBECTL", "kubectl"))
-
-
-def render(overlay):
-    folder = ROOT / "k8s" / "overlays" / overlay
-    text = subprocess.run([*kubectl(), "kustomize", str(folder)], check=True, capture_output=True, text=True).stdout
-    return [one for one in yaml.safe_load_all(text) if one]
+# The client, the server and the port.
+Edge = tuple[str, str, int]
 
 
-def name_of(one):
-    return f"{one['kind']} {one['metadata']['name']}"
-
-
-def schema(objects):
+def schema(objects: list[Yaml]) -> Iterator[str]:
     for one in objects:
         kind = one["kind"]
         if kind in CUSTOM and "/" in one["apiVersion"] and one["apiVersion"].split("/")[0].count("."):
@@ -66,21 +62,7 @@ def schema(objects):
             yield f"{name_of(one)}: {error.message}"
 
 
-def template(one):
-    return one["spec"]["template"]
-
-
-def of_kind(objects, *kinds):
-    return [one for one in objects if one["kind"] in kinds]
-
-
-def pods(objects):
-    """Each workload's name, the labels of its pods, and their spec."""
-    for one in of_kind(objects, *WORKLOADS):
-        yield name_of(one), template(one)["metadata"]["labels"], template(one)["spec"]
-
-
-def restricted(objects):
+def restricted(objects: list[Yaml]) -> Iterator[str]:
     for name, _, spec in pods(objects):
         security = spec.get("securityContext", {})
         if security.get("runAsNonRoot") is not True or security.get("runAsUser", 0) < FOREIGN_USERS:
@@ -102,7 +84,7 @@ def restricted(objects):
             yield from restricted_container(f"{name}, {container['name']}", container, security)
 
 
-def restricted_container(name, container, pod):
+def restricted_container(name: str, container: Yaml, pod: Yaml) -> Iterator[str]:
     security = container.get("securityContext", {})
     if security.get("allowPrivilegeEscalation") is not False:
         yield f"{name}: may gain rights"
@@ -128,18 +110,7 @@ def restricted_container(name, container, pod):
             yield f"{name}: {probe} names a host"
 
 
-def is_in(selector, labels):
-    for key, value in selector.get("matchLabels", {}).items():
-        if labels.get(key) != value:
-            return False
-    for rule in selector.get("matchExpressions", []):
-        there = labels.get(rule["key"]) in rule.get("values", [])
-        if {"In": not there, "NotIn": there}[rule["operator"]]:
-            return False
-    return True
-
-
-def deployments(objects):
+def deployments(objects: list[Yaml]) -> Iterator[str]:
     budgets = of_kind(objects, "PodDisruptionBudget")
     scaled = {one["spec"]["scaleTargetRef"]["name"] for one in of_kind(objects, "HorizontalPodAutoscaler", "ScaledObject")}
     for one in of_kind(objects, "Deployment"):
@@ -168,7 +139,7 @@ def deployments(objects):
             yield f"{name}: {len(mine)} disruption budget(s), or one that a sick pod holds up"
 
 
-def services(objects):
+def services(objects: list[Yaml]) -> Iterator[str]:
     for one in of_kind(objects, "Service"):
         found = [spec for _, labels, spec in pods(objects) if is_in({"matchLabels": one["spec"]["selector"]}, labels)]
         if not found:
@@ -180,7 +151,7 @@ def services(objects):
                 yield f"{name_of(one)}: no container has a port {target}"
 
 
-def namespaces(objects):
+def namespaces(objects: list[Yaml]) -> Iterator[str]:
     for one in of_kind(objects, "Namespace"):
         labels = one["metadata"].get("labels", {})
         for mode in ("enforce", "warn", "audit"):
@@ -192,10 +163,10 @@ def namespaces(objects):
         yield "no policy denies everything else"
 
 
-def edges(objects, direction, peer_key):
+def edges(objects: list[Yaml], direction: str, peer_key: str) -> set[Edge]:
     """Which of our pods may talk to which, as one direction's policies say."""
     workloads = {labels["app.kubernetes.io/name"]: labels for _, labels, _ in pods(objects)}
-    found = set()
+    found: set[Edge] = set()
     for one in of_kind(objects, "NetworkPolicy"):
         here = [name for name, labels in workloads.items() if is_in(one["spec"]["podSelector"], labels)]
         for rule in one["spec"].get(direction, []):
@@ -206,16 +177,15 @@ def edges(objects, direction, peer_key):
     return found
 
 
-def in_the_docs():
+def in_the_docs() -> set[Edge]:
     """The rows `| a, b | c | 1, 2 |` under the heading in docs/kubernetes.md."""
     text = (ROOT / "docs" / "kubernetes.md").read_text()
     part = text.split("## Network policies", 1)[1].split("\n## ", 1)[0]
     rows = re.findall(r"^\| ([a-z, -]+) \| ([a-z-]+) \| ([0-9, ]+) \|$", part, re.MULTILINE)
-    split = lambda cell: [word.strip() for word in cell.split(",")]
-    return {(a, to, int(port)) for froms, to, ports in rows for a in split(froms) for port in split(ports)}
+    return {(a.strip(), to, int(port)) for froms, to, ports in rows for a in froms.split(",") for port in ports.split(",")}
 
 
-def network(objects):
+def network(objects: list[Yaml]) -> Iterator[str]:
     out = edges(objects, "egress", "to")
     into = {(a, b, port) for b, a, port in edges(objects, "ingress", "from")}
     for edge in sorted(out ^ into):
@@ -225,8 +195,8 @@ def network(objects):
         yield f"edge {edge}: {'not in docs/kubernetes.md' if edge in out else 'in docs/kubernetes.md only'}"
 
 
-# What each rule must find: where in the object named, and what is put there (None: taken away).
-FAULTS = [
+# The rules must find each of these in the local overlay.
+FAULTS: list[Fault] = [
     ("Deployment order-service", ("spec", "replica"), 2),
     ("Deployment order-service", ("spec", "replicas"), 2),
     ("Deployment order-service", ("spec", "strategy", "rollingUpdate", "maxUnavailable"), 1),
@@ -248,42 +218,46 @@ FAULTS = [
 ]
 
 
-def blind(objects):
+def blind(objects: list[Yaml], faults: list[Fault], rules: list[Rule]) -> Iterator[str]:
     """The faults that no rule finds."""
-    for name, path, value in FAULTS:
+    for name, path, value in faults:
         spoilt = copy.deepcopy(objects)
-        part = whole = next(one for one in spoilt if name_of(one) == name)
+        part = whole = next(one for one in spoilt if name_of(one).startswith(name))
         for key in path[:-1]:
             part = part[key]
         if value is None:
             part.pop(path[-1])
         else:
             part[path[-1]] = value
-        found = [text for rule in [*RULES[1:], network] for text in rule(spoilt)]
+        found = [text for rule in rules for text in rule(spoilt)]
         if not found and not list(schema([whole])):
-            yield f"{name}: nobody finds {path[-1]}: {value}"
+            yield f"{name}: no rule finds {path[-1]}: {value}"
 
 
-RULES = [schema, restricted, deployments, services, namespaces]
+RULES: list[Rule] = [restricted, deployments, services, namespaces]
 
 
-def alerts():
+def alerts() -> Iterator[str]:
     """The Prometheus operator's rules are the others, one for one."""
-    load = lambda name: yaml.safe_load((ROOT / "deploy" / "prometheus" / name).read_text())
-    if load("alerts.yml")["groups"] != load("prometheus-rule.yaml")["spec"]["groups"]:
+    folder = ROOT / "deploy" / "prometheus"
+    plain, resource = (yaml.safe_load((folder / name).read_text()) for name in ("alerts.yml", "prometheus-rule.yaml"))
+    if plain["groups"] != resource["spec"]["groups"]:
         yield "prometheus-rule.yaml is not alerts.yml; its head says how it is made"
 
 
-def main():
+def main() -> int:
     complaints = [f"deploy/prometheus: {text}" for text in alerts()]
-    for overlay in OVERLAYS:
+    # `network` does not apply to production, where the operators create the other ends of the connections.
+    for overlay, rules, faults in [
+        ("local", [*RULES, network], FAULTS),
+        ("production", [*RULES, *production_rules.RULES], production_rules.FAULTS),
+    ]:
         objects = render(overlay)
-        rules = list(RULES)
-        # Of the production overlay, the other ends are the operators' own.
-        rules += [network, blind] if overlay == "local" else []
-        found = [text for rule in rules for text in rule(objects)]
+        found = [text for rule in [schema, *rules] for text in rule(objects)]
+        found += blind(objects, faults, rules)
         complaints += [f"{overlay}: {text}" for text in found]
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
+    complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import check
+import manifests
 
 NAMESPACE = "brew"
 # Has bash, and is in the cluster anyway.
@@ -28,7 +29,7 @@ TARGETS = [
 
 
 def kubectl(*arguments, given=None):
-    command = [*check.kubectl(), "--namespace", NAMESPACE, *arguments]
+    command = [*manifests.kubectl(), "--namespace", NAMESPACE, *arguments]
     done = subprocess.run(command, input=given, capture_output=True, text=True)
     if done.returncode:
         sys.exit(f"{' '.join(command)}: {done.stderr}")
@@ -62,9 +63,9 @@ def reached(name, ips):
 
 
 def main():
-    objects = check.render("local")
+    objects = manifests.render("local")
     wanted = check.edges(objects, "egress", "to")
-    labels = {labels["app.kubernetes.io/name"]: labels for _, labels, _ in check.pods(objects)}
+    labels = {labels["app.kubernetes.io/name"]: labels for _, labels, _ in manifests.pods(objects)}
     labels["stranger"] = {"app.kubernetes.io/name": "stranger"}
     ips = addresses()
     names = [f"pod/probe-{name}" for name in labels]
