@@ -1,0 +1,160 @@
+"""Runs the soak test. docs/soak.md describes it."""
+
+import resource
+import shutil
+import signal
+import sys
+import time
+from contextlib import closing
+from itertools import chain
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+
+import report
+from credentials import Credentials
+from deployment import PROGRAMS, Shop
+from faults import FAULTS, schedule
+from kafka_cluster import KafkaCluster
+from options import Options, parse_options
+from postgres_cluster import PostgresCluster
+from processes import Process, SoakError, Supervisor, log, start_logging
+from report import History
+
+CANCEL_PERCENT = 10
+# The most that one Restock call accepts.
+RESTOCK_UNITS = 1_000_000
+# All orders that are open when a fault ends must finish within this time.
+RECOVERY_SECONDS = 180
+SETTLE_SECONDS = 10
+# The load has to outlast the last fault. The harness then stops it.
+EXTRA_LOAD_SECONDS = 1800
+# The proxies need two file descriptors for each connection.
+MIN_OPEN_FILES = 4096
+
+
+def main() -> int:
+    options = parse_options()
+    for stop_signal in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(stop_signal) != signal.SIG_IGN:
+            signal.signal(stop_signal, lambda number, _frame: sys.exit(128 + number))
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(max(soft, MIN_OPEN_FILES), hard), hard))
+    logs = options.logs / time.strftime("%Y%m%d-%H%M%S", time.gmtime())
+    logs.mkdir(parents=True)
+    start_logging(logs / "soak.log")
+    log(f"seed {options.seed}, logs in {logs}")
+
+    lines = [f"Seed {options.seed}, {options.rate} orders/s, seeded bug: {options.bug or 'none'}"]
+    with TemporaryDirectory(prefix="brew-soak-") as folder, closing(Supervisor(logs)) as supervisor:
+        try:
+            shop = deploy(supervisor, Path(folder), options)
+            history = soak(shop, options)
+            log("verifying")
+            lines += chain(report.faults(history), report.invariants(shop, history))
+            lines += chain(report.orders(shop, history), report.duplicates(shop.kafka))
+            if denied := shop.kafka.denied_requests():
+                supervisor.report(f"the ACLs denied {len(denied)} requests, such as: {denied[0]}")
+            for replica in shop.services + shop.publishers:
+                supervisor.stop_gracefully(replica.process)
+        except SoakError as error:
+            supervisor.report(str(error))
+
+    lines += [f"FAILED: {problem}" for problem in supervisor.problems] or ["PASSED"]
+    (logs / "report.txt").write_text("\n".join(lines) + "\n")
+    print("", *lines, sep="\n")
+    return 1 if supervisor.problems else 0
+
+
+def deploy(supervisor: Supervisor, folder: Path, options: Options) -> Shop:
+    # Postgres may run as another user.
+    folder.chmod(0o711)
+    # A build during the run must not change the programs under test.
+    for program in PROGRAMS:
+        shutil.copy(options.programs / program, folder)
+    credentials = Credentials(folder / "credentials")
+    log("starting Postgres")
+    postgres = PostgresCluster(supervisor, credentials, options.postgres_bin)
+    postgres.start(folder / "postgres")
+    kafka = KafkaCluster(supervisor, credentials, size=3)
+    shop = Shop(supervisor, credentials, postgres, kafka, folder, options.bug)
+    shop.create_databases()
+    log("starting Kafka")
+    kafka.start(options.kafka_jars, folder)
+    log("starting the shop")
+    shop.start()
+    return shop
+
+
+def soak(shop: Shop, options: Options) -> History:
+    supervisor = shop.supervisor
+    journal = supervisor.logs / "acknowledged.jsonl"
+    storm = start_load(shop, options, journal)
+    history = History(journal)
+    try:
+        inject_faults(shop, options, history)
+    except SoakError as error:
+        # The final check still runs, because it often shows the cause.
+        supervisor.report(str(error))
+    history.ended = time.time()
+    supervisor.stop_gracefully(storm)
+    # After a long run, one pass of `brew verify` can use up its --wait. The last orders should finish first.
+    supervisor.sleep(SETTLE_SECONDS)
+    for kind in options.faults:
+        if history.confirmed[kind] < options.min_faults:
+            supervisor.report(f"{kind} was confirmed only {history.confirmed[kind]} times")
+    return history
+
+
+def start_load(shop: Shop, options: Options, journal: Path) -> Process:
+    seconds = options.duration + EXTRA_LOAD_SECONDS
+    for (sku,) in shop.postgres.query("select sku from stock", database="inventory_service"):
+        for _ in range(0, options.rate * seconds, RESTOCK_UNITS):
+            shop.supervisor.run("restock", shop.brew("stock", "add", sku, str(RESTOCK_UNITS)))
+    command = shop.brew(
+        "storm",
+        f"--order-service={shop.url('order-service')}",
+        f"--rate={options.rate}",
+        f"--duration={seconds}s",
+        f"--cancel={CANCEL_PERCENT}",
+        f"--seed={options.seed}",
+        f"--journal={journal}",
+    )
+    storm = shop.supervisor.start("storm", command)
+    storm.restarts_left = 0
+    shop.supervisor.wait_for("the first order", lambda: journal.exists() and journal.stat().st_size)
+    return storm
+
+
+def inject_faults(shop: Shop, options: Options, history: History) -> None:
+    deadline = time.monotonic() + options.duration
+    random = Random(options.seed)
+    kinds = schedule(random, options.faults)
+    wait_for_recovery(shop)
+    while time.monotonic() < deadline:
+        kind = next(kinds)
+        log(kind)
+        history.attempted[kind] += 1
+        outcome = FAULTS[kind](shop, random)
+        history.confirmed[kind] += outcome.confirmed
+        log(f"  {'confirmed' if outcome.confirmed else 'NOT confirmed'}: {outcome.detail}")
+        wait_for_recovery(shop)
+
+
+def wait_for_recovery(shop: Shop) -> None:
+    """Waits until all earlier orders have finished and a new order has completed."""
+    shop.kafka.wait_until_in_sync()
+    shop.wait_until_ready()
+    now = shop.postgres.value("select now()")
+    sql = """
+        select bool_and(created_at > %s or status in ('completed', 'cancelled'))
+               and bool_or(created_at > %s and status = 'completed')
+          from orders"""
+    if not shop.supervisor.poll(
+        lambda: shop.postgres.value(sql, now, now, database="order_service"), RECOVERY_SECONDS
+    ):
+        raise SoakError(f"orders did not complete within {RECOVERY_SECONDS} s")
+
+
+if __name__ == "__main__":
+    sys.exit(main())
