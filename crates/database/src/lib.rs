@@ -22,7 +22,7 @@ pub use decider::Decider;
 pub use failure::{Failure, failure};
 pub use figure::keep_told;
 pub use gate::{Gate, Place};
-pub use migrate::{Migration, await_schema, migrate, migrate_at, revert};
+pub use migrate::{Migration, await_schema, migrate, migrate_and_grant, migrate_at, revert};
 
 /// What went wrong with the database.
 #[derive(Debug, thiserror::Error)]

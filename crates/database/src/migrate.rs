@@ -47,9 +47,17 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// # Errors
 /// The database's, after which nothing has changed.
 pub async fn migrate(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
+    migrate_with_retries(db, migrations, None).await
+}
+
+async fn migrate_with_retries(
+    db: &DatabaseConnection,
+    migrations: Vec<Migration>,
+    grants: Option<&str>,
+) -> Result<(), Error> {
     let deadline = Instant::now() + LIMIT;
     loop {
-        match migrate_once(db, migrations.clone()).await {
+        match migrate_once(db, migrations.clone(), grants).await {
             Err(error) if failure(&error) == Failure::Conflict && Instant::now() + LOOK < deadline => {
                 tracing::info!(%error, "the migration could not lock a table that is in use; retrying");
                 tokio::time::sleep(LOOK).await;
@@ -59,7 +67,11 @@ pub async fn migrate(db: &DatabaseConnection, migrations: Vec<Migration>) -> Res
     }
 }
 
-async fn migrate_once(db: &DatabaseConnection, mut migrations: Vec<Migration>) -> Result<(), DbErr> {
+async fn migrate_once(
+    db: &DatabaseConnection,
+    mut migrations: Vec<Migration>,
+    grants: Option<&str>,
+) -> Result<(), DbErr> {
     let tx = db.begin().await?;
     // Any number will do, as long as every migrator of this database takes the same.
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
@@ -69,6 +81,9 @@ async fn migrate_once(db: &DatabaseConnection, mut migrations: Vec<Migration>) -
         tx.execute_unprepared("set local lock_timeout = '2s'").await?;
         Migrator(migrations).up(&tx, None).await?;
     }
+    if let Some(sql) = grants {
+        tx.execute_unprepared(sql).await?;
+    }
     tx.commit().await
 }
 
@@ -77,12 +92,24 @@ async fn migrate_once(db: &DatabaseConnection, mut migrations: Vec<Migration>) -
 /// # Errors
 /// As [`migrate`].
 pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result<(), Error> {
+    migrate_and_grant(options, migrations, None).await
+}
+
+/// Like [`migrate_at`]. The script `grants` runs in the same transaction, so no service sees a table it cannot use.
+///
+/// # Errors
+/// As [`migrate`].
+pub async fn migrate_and_grant(
+    options: &Options,
+    migrations: Vec<Migration>,
+    grants: Option<&str>,
+) -> Result<(), Error> {
     let db = open(options, &[]).await?;
     let url: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
     if let Some(schema) = url.get("schema") {
         create_schema(&db, schema, &migrations).await?;
     }
-    migrate(&db, migrations).await?;
+    migrate_with_retries(&db, migrations, grants).await?;
     Ok(db.close().await?)
 }
 

@@ -33,6 +33,17 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     format!("do {};\n", quoted(&body))
 }
 
+/// The script that gives the outbox tables to `outbox_role`, and rights without DDL to `service_role`.
+#[must_use]
+pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
+    format!(
+        "set local brew.service_role = {}; set local brew.outbox_role = {};\n{}",
+        quoted(service_role),
+        quoted(outbox_role),
+        include_str!("../sql/grant_roles.sql")
+    )
+}
+
 /// Runs [`install_sql`]. A table that is in use is waited for two seconds at a time, for up to five minutes.
 ///
 /// # Errors

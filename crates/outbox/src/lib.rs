@@ -32,7 +32,7 @@ pub use compat::ClaimLimits;
 pub use connection::{connect, connect_to, connect_to_primary, is_direct};
 pub use database::Decider;
 pub use explain::{Explanation, explain};
-pub use install::{install, install_sql, missing_migrations};
+pub use install::{grant_roles_sql, install, install_sql, missing_migrations};
 pub use lane::{LANES, Sent, lane_of};
 pub use late::recall_late;
 pub use migrations::migrations;

@@ -29,7 +29,14 @@ pub(crate) enum Command {
     /// Consume order events and serve gRPC until SIGTERM (the default).
     Serve,
     /// Apply the database migrations, then exit.
-    Migrate,
+    Migrate {
+        /// Grant this role what the running service needs, without DDL rights (docs/security.md).
+        #[arg(long, requires = "outbox_role")]
+        service_role: Option<String>,
+        /// Make this role the owner of the outbox tables, so that its members can maintain the partitions.
+        #[arg(long, requires = "service_role")]
+        outbox_role: Option<String>,
+    },
     /// Wait until the database migrations have been applied, then exit.
     AwaitSchema,
     /// Check the running service's readiness on its admin port (for container health checks).

@@ -28,7 +28,14 @@ async fn main() -> anyhow::Result<()> {
 
     let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
     let end = match command {
-        Command::Migrate => database::migrate_at(&settings.database, migrations()).await.context("migrate"),
+        Command::Migrate { service_role, outbox_role } => {
+            let grants = service_role
+                .zip(outbox_role)
+                .map(|(service, owner)| outbox::grant_roles_sql(&service, &owner));
+            database::migrate_and_grant(&settings.database, migrations(), grants.as_deref())
+                .await
+                .context("migrate")
+        }
         Command::AwaitSchema => {
             database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
         }

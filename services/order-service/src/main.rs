@@ -26,7 +26,14 @@ enum Command {
     /// Serve gRPC until SIGTERM (the default).
     Serve,
     /// Apply the database migrations, then exit.
-    Migrate,
+    Migrate {
+        /// Grant this role what the running service needs, without DDL rights (docs/security.md).
+        #[arg(long, requires = "outbox_role")]
+        service_role: Option<String>,
+        /// Make this role the owner of the outbox tables, so that its members can maintain the partitions.
+        #[arg(long, requires = "service_role")]
+        outbox_role: Option<String>,
+    },
     /// Wait until the database migrations have been applied, then exit.
     AwaitSchema,
     /// Check the running service's readiness on its admin port (for container health checks).
@@ -46,7 +53,14 @@ async fn main() -> anyhow::Result<()> {
         .context("failed to install signal handlers")?;
 
     let end = match command {
-        Command::Migrate => database::migrate_at(&settings.database, migrations()).await.context("migrate"),
+        Command::Migrate { service_role, outbox_role } => {
+            let grants = service_role
+                .zip(outbox_role)
+                .map(|(service, owner)| outbox::grant_roles_sql(&service, &owner));
+            database::migrate_and_grant(&settings.database, migrations(), grants.as_deref())
+                .await
+                .context("migrate")
+        }
         Command::AwaitSchema => {
             database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
         }
