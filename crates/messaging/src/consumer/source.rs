@@ -52,7 +52,9 @@ impl Source {
             // has by now takes that back.
             .set("enable.auto.offset.store", "false")
             .set("enable.auto.commit", "true")
-            .set("auto.commit.interval.ms", "100")
+            // Commits and heartbeats share a connection. If commits come faster than a busy cluster replicates them,
+            // the heartbeats wait until the session expires.
+            .set("auto.commit.interval.ms", "1000")
             .set("auto.offset.reset", "earliest")
             .set("partition.assignment.strategy", "cooperative-sticky")
             // A member that was killed holds up its partitions for this long; the default is 45 s.
