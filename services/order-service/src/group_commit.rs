@@ -89,8 +89,10 @@ impl GroupCommit {
         let (requests, callers): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|one| ((one.new, one.trace), one.placed)).unzip();
         // After an error, each call meets and reports it alone.
-        let orders =
-            place_orders(&self.db, &self.topic, self.answer_timeout, &requests).await.unwrap_or_default();
+        let orders = place_orders(&self.db, &self.topic, self.answer_timeout, &requests)
+            .await
+            .inspect_err(|error| tracing::warn!(%error, "a batch of orders failed; placing each order alone"))
+            .unwrap_or_default();
         for (caller, order) in callers.into_iter().zip(orders) {
             let _gone = order.map(|order| caller.send(order).is_err());
         }
