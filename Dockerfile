@@ -40,7 +40,7 @@ RUN --mount=type=bind,target=/context \
 FROM scratch AS binaries
 
 FROM scratch AS prebuilt
-COPY --from=binaries order-service inventory-service payment-service payment-gateway outbox-publisher brew /out/
+COPY --from=binaries --chmod=755 order-service inventory-service payment-service payment-gateway outbox-publisher brew /out/
 
 # hadolint ignore=DL3006
 FROM ${BINARIES} AS built
