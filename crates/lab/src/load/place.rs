@@ -118,7 +118,12 @@ async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome
     let describe = |status: &Status| format!("{} ({:?})", status.message(), status.code());
     let try_once = || {
         let (mut client, request) = (client.clone(), request.clone());
-        async move { client.place_order(request).await }
+        async move {
+            match client.place_order(request.clone()).await {
+                Err(status) if never_reached_the_service(&status) => client.place_order(request).await,
+                answer => answer,
+            }
+        }
     };
     let pauses = ExponentialBuilder::default()
         .with_min_delay(FIRST_PAUSE)
@@ -148,4 +153,15 @@ async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome
 
 fn retry_hint(status: &Status) -> Option<Duration> {
     status.metadata().get("grpc-retry-pushback-ms")?.to_str().ok()?.parse().ok().map(Duration::from_millis)
+}
+
+/// A draining server sends GOAWAY, and a call that crosses it is not processed. The official gRPC clients send such a
+/// call once more without reporting it ("transparent retries" in gRFC A6). tonic leaves that to its caller.
+fn never_reached_the_service(status: &Status) -> bool {
+    std::iter::successors(std::error::Error::source(status), |error| error.source()).any(|error| {
+        let is_goaway =
+            |error: &h2::Error| error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR);
+        error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            || error.downcast_ref().is_some_and(is_goaway)
+    })
 }
