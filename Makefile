@@ -1,7 +1,8 @@
 # The front door. `make` lists what there is.
 .DEFAULT_GOAL := help
 .PHONY: help build up down reset status db-init topic-create run-service db-count outbox-count outbox-pending \
-        chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults test-install dist package compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny
+        chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults test-install dist package compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny \
+        push k8s-roll soak test-privileges
 MAKEFLAGS += --no-print-directory
 
 CARGO ?= cargo
@@ -113,6 +114,24 @@ failover: $(POSTGRES)/$(POSTGRES_VERSION)/ready ## Test a Postgres failover in C
 	@BREW_POSTGRES=system BREW_POSTGRES_BIN=$(abspath $(<D))/bin $(BREW) local run --profile failover --fast -- \
 	    $(CARGO) test $(TESTED) --test failover
 
+# Options of soak/run.py: SOAK="--duration 60m --min-faults 3"
+SOAK ?=
+SOAK_BIN := $(TARGET)/soak/venv/bin
+KAFKA_JARS := $(or $(BREW_STATE),.brew)/kafka-4.1.0
+$(SOAK_BIN)/ready: soak/requirements.txt
+	@python3 -m venv $(TARGET)/soak/venv && $(SOAK_BIN)/pip install --quiet -r $< && touch $@
+$(KAFKA_JARS)/complete:
+	@$(CARGO) build $(TESTED) --bins && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
+soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(SOAK_BIN)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (docs/soak.md)
+	@$(CARGO) build $(TESTED) --bins
+	@$(SOAK_BIN)/python -B soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
+	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
+
+test-privileges: $(SOAK_BIN)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
+	@$(CARGO) build $(TESTED) --bins
+	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- python3 -B soak/test_roles.py
+	@KAFKA_JARS=$(KAFKA_JARS) $(SOAK_BIN)/python -B soak/test_acls.py
+
 up: build ## Start Postgres and Kafka
 	@$(BREW) local up
 
@@ -161,6 +180,9 @@ end-offsets: ## Show the end offsets and record count of the orders topic
 stack-up: ## Start the Docker Compose stack and wait until it is healthy
 	@docker compose up --build --wait
 
+push: ## Build release images and push them to REGISTRY with the tag VERSION
+	@bash deploy/push_images.sh "$(REGISTRY)" "$(VERSION)"
+
 stack-demo: ## Run the demo on the Compose stack
 	@docker compose run --rm brew demo
 
@@ -180,6 +202,9 @@ k8s-demo: ## Run the demo in the cluster
 REPLICAS ?= 4
 k8s-scale: ## Scale publishers to REPLICAS and back under load, restart and kill pods, then verify
 	@bash k8s/k8s.sh scale $(REPLICAS)
+
+k8s-roll: ## Restart every service under load, and fail if a client call fails
+	@bash k8s/k8s.sh roll
 
 k8s-netpol: $(MANIFESTS)/ready ## Test the network policies in the cluster (docs/kubernetes.md)
 	@$(MANIFESTS)/python k8s/netpol_test.py
@@ -224,8 +249,12 @@ $(LINTERS)/ready: .ci/requirements.txt
 links: $(LINTERS)/ready ## Check the links and anchors in the Markdown files
 	@$(LINTERS)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs compat
 
-lint-scripts: $(LINTERS)/ready ## Run shellcheck, ruff and mypy on the CI and compatibility scripts
-	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh install/*.sh
+DEPLOY_CHECKS := deploy/check_compose.py k8s/check.py k8s/manifests.py k8s/production_rules.py
+lint-scripts: $(LINTERS)/ready $(SOAK_BIN)/ready ## Run the linters and type checkers on the scripts
+	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh install/*.sh deploy/*.sh k8s/*.sh
+	@$(LINTERS)/ruff check --no-cache soak $(DEPLOY_CHECKS)
+	@$(LINTERS)/mypy --strict --python-executable $(SOAK_BIN)/python --cache-dir $(TARGET)/mypy soak
+	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(LINTERS)/ruff check --no-cache compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy compat
 	@$(LINTERS)/ruff check --no-cache docs/writers/protobuf.py
 	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/writers/protobuf.py
