@@ -1,7 +1,9 @@
 //! Restores, stalls and recovery commands on the whole shop.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
+mod access;
 mod commands;
+mod console;
 mod find;
 mod proxy;
 mod restore;

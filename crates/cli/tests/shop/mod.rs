@@ -30,7 +30,7 @@ pub struct Shop {
     pub customers: Customers,
     brokers: String,
     state: PathBuf,
-    addresses: BTreeMap<&'static str, String>,
+    pub addresses: BTreeMap<&'static str, String>,
     processes: BTreeMap<&'static str, Service>,
     shared: Option<MutexGuard<'static, ()>>,
 }
@@ -109,6 +109,23 @@ impl Shop {
         settings.extend(overrides);
         let program = Path::new(BREW).with_file_name(name);
         self.processes.insert(name, Service::start(program.to_str().unwrap(), &[], &settings));
+    }
+
+    /// Starts `brew console` on this shop, and returns the process and its address.
+    pub async fn console(&self, flags: &[&str], overrides: &[(&str, &str)]) -> (Service, String) {
+        let (address, orders) = (free_address(), format!("http://{}", self.addresses[ORDERS]));
+        let settings = [
+            ("DATABASE_URL", &*self.admin.url),
+            ("KAFKA_BROKERS", &self.brokers),
+            ("BREW_ORDER_SERVICE", &orders),
+        ];
+        let console = Service::start(
+            BREW,
+            &[&["console", "--listen", &address], flags].concat(),
+            &[&settings, overrides].concat(),
+        );
+        until("the console", async || tokio::net::TcpStream::connect(&address).await.ok()).await;
+        (console, address)
     }
 
     pub async fn stop(&mut self, name: &str) {
