@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 .PHONY: help build up down reset status db-init topic-create run-service db-count outbox-count outbox-pending \
         chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults test-install dist package compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny \
-        push k8s-roll soak test-privileges
+        push k8s-roll test-console soak test-privileges
 MAKEFLAGS += --no-print-directory
 
 CARGO ?= cargo
@@ -56,6 +56,13 @@ test: ## Run the main test suite on a temporary Postgres and Kafka
 test-cli: ## Run only the lab, storm and benchmark tests of the brew command
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test --fast -- $(CARGO) test $(TESTED) --test cli
+
+BROWSER_BIN := $(TARGET)/browser/bin
+$(BROWSER_BIN)/ready: crates/brew-console/tests/requirements.txt
+	@python3 -m venv $(TARGET)/browser && $(BROWSER_BIN)/pip install --quiet -r $< && touch $@
+test-console: $(BROWSER_BIN)/ready ## Test the web console in Chromium; SCREENSHOTS=<folder> saves every page
+	@$(CARGO) build $(TESTED) --bins
+	@BREW=$(BREW) $(BREW) local run --profile console --fast -- $(BROWSER_BIN)/python crates/brew-console/tests/browser.py
 
 # BREW_FAULT_SEED gives a run's chances again, BREW_FAULT_ROUNDS takes them more often.
 test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
@@ -252,7 +259,8 @@ links: $(LINTERS)/ready ## Check the links and anchors in the Markdown files
 DEPLOY_CHECKS := deploy/check_compose.py k8s/check.py k8s/manifests.py k8s/production_rules.py
 lint-scripts: $(LINTERS)/ready $(SOAK_BIN)/ready ## Run the linters and type checkers on the scripts
 	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh install/*.sh deploy/*.sh k8s/*.sh
-	@$(LINTERS)/ruff check --no-cache soak $(DEPLOY_CHECKS)
+	@$(LINTERS)/ruff check --no-cache soak $(DEPLOY_CHECKS) crates/brew-console
+	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(LINTERS)/mypy --strict --python-executable $(SOAK_BIN)/python --cache-dir $(TARGET)/mypy soak
 	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(LINTERS)/ruff check --no-cache compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy compat
