@@ -24,5 +24,8 @@ pub fn version() -> String {
 #[must_use]
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
+    // Some errors already contain the text of their cause.
+    texts.dedup_by(|cause, error| error.contains(&format!(": {cause}")));
+    texts.join(": ")
 }
