@@ -168,7 +168,9 @@ pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change,
     let event_id = data.get(value(columns.event_id)?).and_then(|bytes| Uuid::from_slice(bytes).ok());
     Ok(Change {
         id: number(columns.id)?,
-        created_at: EPOCH + Duration::microseconds(number(columns.created_at)?),
+        created_at: EPOCH
+            .checked_add(Duration::microseconds(number(columns.created_at)?))
+            .ok_or(Error::Decode("created_at is out of range"))?,
         xid,
         settled: columns.settled.iter().any(|column| matches!(values.get(*column), Some(Some(_)))),
         event_id: event_id.ok_or(Error::Decode("invalid event_id"))?,
