@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 .PHONY: help build up down reset status db-init topic-create run-service db-count outbox-count outbox-pending \
         chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults test-install dist package compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny \
-        push k8s-roll test-console soak test-privileges
+        push k8s-roll fuzz test-console soak test-privileges
 MAKEFLAGS += --no-print-directory
 
 CARGO ?= cargo
@@ -68,6 +68,15 @@ test-console: $(BROWSER_BIN)/ready ## Test the web console in Chromium; SCREENSH
 test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2
+
+# Brew has no unsafe code, so these run without a sanitizer, on stable Rust.
+FUZZ_SECONDS ?= 600
+fuzz: fuzz-connection_string fuzz-envelope fuzz-pgoutput ## Fuzz each parser for FUZZ_SECONDS (needs cargo-fuzz)
+fuzz/Cargo.lock: Cargo.lock
+	@cp $< $@
+fuzz-%: fuzz/Cargo.lock
+	@mkdir -p fuzz/corpus/$*
+	@$(CARGO) fuzz run --dev --sanitizer none $* fuzz/corpus/$* fuzz/seeds/$* -- -max_total_time=$(FUZZ_SECONDS)
 
 compat: build ## Check the library APIs, a rolling upgrade and a rollback against the first release
 	@CARGO=$(CARGO) compat/semver.sh
@@ -243,7 +252,7 @@ fmt: ## Format the code
 	@$(CARGO) fmt --all
 
 fmt-check: ## Check the formatting
-	@$(CARGO) fmt --all --check
+	@$(CARGO) fmt --all --check && rustfmt --check --edition 2024 fuzz/*.rs
 
 lint: ## Run Clippy with warnings as errors
 	@$(CARGO) clippy --workspace --all-targets -- -D warnings

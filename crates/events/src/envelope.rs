@@ -134,6 +134,8 @@ fn bad(name: &'static str, problem: &'static str) -> DecodeError {
 
 #[cfg(test)]
 mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
     use super::*;
 
     const GOOD: [(&str, &[u8]); 6] = [
@@ -185,5 +187,28 @@ mod tests {
         assert!(matches!(envelope.decode(b"{"), Err(DecodeError::Payload(_))));
         let unknown = with(header::EVENT_TYPE, b"stock.vanished").unwrap();
         assert!(matches!(unknown.decode(good), Err(DecodeError::UnknownEventType(_))));
+    }
+
+    #[test]
+    fn a_deeply_nested_payload_is_refused() {
+        let payload = format!(r#"{{"type": "stock.reserved", "x": {}"#, "[".repeat(100_000));
+        let refusal = with("", b"").unwrap().decode(payload.as_bytes()).unwrap_err();
+        assert!(format!("{refusal:?}").contains("recursion limit"), "{refusal:?}");
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_header_arrives_unchanged_or_is_refused_by_name(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
+            let id_text = id.to_string();
+            let own = [(header::OUTBOX_ID, id_text.as_bytes()), (header::AGGREGATE_ID, key.as_bytes())];
+            let read = Envelope::from_headers(own.into_iter().chain(GOOD));
+            prop_assert_eq!(read.is_ok(), (1..=1024).contains(&key.len()) && !key.contains('\0'));
+            match read {
+                Ok(envelope) => prop_assert_eq!((envelope.outbox_id.0, envelope.aggregate_id), (id, key)),
+                Err(error) => prop_assert!(error.to_string().contains(header::AGGREGATE_ID)),
+            }
+        }
     }
 }

@@ -5,6 +5,8 @@
 //! work, [locks shards](Session::lock_shards), [fetches](Claim::fetch) their rows and [settles](Claim::settle) them.
 //! [`migrations`] makes the tables.
 
+#![allow(unexpected_cfgs, reason = "cargo fuzz sets `fuzzing`")]
+
 pub mod adopt;
 mod append;
 mod claim;
@@ -41,6 +43,8 @@ pub use replicas::{Replica, replicas};
 pub use republish::{Selection, republish};
 pub use session::{Pending, Session, SessionOptions};
 pub use status::{Gauges, Status, denied_topics, gauges, has_pending_older_than, status};
+#[cfg(fuzzing)]
+pub use stream::decode_pair;
 pub use stream::{
     Batch, Begin, Begun, Change, Changes, Found, Keeper, Look, Mark, Marks, Mode, PUBLICATION, SlotState,
     check as check_stream, mode, remove as remove_stream, set_mode, setup as setup_stream, streams, way,

@@ -256,6 +256,8 @@ fn startup_option(name: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
     use super::*;
 
     #[test]
@@ -296,6 +298,29 @@ mod tests {
         ] {
             let error = text.parse::<ConnectionString>().err().unwrap().to_string();
             assert!(error.contains(cause) && !error.contains("ecret9"), "{text}: {error}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn any_password_arrives_unchanged_in_both_syntaxes(password in "[^\\x00]{1,20}") {
+            prop_assume!(!password.contains("%00"));
+            let encoded = percent_encoding::utf8_percent_encode(&password, percent_encoding::NON_ALPHANUMERIC);
+            let quoted = password.replace('\\', r"\\").replace('\'', r"\'");
+            for text in [format!("postgres://u:{encoded}@h/d"), format!("host=h password='{quoted}' user=u")] {
+                let config = text.parse::<ConnectionString>().unwrap().tokio_postgres().unwrap();
+                prop_assert_eq!(config.get_password(), Some(password.as_bytes()));
+            }
+        }
+
+        #[test]
+        fn any_url_is_usable_or_is_refused_without_its_password(rest in r"([:@/?&=%,' \[\]é5h]|sslmode=|port=){0,12}") {
+            match format!("postgres://u:Secret9{rest}").parse::<ConnectionString>() {
+                Ok(parsed) => prop_assert!(parsed.tokio_postgres().is_ok()),
+                Err(error) => prop_assert!(!error.to_string().contains("Secret9")),
+            }
         }
     }
 }

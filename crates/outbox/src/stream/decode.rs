@@ -231,9 +231,17 @@ fn string(rest: &mut Bytes) -> Option<String> {
     Some(text)
 }
 
+/// Decodes a Relation message and the Insert message that follows it.
+#[cfg(any(test, fuzzing))]
+pub fn decode_pair(described: &[u8], inserted: &[u8]) -> Option<Change> {
+    let columns = relation(&Bytes::copy_from_slice(described)).ok()?.1?;
+    insert(Bytes::copy_from_slice(inserted), &columns, 1).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::BufMut;
+    use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
 
     use super::*;
 
@@ -336,5 +344,26 @@ mod tests {
             assert!(insert(inserted.slice(..length), &columns, 5).is_err(), "insert of {length}");
         }
         assert_eq!(relation(&self::described("other")).unwrap(), (7, None));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn any_text_arrives_unchanged(payload in ".*", event_type in ".*") {
+            let change = decode_pair(&described("outbox"), &inserted(&payload, Some(&event_type))).unwrap();
+            prop_assert_eq!((change.row().payload, change.row().event_type), (&*payload, &*event_type));
+        }
+
+        #[test]
+        fn one_damaged_byte_is_refused_or_changes_one_field(at: Index, byte: u8) {
+            let mut data = inserted("{}", Some("order.placed")).to_vec();
+            *at.get_mut(&mut data) = byte;
+            if let Some(change) = decode_pair(&described("outbox"), &data) {
+                let row = change.row();
+                let changed = [row.id != 41, row.aggregate_id != "order-1", row.topic != "orders", row.payload != "{}"];
+                prop_assert!(changed.into_iter().filter(|changed| *changed).count() <= 1);
+            }
+        }
     }
 }

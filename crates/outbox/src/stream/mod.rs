@@ -14,6 +14,8 @@ use tokio_postgres::{Client, types::PgLsn};
 
 pub use changes::{Batch, Changes};
 pub use decode::Change;
+#[cfg(fuzzing)]
+pub use decode::decode_pair;
 pub use keeper::{Begin, Begun, Keeper, Look};
 pub use marks::{Mark, Marks};
 pub use setup::{Found, SlotState, check, remove, setup};

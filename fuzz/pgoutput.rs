@@ -1,0 +1,12 @@
+//! A decoded row lies within its message. The input is a length byte, a Relation message and an Insert message.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    if let [length, messages @ ..] = data
+        && let Some((relation, insert)) = messages.split_at_checked(usize::from(*length))
+        && let Some(change) = outbox::decode_pair(relation, insert)
+    {
+        let row = change.row();
+        assert!(row.aggregate_id.len() + row.topic.len() + row.payload.len() < insert.len());
+    }
+});
