@@ -19,7 +19,7 @@ first as materialized (
 select (select case when count(*) < 10000 then count(*) else 10000 + (select last_value from outbox_id_seq) - max(id) end
           from (select o.id
                   from outbox o
-                 where o.id > (select low from watermark)
+                 where o.id >= (select id from first)
                    and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held
                  order by o.id, o.created_at
                  limit 10000) ready)

@@ -43,7 +43,8 @@ select o.aggregate_id, o.topic, o.shard, o.published_at is not null, o.parked_at
        (extract(epoch from b.retry_at - clock_timestamp()) * 1000)::bigint,
        (select count(*) from (
                select from outbox w
-                where w.shard = o.shard and w.id < o.id and w.id > (select low from outbox_bound)
+                where o.published_at is null
+                  and w.shard = o.shard and w.id < o.id and w.id > (select low from outbox_bound)
                   and w.published_at is null and w.parked_at is null and w.discarded_at is null and not w.held
                 limit 100000) first)
   from outbox o
