@@ -104,7 +104,7 @@ pub(crate) struct Outbox {
 
 /// Read the status of every outbox. Only for operators.
 #[utoipa::path(get, path = "/api/v1/outboxes", responses(
-    (status = 200, description = "The figures may be two seconds old", body = Vec<Outbox>),
+    (status = 200, description = "The figures may be ten seconds old", body = Vec<Outbox>),
     (status = "default", description = "An error", body = Problem)))]
 pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
     let outboxes = console.monitor.outboxes(&console.options).await.into_iter();
