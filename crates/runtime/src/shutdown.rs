@@ -29,6 +29,8 @@ pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<Cancell
 /// Uses a thread, because the deadline must also hold while the runtime waits for its blocking tasks.
 #[expect(clippy::disallowed_methods, reason = "ends a drain that is out of time, from outside the runtime")]
 fn exit_before(grace: Duration) {
+    // A drain that runs out of time never reaches the final flush.
+    std::thread::spawn(telemetry::flush_spans);
     std::thread::spawn(move || {
         let time_to_exit = (grace / 5).min(Duration::from_secs(1));
         std::thread::sleep(grace - time_to_exit);

@@ -1,6 +1,6 @@
 //! Start and end of logging, tracing and metrics.
 
-use std::{env, io::IsTerminal};
+use std::{env, io::IsTerminal, sync::OnceLock};
 
 use opentelemetry::{
     KeyValue, global,
@@ -62,6 +62,16 @@ impl Guard {
     }
 }
 
+static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
+
+/// Sends the spans that have ended so far. Blocks, as [`Guard::finish`] does.
+#[doc(hidden)]
+pub fn flush_spans() {
+    if let Some(Err(error)) = PROVIDER.get().map(SdkTracerProvider::force_flush) {
+        tracing::warn!(%error, "not all spans were sent");
+    }
+}
+
 /// Starts logs on standard error (JSON with the trace's and the span's id, or plain text on a terminal, filtered by
 /// `RUST_LOG`), metrics, and traces over OTLP if `OTEL_EXPORTER_OTLP_ENDPOINT` or the same for traces alone is set
 /// (gRPC, or HTTP by `OTEL_EXPORTER_OTLP_PROTOCOL`). Without such an endpoint no trace is sampled, so that nobody looks
@@ -82,6 +92,7 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
         Err(_) => EnvFilter::new("info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn"),
     };
     subscribe(wanted, &provider)?;
+    PROVIDER.get_or_init(|| provider.clone());
     Ok(Guard(provider))
 }
 

@@ -11,7 +11,7 @@ pub mod proxy;
 pub mod rpc;
 pub mod spans;
 
-pub use init::{Error, Guard, init, init_traces, init_traces_to};
+pub use init::{Error, Guard, flush_spans, init, init_traces, init_traces_to};
 
 /// Which version this is: an image says it (`BREW_VERSION`), else the crates do.
 #[must_use]

@@ -6,7 +6,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 };
 use proto::order::v1::order_service_client::OrderServiceClient;
 use testkit::{Service, asked, free_address, until};
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{io::AsyncWriteExt, net::TcpListener, sync::watch};
 use tonic::{
     Request, Response, Status,
     transport::{Identity, Server, ServerTlsConfig},
@@ -78,4 +78,28 @@ async fn spans_go_over_tls_and_failed_exports_are_counted() {
             .then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_drain_that_runs_out_of_time_still_sends_the_earlier_spans() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (endpoint, (sender, received)) =
+        (format!("http://{}", listener.local_addr().unwrap()), watch::channel(String::new()));
+    let collector = Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
+    tokio::spawn(collector.serve_with_incoming(runtime::grpc::incoming(listener)));
+    let admin = free_address();
+    let (service, _) = place(&[
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint),
+        ("OTEL_BSP_SCHEDULE_DELAY", "3600000"),
+        ("BREW__ADMIN__ADDRESS", &admin),
+    ])
+    .await;
+    // The drain waits for the rest of this request.
+    let mut unfinished = tokio::net::TcpStream::connect(&admin).await.unwrap();
+    unfinished.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
+    asked(&admin, "/livez").await.unwrap();
+
+    service.signal(nix::sys::signal::Signal::SIGTERM);
+    assert!(service.ended().await.success());
+    assert!(received.borrow().contains("PlaceOrder"));
 }
