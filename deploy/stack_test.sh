@@ -11,7 +11,7 @@ OUTAGE_S=${STACK_OUTAGE_S:-60}
 LOAD_S=$((OUTAGE_S + 80))
 SERVICES=(order-service inventory-service payment-service payment-gateway outbox-publisher)
 # A project of its own, beside one that may run.
-export COMPOSE_PROJECT_NAME=brew-test
+export COMPOSE_PROJECT_NAME=brew-stack-test
 for port in CONSOLE ORDER INVENTORY PAYMENT GATEWAY POSTGRES KAFKA JAEGER OTLP; do
     # Any that is free.
     export "BREW_${port}_PORT=0"
