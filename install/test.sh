@@ -11,7 +11,8 @@ trap 'rm -rf "$work"' EXIT
 chmod a+rx "$work"
 cp -R rust-toolchain.toml .cargo "$work"
 cd "$work"
-# Reuses the compiled dependencies.
+# Reuses the compiled dependencies. `cargo install --git` does not read .cargo/config.toml.
+export OPENSSL_NO_VENDOR=1
 export CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$work/target BREW_STATE=$work/state
 
 new_database() {
