@@ -28,6 +28,10 @@ use crate::{
 /// Of the semantic conventions that names and attributes follow.
 const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 
+/// Applies without `RUST_LOG`. The replication client logs each error that it also returns, including expected ones.
+const DEFAULT_FILTER: &str =
+    "info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,pgwire_replication::client::tokio_client=off";
+
 /// Why logging, tracing or metrics cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -89,7 +93,7 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
     let provider = provider(resource)?;
     let wanted = match env::var("RUST_LOG") {
         Ok(text) => EnvFilter::try_new(text)?,
-        Err(_) => EnvFilter::new("info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn"),
+        Err(_) => EnvFilter::new(DEFAULT_FILTER),
     };
     subscribe(wanted, &provider)?;
     PROVIDER.get_or_init(|| provider.clone());

@@ -36,6 +36,8 @@ async fn a_role_with_an_md5_password_streams() {
 
     let checked = check(&database).await;
     assert!(checked.status.success(), "{checked:?}");
+    let printed = [checked.stdout, checked.stderr].concat();
+    assert!(!String::from_utf8_lossy(&printed).contains("ERROR"), "a successful check logs no error");
     let (_publisher, admin) = publish_in_cdc_mode(&database).await;
     let active = "brew_relay_stream_active{source=\"shop\"} 1";
     until("the stream", async || asked(&admin, "/metrics").await.filter(|all| all.contains(active))).await;
