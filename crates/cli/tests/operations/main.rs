@@ -5,6 +5,7 @@ mod access;
 mod commands;
 mod console;
 mod find;
+mod journal;
 mod proxy;
 mod restore;
 #[path = "../shop/mod.rs"]
