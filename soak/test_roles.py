@@ -251,6 +251,8 @@ class RolesTest(unittest.TestCase):
 
     def assert_table_privileges(self, service: str) -> None:
         expected = SHARED_TABLES | dict.fromkeys(BUSINESS_TABLES[service], (DML, NONE))
+        if service in (ORDERS, INVENTORY):
+            expected["operator_actions"] = (APPEND, NONE)
         listing = """
             select regexp_replace(relname, '[0-9]{8}$', 'YYYYMMDD'), relname, quote_ident(min(attname))
               from pg_class c join pg_attribute on attrelid = c.oid and attnum > 0 and not attisdropped

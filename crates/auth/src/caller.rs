@@ -52,6 +52,11 @@ impl Caller {
         &self.subject
     }
 
+    /// The name for the audit trail. `None` for a customer, and for any caller while authentication is off.
+    pub fn operator_name(&self) -> Option<&str> {
+        (self.is_operator && !self.subject.is_empty()).then_some(&self.subject)
+    }
+
     /// Refuses a customer.
     pub fn require_operator(&self) -> Result<(), Denied> {
         self.is_operator.then_some(()).ok_or(Denied::NotOperator)

@@ -1,5 +1,6 @@
 //! A service's own database: connecting, migrating with plain SQL, and telling whose fault an error is.
 
+pub mod audit;
 mod connection_string;
 mod decider;
 mod failure;

@@ -1,4 +1,4 @@
-//! The audit trail: who did what to an outbox or a dead letter, and why.
+//! The audit trail: what operators did to outboxes, dead letters, orders and stock.
 
 use serde::Serialize;
 use tokio_postgres::{error::SqlState, types::Type};
@@ -13,6 +13,9 @@ const INBOX: &str = "
     select at, action, by_whom, why, 'dead letter of ' || origin as subject
       from dead_letter_decisions order by id desc limit $1";
 
+const API: &str =
+    "select at, action, by_whom, '' as why, subject from operator_actions order by id desc limit $1";
+
 /// One operator action.
 #[derive(Serialize)]
 pub struct Entry {
@@ -22,18 +25,18 @@ pub struct Entry {
     pub database: String,
     /// For example `redrive`.
     pub action: String,
-    /// The row or dead letter, if the action had one.
+    /// The row, dead letter, order or stock, if the action had one.
     pub subject: String,
     /// The operator.
     pub by: String,
-    /// The operator's reason.
+    /// The operator's reason. Calls to a service's API have none.
     pub why: String,
 }
 
-/// The last `limit` entries from the outbox of `database`, and as many from its inbox. Either may be absent.
+/// The last `limit` entries from each of the audit tables that `database` has.
 pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
     let (client, mut entries) = (database.open().await?, Vec::new());
-    for sql in [OUTBOX, INBOX] {
+    for sql in [OUTBOX, INBOX, API] {
         let rows = match client.query_typed(sql, &[(&i64::from(limit), Type::INT8)]).await {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => continue,
             rows => rows?,

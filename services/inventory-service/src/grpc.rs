@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     Error,
-    app::{get_stock, list_stock, restock},
+    app::{get_stock, list_stock, restock_as},
 };
 
 const MAX_QUANTITY: i32 = 1_000_000;
@@ -63,8 +63,8 @@ impl InventoryService for Inventory {
             ));
         }
         let _place = self.gate.enter().await.map_err(Error::from)?;
-        let available = restock(&self.db, &sku, body.quantity, &body.idempotency_key).await?;
-        tracing::info!(by = caller.subject(), sku = sku.0, quantity = body.quantity, "accepted a restock");
+        let available =
+            restock_as(caller.operator_name(), &self.db, &sku, body.quantity, &body.idempotency_key).await?;
         Ok(Response::new(RestockResponse { level: Some(level(sku, available)) }))
     }
 }

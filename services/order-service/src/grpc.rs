@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     Error,
     admission::{Admission, overloaded},
-    app::{cancel_order_behind, get_order, list_orders},
+    app::{cancel_order_as, get_order, list_orders},
     domain::{Invalid, NewOrder, Order, OrderStatus, RequestedLine},
     error::restore_check_pending,
     group_commit::GroupCommit,
@@ -158,12 +158,11 @@ impl OrderService for Orders {
         }
         let _place = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
-        self.own_order(&caller, id).await?;
-        let fence = if self.restore_check.is_some() { Fence::Required } else { Fence::Optional };
-        let order = cancel_order_behind(fence, &self.db, &self.topic, id).await?;
-        if self.guard.checks_tokens() {
-            tracing::info!(by = caller.subject(), order = %id, "accepted a cancellation");
+        if caller.require_operator().is_err() {
+            self.own_order(&caller, id).await?;
         }
+        let fence = if self.restore_check.is_some() { Fence::Required } else { Fence::Optional };
+        let order = cancel_order_as(caller.operator_name(), fence, &self.db, &self.topic, id).await?;
         self.wake.wake();
         Ok(Response::new(CancelOrderResponse { order: Some(message(order)) }))
     }

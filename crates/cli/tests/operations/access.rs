@@ -16,7 +16,7 @@ use tonic::{
     transport::{Certificate, Channel, ClientTlsConfig},
 };
 
-use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
+use crate::shop::{INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Shop};
 
 /// The columns of the tables: no token, expired, wrong audience, another customer, the owner, an operator.
 fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
@@ -110,9 +110,7 @@ async fn each_token_can_do_what_the_tables_say() {
     }
     let url = |service| format!("https://{}", shop.addresses[service]);
     for (service, method, expected) in RPCS {
-        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&pem));
-        let endpoint = Channel::from_shared(url(service)).unwrap().tls_config(tls).unwrap();
-        let channel = until(service, async || endpoint.connect().await.ok()).await;
+        let channel = connect(&shop.addresses[service], &pem).await;
         for (column, expected) in [[Unauthenticated; 3], expected].concat().into_iter().enumerate() {
             assert_eq!(
                 call(&channel, method, &order, tokens[column].as_deref()).await,
@@ -140,6 +138,52 @@ async fn each_token_can_do_what_the_tables_say() {
     settings.extend([("BREW_ORDER_SERVICE", &*orders), ("BREW_CA", &ca)]);
     let (_console, address) = shop.console(&[], &settings).await;
     check_routes(&address, &pem, &order, &tokens).await;
+}
+
+#[tokio::test]
+async fn the_audit_trail_names_the_operator_once_for_each_change() {
+    let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
+    // Without a publisher, the orders stay pending.
+    shop.stop(PUBLISHER).await;
+    shop.customers.place("latte", "tok_good").await;
+    let mut orders = Vec::new();
+    for _ in 0..3 {
+        orders.push(shop.brew("order place latte --customer owner").await.trim().to_owned());
+    }
+    let (settings, [.., owner, operator]) = (issuer.settings(), tokens(&issuer));
+    let settings: Vec<_> = settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let pem = std::fs::read(issuer.file("cert.pem")).unwrap();
+
+    let unauthenticated = format!("order cancel {}", orders[0]);
+    until("the restore check", async || shop.try_brew(&unauthenticated).await.status.success().then_some(()))
+        .await;
+    for service in [ORDERS, INVENTORY] {
+        shop.start(service, &settings).await;
+    }
+    for (service, method, order, token) in [
+        (ORDERS, "CancelOrder", &orders[1], &owner),
+        (ORDERS, "CancelOrder", &orders[2], &operator),
+        (INVENTORY, "Restock", &String::new(), &operator),
+    ] {
+        let channel = connect(&shop.addresses[service], &pem).await;
+        let succeeds =
+            async || (call(&channel, method, order, token.as_deref()).await == Code::Ok).then_some(());
+        // The second call changes nothing.
+        for _ in 0..2 {
+            until(method, &succeeds).await;
+        }
+    }
+
+    let trail: Vec<Value> = serde_json::from_str(&shop.brew("audit --json").await).unwrap();
+    let trail: Vec<_> =
+        trail.iter().map(|entry| ["action", "subject", "by"].map(|field| &entry[field])).collect();
+    assert_eq!(trail, [["restock", "1 x latte", "on-call"], ["cancel", &orders[2], "on-call"]]);
+}
+
+async fn connect(address: &str, ca: &[u8]) -> Channel {
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
+    let endpoint = Channel::from_shared(format!("https://{address}")).unwrap().tls_config(tls).unwrap();
+    until(address, async || endpoint.connect().await.ok()).await
 }
 
 async fn call(channel: &Channel, method: &str, order: &str, token: Option<&str>) -> Code {

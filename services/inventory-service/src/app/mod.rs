@@ -10,3 +10,4 @@ pub use apply_orders::apply_orders;
 pub use find_stock::{get_stock, list_stock};
 pub(crate) use rebuild::Rebuilder;
 pub use restock::restock;
+pub(crate) use restock::restock_as;

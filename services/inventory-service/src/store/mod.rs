@@ -34,6 +34,7 @@ pub fn migrations() -> Vec<Migration> {
         include_str!("../../migrations/0004_create_stock_corrections.up.sql"),
         include_str!("../../migrations/0004_create_stock_corrections.down.sql"),
     ));
+    all.extend(database::audit::migrations());
     all
 }
 

@@ -1,4 +1,4 @@
-//! Cancels an order at the customer's wish.
+//! Cancels an order at the request of its customer or an operator.
 
 use events::OrderId;
 use recovery::restore::Fence;
@@ -17,10 +17,12 @@ use crate::{
 /// # Errors
 /// [`Error::NoOrder`]; [`Error::Refused`] when it is completed; the database.
 pub async fn cancel_order(db: &DatabaseConnection, topic: &str, id: OrderId) -> Result<Order, Error> {
-    cancel_order_behind(Fence::Optional, db, topic, id).await
+    cancel_order_as(None, Fence::Optional, db, topic, id).await
 }
 
-pub(crate) async fn cancel_order_behind(
+/// Like [`cancel_order`], and records the change in the audit trail if it names an `operator`.
+pub(crate) async fn cancel_order_as(
+    operator: Option<&str>,
     fence: Fence,
     db: &DatabaseConnection,
     topic: &str,
@@ -31,6 +33,11 @@ pub(crate) async fn cancel_order_behind(
     let mut after = before.clone();
     let locked = after.get_mut(&id).ok_or_else(|| Error::NoOrder(id.to_string()))?;
     let steps = locked.saga.apply(Input::CancelRequested)?;
+    if let Some(operator) = operator
+        && !steps.is_empty()
+    {
+        database::audit::record(&tx, operator, "cancel", &id.to_string()).await?;
+    }
     // The order's own trace; the span that writes the event links to the call's.
     let trace = locked.trace.clone();
     let cause = "cancel_requested".to_owned();

@@ -12,7 +12,7 @@ mod settle;
 pub(crate) use apply_answers::apply;
 pub use apply_answers::apply_answers;
 pub use cancel_order::cancel_order;
-pub(crate) use cancel_order::cancel_order_behind;
+pub(crate) use cancel_order::cancel_order_as;
 pub use expire_orders::expire_orders;
 pub(crate) use expire_orders::expire_unless_stalled;
 pub use get_order::get_order;

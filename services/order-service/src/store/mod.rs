@@ -42,6 +42,7 @@ pub fn migrations() -> Vec<Migration> {
         include_str!("../../migrations/0005_create_pipeline_probe.up.sql"),
         include_str!("../../migrations/0005_create_pipeline_probe.down.sql"),
     ));
+    all.extend(database::audit::migrations());
     all
 }
 

@@ -1,0 +1,31 @@
+//! The audit trail of changes that operators make through a service's API. `brew audit` reads it.
+
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement};
+
+use crate::Migration;
+
+const INSERT: &str = "insert into operator_actions (action, subject, by_whom) values ($1, $2, $3)";
+
+/// The migrations for the table `operator_actions`.
+#[must_use]
+pub fn migrations() -> Vec<Migration> {
+    vec![Migration::new(
+        "audit_0001_create_operator_actions",
+        include_str!("../migrations/0001_create_operator_actions.up.sql"),
+        include_str!("../migrations/0001_create_operator_actions.down.sql"),
+    )]
+}
+
+/// Records that `operator` applied `action` to `subject`. Pass the transaction that makes the change.
+///
+/// # Errors
+/// The insert failed.
+pub async fn record(
+    tx: &DatabaseTransaction,
+    operator: &str,
+    action: &str,
+    subject: &str,
+) -> Result<(), DbErr> {
+    let values = [action.into(), subject.into(), operator.into()];
+    tx.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, INSERT, values)).await.map(drop)
+}
