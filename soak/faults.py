@@ -64,7 +64,7 @@ def cut_kafka(shop: Shop, random: Random) -> Outcome:
 
 def fail_over_postgres(shop: Shop, _random: Random) -> Outcome:
     postgres = shop.postgres
-    # The standby needs up to 30 seconds to notice a new CDC slot.
+    # A new slot or standby can take longer than this to synchronize. The failover then tests the loss of the slot.
     shop.supervisor.poll(postgres.has_synchronized_slots, CONFIRM_SECONDS)
     before = postgres.timeline()
     postgres.fail_over()
