@@ -42,21 +42,25 @@ async fn while_the_broker_is_away_no_shard_is_locked_and_afterwards_all_flows() 
     let database = testkit::database(outbox::migrations("shop")).await;
     insert(&database, "a", &topic, 10).await;
 
-    let away = KafkaOptions { brokers: "127.0.0.1:1".to_owned(), ..kafka.clone() };
+    let broker = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let away = KafkaOptions { brokers: broker.local_addr().unwrap().to_string(), ..kafka.clone() };
     let mut relay = worker(&database, &away, BTreeMap::new());
-    let turn = tokio::spawn(async move {
-        let turn = relay.drain_once().await;
-        relay.close().await;
-        turn
-    });
-    // Not by xact_start: an idle session, too, has a transaction for a moment when others have changed many tables.
+    let mut turn = tokio::spawn(async move { (relay.drain_once().await, relay) });
+    // The worker first polls in short transactions. Its wait for the broker starts with this connection.
+    tokio::select! {
+        accepted = broker.accept() => drop((accepted.unwrap(), broker)),
+        _ = &mut turn => panic!("the worker never contacted the broker"),
+    }
+    // xact_start would also match an idle session while it processes cache invalidations.
     let in_transaction = "select count(*) from pg_stat_activity where datname = current_database()
                            and application_name = 'brew-relay' and state like 'idle in transaction%'";
     while !turn.is_finished() {
         assert_eq!(database.number(in_transaction).await, 0, "a transaction waits for the broker");
         tokio::task::yield_now().await;
     }
-    assert!(matches!(turn.await.unwrap(), Err(TurnError::Kafka(messaging::Error::BrokerAway(_)))));
+    let (result, relay) = turn.await.unwrap();
+    relay.close().await;
+    assert!(matches!(result, Err(TurnError::Kafka(messaging::Error::BrokerAway(_)))));
     assert_eq!(pending(&database).await, 10);
 
     drain(&database.url, &kafka).await;
