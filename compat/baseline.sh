@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Exports and builds the baseline. The other scripts source this file from the repository root.
 
-BASELINE=f8d4d0e
+BASELINE=${BREW_BASELINE:-b08a9ce}
 CARGO=${CARGO:-cargo}
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 TARGET=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
@@ -20,10 +20,12 @@ export_baseline() {
     rm -rf "$partial"
     mkdir -p "$partial"
     git archive "$BASELINE" | tar -x -C "$partial"
-    # Cargo identifies a workspace crate by its name, version and relative path. Without a version of their own, the
-    # baseline's crates would share fingerprints and artifacts with the current ones.
-    sed -i.orig 's/^version = "0.0.0"$/version = "0.0.0-baseline"/' "$partial/Cargo.toml" "$partial/Cargo.lock"
-    grep -q '^version = "0.0.0-baseline"$' "$partial/Cargo.toml"
+    # Cargo identifies a workspace crate by its name, version and relative path. With the same version, the baseline's
+    # crates would share fingerprints and artifacts with the current ones.
+    if grep -qxF "$(grep -m1 '^version = ' Cargo.toml)" "$partial/Cargo.toml"; then
+        echo "Raise the version in Cargo.toml: $BASELINE has the same one." >&2
+        return 1
+    fi
     mv "$partial" "$BASELINE_SOURCE"
 }
 

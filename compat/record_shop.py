@@ -1,6 +1,6 @@
 """Drives the baseline into the state that README.md describes, and records its data and JSON output.
 
-Usage: record_shop.py BINARIES LOG_FOLDER
+Usage: record_shop.py BINARIES LOG_FOLDER FIXTURES
 """
 
 import json
@@ -18,7 +18,6 @@ from confluent_kafka import Consumer, TopicPartition
 from shop import GATEWAY, INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Process, Shop, run, wait_until
 
 HERE = Path(__file__).resolve().parent
-FIXTURES = HERE / "fixtures"
 PARTITIONS = 6
 DEAD_LETTERS = "brew.orders.v1.inventory-service.dlq"
 GROUPS = {
@@ -137,6 +136,7 @@ class Scenario:
         unpublished = self.sql(ORDERS, "select id from outbox where published_at is null order by id")
         [dead_letter] = json.loads(self.brew("dlq list --json"))
         return self.json_fields(
+            "audit",
             "dlq list",
             f"dlq show {DEAD_LETTERS} {dead_letter['at']}",
             "end-offsets",
@@ -159,6 +159,8 @@ class Scenario:
             "order list",
             "order place latte=2 croissant --key compatibility-key-2",
             "order watch order-2",
+            "outbox find order-6",
+            "reconcile --dry-run",
             "stock",
             "stock add latte 1",
             "stock list",
@@ -246,7 +248,7 @@ def dump_database(url: str) -> str:
     return re.sub(r"\n{3,}", "\n\n", dump).strip() + "\n"
 
 
-def main(binaries: Path, logs: Path) -> None:
+def main(binaries: Path, logs: Path, fixtures: Path) -> None:
     with ExitStack() as cleanup:
         shop = Shop(cleanup, logs)
         shop.migrate(binaries)
@@ -266,7 +268,7 @@ def main(binaries: Path, logs: Path) -> None:
         }
         files["json_fields.json"] = json.dumps(outputs, indent=2) + "\n"
     for name, text in files.items():
-        (FIXTURES / name).write_text(text, encoding="utf-8")
+        (fixtures / name).write_text(text, encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ mod until;
 pub use broker::{Broker, Second};
 pub use history::{History, history};
 pub use issuer::Issuer;
-pub use postgres::{TestDatabase, database};
+pub use postgres::{TestDatabase, database, database_encoded};
 pub use process::{Service, asked, free_address, ready_while_the_database_is_there, run_to_end};
 pub use proxy::{Proxy, Replies, server_of};
 pub use records::send;

@@ -1,9 +1,34 @@
-//! A database for one test. Not dropped: the whole cluster is deleted after the run.
+//! A database for one test. It is deleted with the whole cluster after the run.
+//!
+//! Its defaults are awkward on purpose: repeatable read, and a time zone 12:45 ahead of UTC. The product's connections
+//! inherit them. [`TestDatabase::client`] uses read committed and UTC.
+
+use std::{collections::BTreeSet, path::Path};
 
 use database::Migration;
 use sea_orm::DatabaseConnection;
+use tokio::process::Command;
 use tokio_postgres::{Client, NoTls};
 use uuid::Uuid;
+
+/// One line for each table, column, constraint, index, trigger and function, without comments.
+const DEFINITIONS: &str = r"
+    with tables as (select * from pg_class where relname ~ '^outbox(?!_migrations)' and relkind in ('r', 'p', 'S'))
+    select concat_ws(' ', relname, relkind, relpersistence, reloptions, pg_get_partkeydef(oid)) from tables
+    union all
+    select concat_ws(' ', table_name, ordinal_position, column_name, data_type, is_nullable, column_default,
+                     generation_expression, identity_generation)
+      from information_schema.columns join tables on relname = table_name
+    union all
+    select concat_ws(' ', relname, conname, replace(pg_get_constraintdef(c.oid), ' NOT VALID', ''))
+      from pg_constraint c join tables on tables.oid = conrelid
+    union all
+    select pg_get_indexdef(indexrelid) from pg_index join tables on tables.oid = indrelid
+    union all
+    select pg_get_triggerdef(oid) from pg_trigger where not tgisinternal
+    union all
+    select regexp_replace(pg_get_functiondef(oid), ' *--[^\n]*\n', '', 'g')
+      from pg_proc where pronamespace = 'public'::regnamespace";
 
 /// A migrated database that no other test knows.
 pub struct TestDatabase {
@@ -19,13 +44,28 @@ pub async fn database(migrations: Vec<Migration>) -> TestDatabase {
     database_on(&crate::variable("BREW_TEST_POSTGRES"), migrations).await
 }
 
+/// Like [`database`], with another encoding than UTF-8.
+pub async fn database_encoded(encoding: &str, migrations: Vec<Migration>) -> TestDatabase {
+    create(&crate::variable("BREW_TEST_POSTGRES"), &format!("encoding {encoding} locale 'C'"), migrations)
+        .await
+}
+
 pub(crate) async fn database_on(server: &str, migrations: Vec<Migration>) -> TestDatabase {
+    create(server, "", migrations).await
+}
+
+async fn create(server: &str, options: &str, migrations: Vec<Migration>) -> TestDatabase {
     let name = format!("test_{}", Uuid::new_v4().simple());
     let admin = connect(server).await;
-    admin.batch_execute(&format!("create database {name} template template0")).await.unwrap();
+    admin.batch_execute(&format!("create database {name} template template0 {options}")).await.unwrap();
+    let defaults = format!(
+        "alter database {name} set default_transaction_isolation = 'repeatable read';
+         alter database {name} set timezone = 'Pacific/Chatham'"
+    );
+    admin.batch_execute(&defaults).await.unwrap();
     let (base, _) = server.rsplit_once('/').expect("a URL with a database");
     let database = TestDatabase { url: format!("{base}/{name}") };
-    let pool = database.pool().await;
+    let pool = database.application_pool().await;
     database::migrate(&pool, migrations).await.unwrap();
     pool.close().await.unwrap();
     database
@@ -40,11 +80,19 @@ impl TestDatabase {
         connect(&self.url).await
     }
 
-    /// A pool, as a service has one.
+    /// A pool as the shop's services have it, which uses read committed.
     ///
     /// # Panics
     /// When Postgres refuses.
     pub async fn pool(&self) -> DatabaseConnection {
+        database::connect_for_lookups(&self.options()).await.unwrap()
+    }
+
+    /// A pool as a user's application has it, which inherits the database's isolation level.
+    ///
+    /// # Panics
+    /// When Postgres refuses.
+    pub async fn application_pool(&self) -> DatabaseConnection {
         database::connect(&self.options()).await.unwrap()
     }
 
@@ -54,12 +102,58 @@ impl TestDatabase {
         database::Options { url: self.url.clone().into(), max_connections: 10, acquire_timeout_ms: 3000 }
     }
 
+    /// The database's name, which tests also use for their own roles.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.url.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Runs any number of statements.
+    ///
+    /// # Panics
+    /// When Postgres refuses.
+    pub async fn execute(&self, sql: &str) {
+        self.client().await.batch_execute(sql).await.unwrap();
+    }
+
+    /// Runs a shell script with `DATABASE_URL` set and Postgres's client programs in `PATH`. Returns false, and reports
+    /// that the test is not run, if there is no `pg_dump` for this server's version.
+    ///
+    /// # Panics
+    /// When the script fails.
+    #[allow(clippy::print_stderr, reason = "a test that is not run says so")]
+    pub async fn run_with_pg_dump(&self, script: &str, folder: &Path) -> bool {
+        let bin = std::env::var("BREW_POSTGRES_BIN").map(|bin| format!("{bin}:")).unwrap_or_default();
+        let run = async |script: &str| {
+            let mut shell = Command::new("sh");
+            shell.args(["-ec", script]).current_dir(folder).env("DATABASE_URL", &self.url);
+            shell.env("PATH", format!("{bin}{}", crate::variable("PATH")));
+            shell.output().await.unwrap()
+        };
+        let major = self.number("select current_setting('server_version_num')::bigint / 10000").await;
+        if !String::from_utf8_lossy(&run("pg_dump --version").await.stdout).contains(&format!(") {major}.")) {
+            eprintln!("not run: pg_dump {major} is not installed");
+            return false;
+        }
+        let output = run(script).await;
+        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        true
+    }
+
     /// The one number that `query` returns.
     ///
     /// # Panics
     /// When it returns anything else.
     pub async fn number(&self, query: &str) -> i64 {
         self.client().await.query_one(query, &[]).await.unwrap().get(0)
+    }
+
+    /// The outbox's schema, in a form that can be compared.
+    ///
+    /// # Panics
+    /// When Postgres refuses.
+    pub async fn outbox_definitions(&self) -> BTreeSet<String> {
+        self.client().await.query(DEFINITIONS, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
     }
 
     /// Drops the outbox's daily partitions, as if its publisher had not been there for days: all rows go to the default
@@ -79,7 +173,14 @@ impl TestDatabase {
 }
 
 pub(crate) async fn connect(url: &str) -> Client {
-    let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
+    let mut config: tokio_postgres::Config = url.parse().unwrap();
+    let (client, connection) = config.application_name("fixture").connect(NoTls).await.unwrap();
     tokio::spawn(connection);
+    // Only on a direct connection, because a pooler's next client would inherit them.
+    let usual = "
+        select set_config('default_transaction_isolation', 'read committed', false),
+               set_config('timezone', 'UTC', false)
+          from pg_settings where name = 'application_name' and source = 'client'";
+    client.batch_execute(usual).await.unwrap();
     client
 }

@@ -42,12 +42,12 @@ pub(crate) async fn column(name: &str, query: &str) -> Vec<String> {
 }
 
 /// Creates the four databases, and moves their deadlines so that the result does not depend on the date.
-pub(crate) async fn load() {
+pub(crate) async fn load(release: &str) {
     let admin = TestDatabase { url: postgres_url() }.client().await;
     for name in ALL {
         admin.batch_execute(&format!("create database {name} template template0")).await.unwrap();
         // A dump clears `search_path`, so its connection is not used again.
-        let dump = fixture(&format!("databases/{name}.sql"));
+        let dump = fixture(release, &format!("databases/{name}.sql"));
         database(name).client().await.batch_execute(&dump).await.unwrap();
     }
     database(ORDERS).client().await.batch_execute(SHIFT_ORDERS).await.unwrap();

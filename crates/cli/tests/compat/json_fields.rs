@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::{Brew, fixture, serve_http};
+use crate::{Brew, RELEASES, fixture, serve_http};
 
 /// Maps a path such as `$[].cancel_reason` to its types, such as `null|string`.
 type Fields = BTreeMap<String, String>;
 
 /// Runs the commands in one section of `json_fields.json` and checks their output.
-pub(crate) async fn check(brew: &Brew, section: &str) {
+pub(crate) async fn check(brew: &Brew, release: &str, section: &str) {
     let sections: BTreeMap<String, BTreeMap<String, Fields>> =
-        serde_json::from_str(&fixture("json_fields.json")).unwrap();
+        serde_json::from_str(&fixture(release, "json_fields.json")).unwrap();
     for (command, baseline) in &sections[section] {
         let output = brew.json(command).await;
         // Which of a benchmark's figures can be measured depends on the machine and on the servers.
         let allow_null = command.starts_with("bench ");
         let changes = breaking_changes(baseline, &output, allow_null);
-        assert!(changes.is_empty(), "brew {command} --json:\n{}\n{output:#}", changes.join("\n"));
+        assert!(changes.is_empty(), "{release}: brew {command} --json:\n{}\n{output:#}", changes.join("\n"));
     }
 }
 
@@ -73,7 +73,9 @@ async fn standalone_commands_keep_their_json_fields() {
     let mut brew = Brew::new();
     brew.env.insert("BREW_OUTBOX_URL", database.url);
     brew.env.insert("JAEGER_URL", format!("http://{jaeger}"));
-    check(&brew, "standalone").await;
+    for release in RELEASES {
+        check(&brew, release, "standalone").await;
+    }
 }
 
 #[test]

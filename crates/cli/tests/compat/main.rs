@@ -1,9 +1,10 @@
-//! Checks the current binaries against fixtures that the baseline release wrote. See `compat/README.md`.
+//! Checks the current binaries against fixtures that each release wrote. See `compat/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod commands;
 mod databases;
 mod json_fields;
+mod outboxes;
 mod records;
 mod upgrade;
 
@@ -20,6 +21,8 @@ use tokio::{
     process::Command,
 };
 
+/// The released commits, oldest first. Each has a folder of fixtures.
+const RELEASES: [&str; 2] = ["f8d4d0e", "b08a9ce"];
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The path of a workspace binary. `make test` builds them all next to `brew`.
@@ -27,12 +30,13 @@ fn binary(name: &str) -> String {
     Path::new(env!("CARGO_BIN_EXE_brew")).with_file_name(name).display().to_string()
 }
 
-fn fixture_path(name: &str) -> String {
-    format!("{}/../../compat/fixtures/{name}", env!("CARGO_MANIFEST_DIR"))
+fn fixture_path(release: &str, name: &str) -> String {
+    format!("{}/../../compat/fixtures/{release}/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn fixture(name: &str) -> String {
-    std::fs::read_to_string(fixture_path(name)).unwrap_or_else(|error| panic!("read {name}: {error}"))
+fn fixture(release: &str, name: &str) -> String {
+    std::fs::read_to_string(fixture_path(release, name))
+        .unwrap_or_else(|error| panic!("read {name}: {error}"))
 }
 
 fn postgres_url() -> String {

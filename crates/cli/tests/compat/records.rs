@@ -34,8 +34,8 @@ struct StoredRecord {
 ///
 /// Without the committed offsets, inventory-service would read the dead letter's original again and apply it, and the
 /// test would pass even if a redrive did nothing.
-pub(crate) async fn load() {
-    let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) = fixture("records.jsonl")
+pub(crate) async fn load(release: &str) {
+    let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) = fixture(release, "records.jsonl")
         .lines()
         .map(|line| serde_json::from_str::<StoredRecord>(line).unwrap())
         .partition(|record| !record.consumed_by.is_empty());

@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::{Service, asked, free_address, until};
 
 use crate::{
-    Brew, binary, brokers,
+    Brew, RELEASES, binary, brokers,
     databases::{self, GATEWAY, INVENTORY, ORDERS, PAYMENTS, column, database},
     fixture_path, json_fields, records,
 };
@@ -36,20 +36,22 @@ const ORDER_8_NEVER_AUTHORIZED: &str = "order-8 | cancelled requested | released
 /// No other test in this binary may use the shop's fixed database and topic names.
 #[tokio::test]
 async fn baseline_data_migrates_and_every_order_finishes() {
-    let mut brew = Brew::new();
-    // This refuses servers that already hold a shop, so `local reset` deletes only what the test created.
-    brew.run("local up").await;
-    let result = AssertUnwindSafe(upgrade(&mut brew)).catch_unwind().await;
-    brew.run("local reset").await;
-    if let Err(panic) = result {
-        resume_unwind(panic);
+    for release in RELEASES {
+        let mut brew = Brew::new();
+        // This refuses servers that already hold a shop, so `local reset` deletes only what the test created.
+        brew.run("local up").await;
+        let result = AssertUnwindSafe(upgrade(&mut brew, release)).catch_unwind().await;
+        brew.run("local reset").await;
+        if let Err(panic) = result {
+            resume_unwind(panic);
+        }
     }
 }
 
-async fn upgrade(brew: &mut Brew) {
-    databases::load().await;
+async fn upgrade(brew: &mut Brew, release: &str) {
+    databases::load(release).await;
     brew.run("topics").await;
-    records::load().await;
+    records::load(release).await;
 
     let tables = databases::snapshot().await;
     // Runs each service's `migrate`.
@@ -57,9 +59,9 @@ async fn upgrade(brew: &mut Brew) {
     for table in &tables {
         table.assert_preserved().await;
     }
-    json_fields::check(brew, "stopped").await;
+    json_fields::check(brew, release, "stopped").await;
 
-    let services = start_shop(brew).await;
+    let services = start_shop(brew, release).await;
     until("orders 9 to 12 finish without an operator", async || {
         let open = "select count(*) from orders where id >= 9 and status in ('pending', 'confirmed')";
         (database(ORDERS).number(open).await == 0).then_some(())
@@ -73,7 +75,7 @@ async fn upgrade(brew: &mut Brew) {
     let retry = brew.json("order place latte=2 croissant --key compatibility-key-2").await;
     assert_eq!(retry["order_id"], "order-2", "the baseline's idempotency key returns the same order");
     // One of these commands is `brew load`, which places two new orders and waits for them.
-    json_fields::check(brew, "running").await;
+    json_fields::check(brew, release, "running").await;
     assert_eq!(column(ORDERS, "select status from orders where id > 12").await, ["completed"; 2]);
     assert_eq!(brew.json("dlq list").await, json!([]));
     assert_eq!(brew.json("outbox parked").await, json!([]));
@@ -126,7 +128,7 @@ async fn assert_final_states() {
 
 /// Starts the five services and points `brew` at them. Pruning is off, because the fixtures' rows outlive any retention
 /// period and `brew verify` needs them.
-async fn start_shop(brew: &mut Brew) -> Vec<Service> {
+async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
     let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
     brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));
     brew.env.insert("BREW_INVENTORY_SERVICE", format!("http://{inventory}"));
@@ -156,17 +158,17 @@ async fn start_shop(brew: &mut Brew) -> Vec<Service> {
         ("BREW__UPKEEP__RETENTION_HOURS", "0".to_owned()),
     ];
     vec![
-        start("payment-gateway", &gateway_settings).await,
-        start("outbox-publisher", &publisher_settings).await,
-        start("inventory-service", &inventory_settings).await,
-        start("payment-service", &payment_settings).await,
-        start("order-service", &consumer(ORDERS, orders)).await,
+        start(release, "payment-gateway", &gateway_settings).await,
+        start(release, "outbox-publisher", &publisher_settings).await,
+        start(release, "inventory-service", &inventory_settings).await,
+        start(release, "payment-service", &payment_settings).await,
+        start(release, "order-service", &consumer(ORDERS, orders)).await,
     ]
 }
 
 /// Starts a service with the baseline's settings file and waits until it is ready.
-async fn start(name: &str, overrides: &[(&str, String)]) -> Service {
-    let file = fixture_path(&format!("settings/{name}.toml"));
+async fn start(release: &str, name: &str, overrides: &[(&str, String)]) -> Service {
+    let file = fixture_path(release, &format!("settings/{name}.toml"));
     let admin = free_address();
     let mut env = vec![("BREW__ADMIN__ADDRESS", admin.as_str()), ("RUST_LOG", "warn")];
     env.extend(overrides.iter().map(|(key, value)| (*key, value.as_str())));

@@ -172,35 +172,13 @@ async fn functions_use_the_tables_of_their_own_schema() {
     assert_eq!(database.number("select life from public.outbox_bound").await, 0);
 }
 
-/// One line for each table, column, constraint, index, trigger and function, without comments.
-const DEFINITIONS: &str = r"
-    with tables as (select * from pg_class where relname like 'outbox%' and relkind in ('r', 'p', 'S'))
-    select concat_ws(' ', relname, relkind, relpersistence, reloptions, pg_get_partkeydef(oid)) from tables
-    union all
-    select concat_ws(' ', table_name, ordinal_position, column_name, data_type, is_nullable, column_default,
-                     generation_expression, identity_generation)
-      from information_schema.columns where table_name like 'outbox%'
-    union all
-    select concat_ws(' ', relname, conname, replace(pg_get_constraintdef(c.oid), ' NOT VALID', ''))
-      from pg_constraint c join tables on tables.oid = conrelid
-    union all
-    select pg_get_indexdef(indexrelid) from pg_index join tables on tables.oid = indrelid
-    union all
-    select pg_get_triggerdef(oid) from pg_trigger where not tgisinternal
-    union all
-    select regexp_replace(pg_get_functiondef(oid), ' *--[^\n]*\n', '', 'g')
-      from pg_proc where pronamespace = 'public'::regnamespace";
-
 #[tokio::test]
 async fn schema_sql_matches_the_migrations() {
     let migrated = testkit::database(migrations("unnamed")).await;
     migrated.drop_days().await;
     let written = testkit::database(Vec::new()).await;
     written.client().await.batch_execute(include_str!("../../schema.sql")).await.unwrap();
-    let definitions = async |database: testkit::TestDatabase| -> std::collections::BTreeSet<String> {
-        database.client().await.query(DEFINITIONS, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
-    };
-    let (migrated, written) = (definitions(migrated).await, definitions(written).await);
+    let (migrated, written) = (migrated.outbox_definitions().await, written.outbox_definitions().await);
     assert!(migrated.len() > 100);
     let differences: Vec<_> = migrated.symmetric_difference(&written).collect();
     assert!(differences.is_empty(), "{differences:#?}");

@@ -1,0 +1,102 @@
+//! The current publisher finishes outboxes that version 1.0.0 left with pending rows, and sends the same records.
+
+use std::time::Duration;
+
+use messaging::{Producer, Record};
+use serde::Deserialize;
+use testkit::{TestDatabase, run_to_end};
+use tokio::time::Instant;
+
+use crate::{Brew, binary, brokers, fixture};
+
+const RELEASE: &str = "b08a9ce";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Deserialize)]
+struct Records {
+    progress: Vec<Stored>,
+    /// The topic when the database was dumped.
+    at_dump: Vec<Stored>,
+    /// The topic after the release had published the remaining rows.
+    drained: Vec<Stored>,
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+struct Stored {
+    key: String,
+    headers: Vec<(String, String)>,
+    value_hex: String,
+}
+
+/// Commits one transaction per record, so the progress records get their original offsets.
+async fn produce(topic: &str, records: &[Stored]) {
+    let mut producer =
+        Producer::connect_transactional(&testkit::kafka(), "compat", topic, (TIMEOUT, TIMEOUT))
+            .await
+            .unwrap();
+    for Stored { key, headers, value_hex } in records {
+        let byte = |at| u8::from_str_radix(&value_hex[at..at + 2], 16).unwrap();
+        let payload: Vec<u8> = (0..value_hex.len()).step_by(2).map(byte).collect();
+        let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
+        let record = Record { topic, key: key.as_bytes(), payload: &payload, headers };
+        producer.begin().await.unwrap();
+        assert_eq!(producer.send(vec![record], Instant::now() + TIMEOUT).await.failure, None);
+        producer.commit(TIMEOUT).await.unwrap();
+    }
+    producer.retire().await;
+}
+
+/// Loads, migrates and drains the fixture `name`. Returns its database.
+async fn finish(name: &str, delivery: &str) -> TestDatabase {
+    let (database, mut brew) = (testkit::database(Vec::new()).await, Brew::new());
+    database.execute(&fixture(RELEASE, &format!("outboxes/{name}.sql"))).await;
+    let records: Records = serde_json::from_str(&fixture(RELEASE, &format!("outboxes/{name}.json"))).unwrap();
+    let topic = format!("compat.{name}");
+    brew.env.insert("DATABASE_URL", database.url.clone());
+    brew.run(&format!("topics --topic {topic} --outbox compat-{name}")).await;
+    produce(&topic, &records.at_dump).await;
+    produce(&format!("brew.progress.compat-{name}"), &records.progress).await;
+
+    let env = [
+        ("DATABASE_URL", database.url.as_str()),
+        ("KAFKA_BROKERS", &brokers()),
+        ("BREW__SOURCES__DEFAULT__DELIVERY", delivery),
+    ];
+    for step in ["migrate", "--exit-when-drained", "doctor"] {
+        let run = run_to_end(&binary("outbox-publisher"), &[step], &env).await;
+        assert!(run.status.success(), "{run:?}");
+    }
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    let sent = testkit::read(&topic).await.into_iter().map(|record| Stored {
+        key: text(record.key),
+        headers: record.headers.into_iter().map(|(name, value)| (name, text(value))).collect(),
+        value_hex: record.payload.iter().map(|byte| format!("{byte:02x}")).collect(),
+    });
+    assert!(records.drained.len() > records.at_dump.len());
+    assert_eq!(sent.collect::<Vec<_>>(), records.drained);
+    assert_eq!(database.number("select count(*) - count(published_at) from outbox").await, 0);
+    database
+}
+
+#[tokio::test]
+async fn an_outbox_in_cdc_mode_stays_in_it() {
+    let database = finish("cdc", "at-least-once").await;
+    assert_eq!(database.number("select count(*) from outbox_shard where streamed").await, 64);
+}
+
+#[tokio::test]
+async fn a_committed_batch_that_was_not_marked_is_not_sent_again() {
+    finish("exactly-once", "exactly-once").await;
+}
+
+#[tokio::test]
+async fn an_adopted_table_keeps_its_history() {
+    let database = finish("adopted", "at-least-once").await;
+    assert_eq!(database.number("select keep_through_id from outbox_control").await, 6);
+    assert_eq!(database.number("select count(*) from outbox").await, 8);
+}
+
+#[tokio::test]
+async fn binary_rows_and_tombstones_keep_their_bytes() {
+    finish("binary", "at-least-once").await;
+}
