@@ -14,7 +14,13 @@ struct Forbidden {
     why: &'static str,
 }
 
-const FORBIDDEN: [Forbidden; 12] = [
+const FORBIDDEN: [Forbidden; 13] = [
+    Forbidden {
+        text: "client.transaction()",
+        inside: &["/src/"],
+        except: &["database/src/session.rs", "crates/lab/", "crash_lab.rs", "xtask/"],
+        why: "use `database::session::begin`, which does not inherit the database's defaults",
+    },
     Forbidden {
         text: "rdkafka::",
         inside: &[],

@@ -7,8 +7,9 @@ mod failure;
 mod figure;
 mod gate;
 mod migrate;
+pub mod session;
 
-use std::{future::Future, pin::Pin, time::Duration};
+use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
 
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
 use sea_orm::{
@@ -71,15 +72,15 @@ const OPENING: Duration = Duration::from_secs(10);
 /// connection only when its statement has ended, so one locked row could take the whole pool.
 const LIMITS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_timeout", "50s")];
 
-/// Makes a pool for a service. Connects at first use, so a database that is away now is found away then.
+/// Creates a pool that connects at first use. Its transactions keep the database's default isolation level.
 ///
 /// # Errors
 /// When the URL makes no sense.
 pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
-    open(options, &LIMITS).await
+    open(options, LIMITS.into()).await
 }
 
-/// Like [`connect`], for a service whose every query looks rows up through an index.
+/// Like [`connect`], with Brew's [`session`] settings, for a service whose every query uses an index.
 ///
 /// Postgres otherwise plans each batch statement again, or keeps a table scan that it chose while the table was small.
 /// A bitmap scan also visits the dead entries of a partial index every time, until the next vacuum.
@@ -87,24 +88,18 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
 /// # Errors
 /// As [`connect`].
 pub async fn connect_for_lookups(options: &Options) -> Result<DatabaseConnection, Error> {
-    const SETTINGS: [(&str, &str); 8] = [
-        LIMITS[0],
-        LIMITS[1],
+    const PLANS: [(&str, &str); 5] = [
         ("plan_cache_mode", "force_generic_plan"),
         ("enable_seqscan", "off"),
         ("enable_bitmapscan", "off"),
         ("enable_hashjoin", "off"),
         ("enable_mergejoin", "off"),
-        ("jit", "off"),
     ];
-    open(options, &SETTINGS).await
+    open(options, session::SETTINGS.into_iter().chain(LIMITS).chain(PLANS).collect()).await
 }
 
 /// A pool whose sessions begin with `settings`.
-async fn open(
-    options: &Options,
-    settings: &'static [(&'static str, &'static str)],
-) -> Result<DatabaseConnection, Error> {
+async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<DatabaseConnection, Error> {
     let parsed: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
     for parameter in parsed.ignored() {
         tracing::warn!(parameter, "ignoring an unsupported parameter in the database URL");
@@ -112,6 +107,12 @@ async fn open(
     // The driver's own error would quote the URL.
     let url = parsed.sqlx_url().filter(|url| url.parse::<PgConnectOptions>().is_ok()).ok_or(Error::Url)?;
     let timeout = OPENING.max(Duration::from_millis(options.acquire_timeout_ms));
+    // Behind a pooler, other clients would inherit the settings. A pooler is recognised by `application_name`, which
+    // it cannot pass on in the start-up packet.
+    let configure = format!(
+        "{} and exists (select from pg_settings where name = 'application_name' and source = 'client')",
+        session::set_sql(settings, false)
+    );
     let mut connect = ConnectOptions::new(url);
     connect
         .max_connections(options.max_connections)
@@ -122,29 +123,18 @@ async fn open(
             // Poolers reject this start-up parameter. Its default is exact since Postgres 12.
             server.extra_float_digits(None).application_name(&name)
         })
-        .map_sqlx_postgres_pool_opts(|pool| {
-            pool.after_connect(|connection, _| Box::pin(configure(connection, settings)))
-                .after_release(|connection, _| Box::pin(responds(connection)))
+        .map_sqlx_postgres_pool_opts(move |pool| {
+            let configure = configure.clone();
+            pool.after_connect(move |connection, _| {
+                let configure = sqlx::AssertSqlSafe(configure.clone());
+                Box::pin(async move { sqlx::Executor::execute(connection, configure).await.map(drop) })
+            })
+            .after_release(|connection, _| Box::pin(responds(connection)))
         })
         .sqlx_logging(false);
     let db = Database::connect(connect).await?;
     tell(&db);
     Ok(db)
-}
-
-/// Applies `settings` to a direct connection. Behind a pooler, other clients would inherit them. A pooler is recognised
-/// by `application_name`, which it cannot pass on in the start-up packet.
-async fn configure(
-    connection: &mut PgConnection,
-    settings: &'static [(&str, &str)],
-) -> Result<(), sqlx::Error> {
-    let calls: Vec<String> =
-        settings.iter().map(|(name, value)| format!("set_config('{name}', '{value}', false)")).collect();
-    let sql = format!(
-        "select {} from pg_settings where name = 'application_name' and source = 'client'",
-        calls.join(", ")
-    );
-    sqlx::Executor::execute(connection, sqlx::AssertSqlSafe(sql)).await.map(drop)
 }
 
 /// How long a connection that returns to the pool has to respond. An abandoned statement may first have to wait out

@@ -4,7 +4,6 @@ use std::{collections::HashSet, time::Duration};
 
 use sea_orm::{
     ColumnTrait, ConnectionTrait, DatabaseConnection, DbBackend, DbErr, EntityTrait, QueryFilter, Statement,
-    TransactionTrait,
 };
 use sea_orm_migration::{
     MigrationName, MigrationTrait, SchemaManager, async_trait, migrator::MigratorTraitSelf, seaql_migrations,
@@ -13,7 +12,7 @@ use sea_orm_migration::{
 use secrecy::ExposeSecret;
 use tokio::time::Instant;
 
-use crate::{ConnectionString, Error, Failure, Options, failure, open};
+use crate::{ConnectionString, Error, Failure, Options, failure, open, session};
 
 /// One change of the schema, with its way back.
 #[derive(Debug, Clone)]
@@ -72,7 +71,7 @@ async fn migrate_once(
     mut migrations: Vec<Migration>,
     grants: Option<&str>,
 ) -> Result<(), DbErr> {
-    let tx = db.begin().await?;
+    let tx = session::begin_on_pool(db).await?;
     // Any number will do, as long as every migrator of this database takes the same.
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
     let missing = missing(&tx, &migrations).await?;
@@ -104,7 +103,7 @@ pub async fn migrate_and_grant(
     migrations: Vec<Migration>,
     grants: Option<&str>,
 ) -> Result<(), Error> {
-    let db = open(options, &[]).await?;
+    let db = open(options, session::SETTINGS.into()).await?;
     let url: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
     if let Some(schema) = url.get("schema") {
         create_schema(&db, schema, &migrations).await?;
@@ -148,7 +147,7 @@ async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migr
 /// # Errors
 /// A URL that makes no sense; the time is over.
 pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result<(), Error> {
-    let db = open(&Options { max_connections: 1, ..options.clone() }, &[]).await?;
+    let db = open(&Options { max_connections: 1, ..options.clone() }, session::SETTINGS.into()).await?;
     let deadline = Instant::now() + LIMIT;
     let mut told = String::new();
     loop {
@@ -188,7 +187,7 @@ async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<
 /// # Errors
 /// The database's, after which nothing has changed.
 pub async fn revert(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
-    let tx = db.begin().await?;
+    let tx = session::begin_on_pool(db).await?;
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
     Migrator(migrations).down(&tx, None).await?;
     Ok(tx.commit().await?)

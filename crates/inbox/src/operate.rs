@@ -72,7 +72,7 @@ pub async fn decide(
     letter: LetterAt<'_>,
     decider: Decider<'_>,
 ) -> Result<(), Error> {
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     if action == Action::Discard {
         let first = letter.first_place;
         let sql = "delete from dead_letter_waits

@@ -147,8 +147,12 @@ pub async fn prune(
             [consumer.into(), (age_ms as f64).into(), i64::from(chunk_rows.max(1)).into()];
         let sql = include_str!("../sql/prune.sql");
         let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
-        let deleted =
-            database::answered(db.execute_raw(statement)).await.map_err(Error::Prune)?.rows_affected();
+        let delete = async {
+            let tx = database::session::begin_on_pool(db).await?;
+            let deleted = tx.execute_raw(statement).await?.rows_affected();
+            tx.commit().await.map(|()| deleted)
+        };
+        let deleted = database::answered(delete).await.map_err(Error::Prune)?;
         pruned += deleted;
         if deleted < chunk {
             return Ok(pruned);

@@ -9,6 +9,7 @@
 //! Each step commits its progress, so an interrupted run can be repeated. `drop schema brew_adopt cascade` undoes
 //! everything before the swap.
 
+use database::session::transaction_sql;
 use tokio_postgres::Client;
 
 use crate::{Decider, Error, install::retry_on_locks, install_sql, migrations, operate::audited};
@@ -19,7 +20,6 @@ const SWAP_BELOW_ROWS: i64 = 5_000;
 
 /// Writers wait for at most `statement_timeout`. The first lock outwaits autovacuum on tables that no writer uses yet.
 const SWAP: &str = "
-    set transaction isolation level read committed;
     lock table brew_adopt.outbox;
     set local lock_timeout = '500ms';
     set local statement_timeout = '1800ms';";
@@ -78,6 +78,7 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     if number("select count(to_regclass('brew_adopt.progress'))").await? == 0 {
         let install = install_sql(&migrations(source), Some("brew_adopt"));
         let prepare = [
+            &transaction_sql(),
             include_str!("../sql/adopt/become_owner.sql"),
             &install,
             include_str!("../sql/adopt/prepare.sql"),
@@ -97,7 +98,7 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     if !matches!(found, Table::Adoptable { .. }) {
         return Ok(found);
     }
-    let swap = format!("{SWAP}{}", include_str!("../sql/adopt/swap.sql"));
+    let swap = format!("{}{SWAP}{}", transaction_sql(), include_str!("../sql/adopt/swap.sql"));
     retry_on_locks(|| async {
         while number(&format!("select brew_adopt.copy_changes({BATCH_ROWS})")).await? >= SWAP_BELOW_ROWS {}
         client.batch_execute(&swap).await

@@ -62,7 +62,10 @@ impl Session {
     pub async fn oldest_from(&mut self, first: i64) -> Result<Option<i64>, Error> {
         self.roll_back_claim().await?;
         let sql = include_str!("../sql/oldest.sql");
-        Ok(self.read(self.client.query_typed_one(sql, &[(&first, Type::INT8)])).await?.try_get("min")?)
+        Ok(self
+            .in_transaction(self.client.query_typed_one(sql, &[(&first, Type::INT8)]))
+            .await?
+            .try_get("min")?)
     }
 
     /// The same as [`Self::save_watermark`].

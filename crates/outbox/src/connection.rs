@@ -1,4 +1,4 @@
-//! Connections to an outbox's database.
+//! Opens every tokio-postgres connection, and applies the [`database::session`] settings to it.
 
 use std::time::Duration;
 
@@ -7,10 +7,12 @@ use tokio_postgres::{Client, Config, Connection, Socket, config::TargetSessionAt
 
 use crate::{Error, SessionOptions, tls};
 
-/// A connection as a relay has it, for [`keep`](crate::keep) and what people decide. Ends when dropped.
+const OLDEST_POSTGRES: u32 = 14;
+
+/// Connects to a primary as a relay does. The connection ends when the client is dropped.
 ///
 /// # Errors
-/// A URL that cannot be read, a server that is away or refuses.
+/// The URL is invalid, or the server is unreachable, read-only or older than Postgres 14.
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
     let (client, connection) = connection(options).await?;
     tokio::spawn(drive(connection));
@@ -31,6 +33,7 @@ pub async fn connect_to_primary(url: &str) -> Result<Client, Error> {
     });
     let (client, connection) =
         tokio::time::timeout(TIMEOUT, connecting).await.map_err(|_| Error::Silent(TIMEOUT))??;
+    check_version(&connection)?;
     tokio::spawn(drive(connection));
     Ok(client)
 }
@@ -53,16 +56,30 @@ pub(crate) async fn connection(
             .keepalives_interval(options.keepalive / 6)
             .keepalives_retries(3)
             .tcp_user_timeout(options.keepalive)
+            .target_session_attrs(TargetSessionAttrs::ReadWrite)
             .application_name("brew-relay");
     });
     // The client's own timeout is for each address of each server that the URL names, and ends when one has taken the
     // connection: who logs in may wait for ever.
     let longest = options.keepalive.max(options.connect_timeout * 2);
-    tokio::time::timeout(longest, connecting).await.map_err(|_| Error::Silent(longest))?
+    let (client, connection) =
+        tokio::time::timeout(longest, connecting).await.map_err(|_| Error::Silent(longest))??;
+    check_version(&connection)?;
+    Ok((client, connection))
 }
 
-/// Connects as `url` says, TLS included ([`SessionOptions::url`]), and as `set` has it. The connection is the caller's
-/// to drive.
+fn check_version(connection: &Connection<Socket, TlsStream<Socket>>) -> Result<(), Error> {
+    let version = connection.parameter("server_version").unwrap_or_default();
+    let major =
+        version.split(|c: char| !c.is_ascii_digit()).next().and_then(|major| major.parse::<u32>().ok());
+    if major.is_some_and(|major| major < OLDEST_POSTGRES) {
+        return Err(Error::Invalid { field: "the server", rule: "run Postgres 14 or later" });
+    }
+    Ok(())
+}
+
+/// Connects to `url` (see [`SessionOptions::url`]) after `set` has adjusted the configuration. The caller must drive
+/// the connection. It gets Brew's session settings if its `application_name` starts with `brew`.
 ///
 /// # Errors
 /// A URL that cannot be read, a server that is away or refuses.
@@ -72,7 +89,13 @@ pub async fn connect_to(
 ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
     let (mut config, tls) = tls::read(url)?;
     set(&mut config);
-    Ok(config.connect(tls::connector(&tls).await?).await?)
+    let (client, mut connection) = config.connect(tls::connector(&tls).await?).await?;
+    let settings = database::session::session_sql();
+    tokio::select! {
+        configured = configure_session(&client, &settings) => configured?,
+        ended = &mut connection => return Err(ended.err().map_or(Error::StreamEnded, Error::from)),
+    };
+    Ok((client, connection))
 }
 
 /// Whether the server's session belongs to this client alone.

@@ -81,7 +81,7 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
     let head: Option<i64> = row.try_get(10)?;
     let (own_error, block_error): (Option<String>, Option<String>) = (row.try_get(8)?, row.try_get(11)?);
     // Skipping what is locked, and letting go at once: nobody waits for this look.
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     let free = "select from outbox_shard where shard = $1 for update skip locked";
     let held_by = match tx.query_opt(free, &[&shard]).await? {
         Some(_) => None,

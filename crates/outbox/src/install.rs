@@ -49,7 +49,7 @@ pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
 /// # Errors
 /// The database's. Nothing has changed then.
 pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&str>) -> Result<(), Error> {
-    let sql = install_sql(migrations, schema);
+    let sql = database::session::transaction_sql() + &install_sql(migrations, schema);
     retry_on_locks(|| client.batch_execute(&sql)).await
 }
 

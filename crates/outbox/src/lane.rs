@@ -67,7 +67,7 @@ impl Session {
     /// The session is of no more use, and what was marked unknown; to be done again.
     pub async fn catch_up(&mut self, lane: i16, sent: &[Sent], offset: i64) -> Result<u64, Error> {
         self.roll_back_claim().await?;
-        let transaction = self.client.transaction().await?;
+        let transaction = database::session::begin(&mut self.client).await?;
         let mut marked = 0;
         for one in sent {
             let mark = &self.statements.mark_published;

@@ -101,7 +101,7 @@ pub async fn recall_late(client: &mut Client, every: Duration) -> Result<u64, Er
 
 /// Has the next claims let aggregates go whose parked row is gone; nothing else would find it.
 async fn free(client: &mut Client) -> Result<(), Error> {
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'").await?;
     // Publishers first, as everybody does who changes what waits.
     let lock = format!(
@@ -130,7 +130,7 @@ async fn recall_piece(client: &mut Client, piece: &str) -> Result<u64, Error> {
         created.push(row.try_get::<_, OffsetDateTime>(1)?);
         shards.push(row.try_get::<_, i16>(2)?);
     }
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     // Publishers first, as everybody does who changes rows.
     tx.batch_execute("set local lock_timeout = '10s'").await?;
     let lock = "select from outbox_shard where shard = any ($1) order by shard for update";

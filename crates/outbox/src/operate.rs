@@ -76,7 +76,7 @@ pub async fn decide(
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Parked, Error> {
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'").await?;
     let found = find(&tx, outbox_id).await?.ok_or(Error::NotParked(outbox_id))?;
     let head = &found.head;
@@ -160,7 +160,7 @@ async fn unblock(tx: &Transaction<'_>, aggregate_id: &str, blocks: bool) -> Resu
 /// # Errors
 /// The database's.
 pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> Result<bool, Error> {
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     let change = "
         update outbox_control
            set paused_at = case when $1 then clock_timestamp() end, paused_by = case when $1 then $2 end,
@@ -190,7 +190,7 @@ pub(crate) async fn audited(
     action: &str,
     decider: Decider<'_>,
 ) -> Result<bool, Error> {
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     let changed = tx.execute(update, &[]).await? > 0;
     if changed {
         write_down(&tx, action, None, decider).await?;

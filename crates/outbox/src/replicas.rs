@@ -61,9 +61,11 @@ impl Session {
         self.roll_back_claim().await?;
         let sql = include_str!("../sql/announce_replica.sql");
         if is_available(&self.client).await? {
-            self.client
-                .execute_typed(sql, &[(&id, Type::UUID), (&name, Type::TEXT), (&rows, Type::INT8)])
-                .await?;
+            self.in_transaction(
+                self.client
+                    .execute_typed(sql, &[(&id, Type::UUID), (&name, Type::TEXT), (&rows, Type::INT8)]),
+            )
+            .await?;
         }
         replicas(&self.client).await
     }

@@ -44,7 +44,7 @@ pub async fn republish(
     if dry_run {
         return Ok(client.query_one(COUNT, &[topic, aggregate_id, since, until]).await?.try_get(0)?);
     }
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '30s'; select from outbox_shard order by shard for update")
         .await?;
     let sql = include_str!("../sql/republish.sql");

@@ -58,8 +58,8 @@ pub struct Pending {
 pub struct Session {
     pub(crate) client: Client,
     pub(crate) statements: Box<Statements>,
-    /// The settings that each transaction repeats behind a pooler. Empty on a direct connection.
-    local_settings: String,
+    /// Begins a transaction. Behind a pooler, it also repeats the session's settings.
+    begin_sql: String,
     /// Postgres ends a claim that is idle for this long.
     pub(crate) idle_timeout: Duration,
     /// A claim's transaction is open.
@@ -86,19 +86,22 @@ impl Session {
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
         // A mark that a Postgres crash loses causes a duplicate and no loss, so commits need not wait for the disk.
         // tcp_user_timeout ends the claim of a publisher that freezes while the server is sending it rows.
-        let mut local_settings = format!(
+        let local_settings = format!(
             "{}set local synchronous_commit = off;
              set local idle_in_transaction_session_timeout = {timeout}; set local tcp_user_timeout = {timeout};",
             include_str!("../sql/plan_settings.sql"),
             timeout = options.idle_in_transaction_timeout.as_millis(),
         );
-        if !options.pooled && configure_session(&client, &local_settings.replace("set local", "set")).await? {
-            local_settings.clear();
-        }
+        let is_configured = !options.pooled
+            && configure_session(&client, &local_settings.replace("set local", "set")).await?;
+        let begin_sql = match is_configured {
+            true => "begin isolation level read committed".to_owned(),
+            false => format!("begin; {}{local_settings}", database::session::transaction_sql()),
+        };
         let mut session = Self {
             client,
             statements,
-            local_settings,
+            begin_sql,
             idle_timeout: options.idle_in_transaction_timeout,
             in_claim: false,
             streamed: false,
@@ -107,7 +110,7 @@ impl Session {
             rows_that_fit: i64::MAX,
             last_polled_id: None,
         };
-        let ids = session.read(session.observe_ids()).await?;
+        let ids = session.in_transaction(session.observe_ids()).await?;
         session.validate_watermarks(&ids).await?;
         Ok(session)
     }
@@ -123,7 +126,7 @@ impl Session {
             let poll = async {
                 self.statements.poll.row(&self.client, &[&self.watermarks.of_all(), &self.streamed]).await
             };
-            let (ids, found) = self.read(try_join(self.observe_ids(), poll)).await?;
+            let (ids, found) = self.in_transaction(try_join(self.observe_ids(), poll)).await?;
             if !self.validate_watermarks(&ids).await? {
                 continue;
             }
@@ -143,9 +146,8 @@ impl Session {
     /// The database's. The session must be dropped.
     pub async fn save_watermark(&mut self) -> Result<(), Error> {
         self.roll_back_claim().await?;
-        self.statements
-            .save_watermark
-            .execute(&self.client, &[&self.watermarks.of_all(), &self.watermarks.generation])
+        let (watermark, generation) = (self.watermarks.of_all(), self.watermarks.generation);
+        self.in_transaction(self.statements.save_watermark.execute(&self.client, &[&watermark, &generation]))
             .await?;
         Ok(())
     }
@@ -159,9 +161,7 @@ impl Session {
     }
 
     pub(crate) async fn begin(&self) -> Result<(), DbError> {
-        self.client
-            .batch_execute(&format!("begin isolation level read committed;{}", self.local_settings))
-            .await
+        self.client.batch_execute(&self.begin_sql).await
     }
 
     /// Ends a claim that was dropped without being settled.
@@ -177,7 +177,7 @@ impl Session {
     /// partition maintenance from moving rows between the queries.
     ///
     /// tokio-postgres pipelines joined futures: they take one round trip, and run in the order of the arguments.
-    pub(crate) async fn read<T>(
+    pub(crate) async fn in_transaction<T>(
         &self,
         queries: impl Future<Output = Result<T, DbError>>,
     ) -> Result<T, DbError> {
@@ -197,7 +197,10 @@ impl Session {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
             self.roll_back_claim().await?;
             // The new generation makes every session discard its watermarks.
-            self.client.batch_execute("update outbox_bound set low = 0, life = life + 1").await?;
+            self.in_transaction(
+                self.client.batch_execute("update outbox_bound set low = 0, life = life + 1"),
+            )
+            .await?;
             return Ok(false);
         }
         let same_generation = self.watermarks.generation == observation.generation;
@@ -211,7 +214,7 @@ impl Session {
     /// Lets the horizon pass long transactions that have not written to the outbox.
     pub(crate) async fn check_open_writers(&mut self) -> Result<(), Error> {
         if self.watermarks.is_held_up() {
-            let oldest = self.read(self.statements.oldest_writer.row(&self.client, &[])).await?;
+            let oldest = self.in_transaction(self.statements.oldest_writer.row(&self.client, &[])).await?;
             self.watermarks.writers_ended_before(oldest.try_get("oldest_xid")?);
         }
         Ok(())

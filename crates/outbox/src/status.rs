@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement};
 use tokio_postgres::Client;
 
 use crate::Error;
@@ -46,7 +46,7 @@ pub struct Gauges {
 /// # Errors
 /// The database's.
 pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
-    let look = client.build_transaction().read_only(true).start().await?;
+    let look = database::session::begin(client).await?;
     // Left to itself the planner reads the whole table, with as many cores as it may have.
     look.batch_execute(include_str!("../sql/plan_settings.sql")).await?;
     let row = look.query_one(include_str!("../sql/gauges.sql"), &[]).await?;
@@ -81,7 +81,7 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
 /// # Errors
 /// The database's.
 pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> Result<bool, DbErr> {
-    let tx = db.begin().await?;
+    let tx = database::session::begin_on_pool(db).await?;
     tx.execute_unprepared(include_str!("../sql/plan_settings.sql")).await?;
     let sql = include_str!("../sql/pending_older_than.sql");
     let found = tx

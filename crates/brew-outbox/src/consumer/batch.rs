@@ -28,7 +28,8 @@ pub trait BatchHandler {
     /// Why the record can never be applied. It becomes a dead letter.
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Self::Event>, String>;
 
-    /// Begins the transaction of a batch.
+    /// Begins the transaction of a batch, at the database's default isolation level. A serialization failure is
+    /// retried.
     ///
     /// # Errors
     /// The batch is retried.

@@ -17,7 +17,7 @@ async fn each_driver_appends_inside_the_callers_transaction() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (url, topic) = (format!("{}?schema=box", database.url), testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&url, "library").await.unwrap();
-    let (mut client, pool) = (database.client().await, database.pool().await);
+    let (mut client, pool) = (database.client().await, database.application_pool().await);
     client.batch_execute("update box.outbox_control set binary_payloads = true").await.unwrap();
     let json = Event::json(&topic, "a", &["é"]).unwrap();
     for (event, commit) in [
@@ -61,7 +61,7 @@ async fn add(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(), 
 #[tokio::test]
 async fn a_spawned_consumer_deduplicates_retries_and_dead_letters() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
-    let (pool, topic) = (database.pool().await, testkit::topic(&kafka, None).await);
+    let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&database.url, "library").await.unwrap();
     let tx = pool.begin().await.unwrap();
     tx.execute_unprepared("create table amounts (amount int check (amount > 0))").await.unwrap();
@@ -93,6 +93,29 @@ async fn a_spawned_consumer_deduplicates_retries_and_dead_letters() {
     consumer.options.group = topic;
     assert_eq!(consumer.drain(each(add)).await.unwrap().records, 7);
     assert_eq!(sum().await, 321);
+}
+
+/// Loses a write conflict on its first attempt, and stores its isolation level on the second.
+#[tokio::test]
+async fn a_handler_keeps_the_databases_isolation_level_and_is_retried_after_a_serialization_failure() {
+    let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
+    let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
+    brew_outbox::migrate(&database.url, "library").await.unwrap();
+    let setup = format!("create table seen as select '' as level; select outbox_append('a', '{topic}', '1')");
+    database.execute(&setup).await;
+    Relay::new(&database.url, &kafka).drain().await.unwrap();
+
+    let has_conflicted = AtomicBool::new(false);
+    let handler = each(async |tx, _: Message<'_, i32>| {
+        if !has_conflicted.swap(true, Relaxed) {
+            database.execute("update seen set level = 'other: '").await;
+        }
+        tx.execute_unprepared("update seen set level = level || current_setting('transaction_isolation')")
+            .await?;
+        Ok(())
+    });
+    Consumer::new("levels", &pool, &kafka, &[&topic]).drain(handler).await.unwrap();
+    assert_eq!(database.number("select count(*) from seen where level = 'other: repeatable read'").await, 1);
 }
 
 #[test]

@@ -36,7 +36,10 @@ pub(super) async fn check(url: &str) -> anyhow::Result<Vec<Check>> {
 }
 
 pub(super) async fn open(url: &str) -> anyhow::Result<Client> {
-    operations::connect(url).await.context("failed to connect to the outbox (--url)")
+    let client = operations::connect(url).await.context("failed to connect to the outbox (--url)")?;
+    // A writer may be subject to row-level security, unlike Brew's own sessions.
+    client.batch_execute("reset row_security").await?;
+    Ok(client)
 }
 
 /// What a statement came to, undone.

@@ -13,10 +13,10 @@ const MAX_MATCHES: i64 = 20;
 /// The matching rows, and a description of the range that was read.
 pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result<(Vec<Event>, String)> {
     let mut client = database.open().await?;
-    let tx = client.build_transaction().read_only(true).start().await?;
+    let tx = database::session::begin(&mut client).await?;
     tx.batch_execute(&format!(
-        "set local statement_timeout = {}; set local enable_seqscan = off; set local jit = off;
-         set local max_parallel_workers_per_gather = 0",
+        "set local transaction read only; set local statement_timeout = {}; set local enable_seqscan = off; 
+         set local jit = off; set local max_parallel_workers_per_gather = 0",
         TIMEOUT.as_millis()
     ))
     .await?;

@@ -1,6 +1,3 @@
--- Each statement must see what writers committed while it waited for a lock.
-set transaction isolation level read committed;
-
 -- The new tables get the owner of the old one.
 do $$
 declare

@@ -178,7 +178,7 @@ impl Keeper {
     /// # Errors
     /// The database's.
     pub async fn take_shards(&mut self) -> Result<(), Error> {
-        let tx = self.client.transaction().await?;
+        let tx = database::session::begin(&mut self.client).await?;
         tx.batch_execute(
             "update outbox_stream set marked_lsn = null;
              select from outbox_shard order by shard for update;
@@ -272,7 +272,7 @@ impl Keeper {
             return Ok(false);
         }
         leave_slot(drop_slot(&self.client, false).await)?;
-        let tx = self.client.transaction().await?;
+        let tx = database::session::begin(&mut self.client).await?;
         // What was passed by bounds may be pending.
         tx.batch_execute(
             "update outbox_stream set marked_lsn = null, swept_lsn = null;

@@ -84,7 +84,7 @@ impl Marks {
     /// # Errors
     /// The session is of no more use; what was added is marked or not, and sent again if not.
     pub async fn mark(&mut self) -> Result<Option<u64>, Error> {
-        let tx = self.client.transaction().await?;
+        let tx = database::session::begin(&mut self.client).await?;
         let ids: Vec<i64> = self.sent.iter().map(|row| row.id).collect();
         let created = || self.sent.iter().map(|row| row.created_at);
         let mut unseen: Vec<Mark> = Vec::new();

@@ -97,7 +97,7 @@ pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> 
         Found { may_replicate: true, ..found.clone() }.usable()?;
         prepare(client, &found).await?;
     }
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     let set = "update outbox_control set mode = $1 where mode <> $1";
     let changed = tx.execute(set, &[&mode.as_str()]).await? > 0;
     if changed {

@@ -71,7 +71,7 @@ async fn run(client: &mut Client, upkeep: Upkeep, kept: &mut Kept) -> Result<(),
 
 /// A transaction that gives up rather than block others.
 async fn bounded(client: &mut Client, upkeep: Upkeep) -> Result<Transaction<'_>, tokio_postgres::Error> {
-    let tx = client.transaction().await?;
+    let tx = database::session::begin(client).await?;
     tx.batch_execute(&format!(
         "set local lock_timeout = {}; set local statement_timeout = {}",
         upkeep.lock_timeout.as_millis(),

@@ -112,7 +112,7 @@ async fn index(
         client.batch_execute(&format!("create index concurrently {name} on {table} {what}")).await
     };
     let made = if valid == Some(true) { Ok(()) } else { made.await };
-    configure_session(client, "reset lock_timeout").await?;
+    configure_session(client, "set lock_timeout = 0").await?;
     made
 }
 

@@ -119,7 +119,7 @@ pub(super) async fn begin_step(
     db: &DatabaseConnection,
     incarnation: &str,
 ) -> Result<DatabaseTransaction, Error> {
-    let tx = db.begin().await?;
+    let tx = database::session::begin_on_pool(db).await?;
     let sql = "
         select 1 from restore_check where database_incarnation() = $1 and incarnation is distinct from $1 for update";
     if query(&tx, sql, [incarnation.into()]).await?.is_empty() { Err(Error::Superseded) } else { Ok(tx) }
