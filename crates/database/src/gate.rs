@@ -65,7 +65,7 @@ impl Gate {
     }
 }
 
-fn sqlx_error(error: sqlx::Error) -> DbErr {
+pub(crate) fn sqlx_error(error: sqlx::Error) -> DbErr {
     match error {
         sqlx::Error::PoolTimedOut => DbErr::ConnectionAcquire(ConnAcquireErr::Timeout),
         error => DbErr::Conn(sea_orm::RuntimeErr::SqlxError(Arc::new(error))),

@@ -7,6 +7,7 @@ mod failure;
 mod figure;
 mod gate;
 mod migrate;
+mod primary;
 pub mod session;
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
@@ -14,7 +15,7 @@ use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
 use sea_orm::{
     ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr,
-    sqlx::{self, Connection, PgConnection, postgres::PgConnectOptions},
+    sqlx::{self, ConnectOptions as _, Connection, PgConnection, postgres::PgConnectOptions},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
@@ -35,7 +36,7 @@ pub enum Error {
     /// The URL is none. Said without it, since it may hold a password.
     #[error(
         "the database URL (`database.url`, `sources.<name>.url`) must be \
-         postgres://user:password@host:port/name with one host; in the password, write %2F for `/`, %3F for `?`, \
+         postgres://user:password@host:port/name; in the password, write %2F for `/`, %3F for `?`, \
          %23 for `#` and %40 for `@`"
     )]
     Url,
@@ -74,6 +75,8 @@ const LIMITS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_timeout",
 
 /// Creates a pool that connects at first use. Its transactions keep the database's default isolation level.
 ///
+/// The pool uses only a server that accepts writes, unless the URL has `target_session_attrs=any` or `read-only`.
+///
 /// # Errors
 /// When the URL makes no sense.
 pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
@@ -104,8 +107,11 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     for parameter in parsed.ignored() {
         tracing::warn!(parameter, "ignoring an unsupported parameter in the database URL");
     }
+    let urls = parsed.sqlx_urls();
     // The driver's own error would quote the URL.
-    let url = parsed.sqlx_url().filter(|url| url.parse::<PgConnectOptions>().is_ok()).ok_or(Error::Url)?;
+    let servers = urls.iter().map(|url| url.parse().map(adjust).map_err(|_| Error::Url));
+    let servers = servers.collect::<Result<Vec<_>, _>>()?;
+    let needs_primary = parsed.needs_primary();
     let timeout = OPENING.max(Duration::from_millis(options.acquire_timeout_ms));
     // Behind a pooler, other clients would inherit the settings. A pooler is recognised by `application_name`, which
     // it cannot pass on in the start-up packet.
@@ -113,28 +119,40 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
         "{} and exists (select from pg_settings where name = 'application_name' and source = 'client')",
         session::set_sql(settings, false)
     );
-    let mut connect = ConnectOptions::new(url);
+    let mut connect = ConnectOptions::new(urls.first().ok_or(Error::Url)?);
     connect
         .max_connections(options.max_connections)
         .acquire_timeout(timeout)
         .connect_lazy(true)
-        .map_sqlx_postgres_opts(|server| {
-            let name = server.get_application_name().unwrap_or("brew-service").to_owned();
-            // Poolers reject this start-up parameter. Its default is exact since Postgres 12.
-            server.extra_float_digits(None).application_name(&name)
-        })
+        .map_sqlx_postgres_opts(adjust)
         .map_sqlx_postgres_pool_opts(move |pool| {
             let configure = configure.clone();
             pool.after_connect(move |connection, _| {
-                let configure = sqlx::AssertSqlSafe(configure.clone());
-                Box::pin(async move { sqlx::Executor::execute(connection, configure).await.map(drop) })
+                Box::pin(prepare(connection, configure.clone(), needs_primary))
             })
-            .after_release(|connection, _| Box::pin(responds(connection)))
+            .after_release(move |connection, _| Box::pin(responds(connection, needs_primary)))
         })
         .sqlx_logging(false);
     let db = Database::connect(connect).await?;
+    if servers.len() > 1 {
+        primary::follow(db.get_postgres_connection_pool().clone(), servers).await;
+    }
     tell(&db);
     Ok(db)
+}
+
+fn adjust(server: PgConnectOptions) -> PgConnectOptions {
+    let name = server.get_application_name().unwrap_or("brew-service").to_owned();
+    // Poolers reject `extra_float_digits` as a start-up parameter. Its default is exact since Postgres 12.
+    server.extra_float_digits(None).application_name(&name).disable_statement_logging()
+}
+
+/// After an error, the pool closes the connection and opens another.
+async fn prepare(connection: &mut PgConnection, sql: String, needs_primary: bool) -> Result<(), sqlx::Error> {
+    if needs_primary {
+        primary::require(&mut *connection).await?;
+    }
+    sqlx::Executor::execute(connection, sqlx::AssertSqlSafe(sql)).await.map(drop)
 }
 
 /// How long a connection that returns to the pool has to respond. An abandoned statement may first have to wait out
@@ -145,8 +163,11 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
 ///
 /// sqlx pings each returned connection without a timeout. If the host has vanished, that connection would occupy the
 /// pool until TCP gives up, which takes 15 minutes on Linux.
-async fn responds(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
-    tokio::time::timeout(RELEASE_TIMEOUT, connection.ping()).await.map_err(std::io::Error::from)??;
+async fn responds(connection: &mut PgConnection, needs_primary: bool) -> Result<bool, sqlx::Error> {
+    // A switchover can make the old primary read-only without ending its sessions.
+    let check =
+        async { if needs_primary { primary::require(connection).await } else { connection.ping().await } };
+    tokio::time::timeout(RELEASE_TIMEOUT, check).await.map_err(std::io::Error::from)??;
     Ok(true)
 }
 
@@ -175,15 +196,22 @@ fn tell(db: &DatabaseConnection) {
     meter.f64_observable_gauge(metric.name).with_description(metric.help).with_callback(callback).build();
 }
 
-/// What asks the database for a sign of life, each time it is called; fails when none comes within `options`'
-/// acquire timeout.
+/// Returns a readiness check. It fails if the database is read-only, or does not answer within the acquire timeout.
 pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFuture + use<> {
     let wait = Duration::from_millis(options.acquire_timeout_ms);
+    let needs_primary =
+        options.url.expose_secret().parse().is_ok_and(|url: ConnectionString| url.needs_primary());
     move || {
         let db = db.clone();
+        let ping = async move {
+            if !needs_primary {
+                return db.ping().await;
+            }
+            primary::require(db.get_postgres_connection_pool()).await.map_err(gate::sqlx_error)
+        };
         Box::pin(async move {
             let late = || DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
-            Ok(tokio::time::timeout(wait, db.ping()).await.map_err(|_| late())??)
+            Ok(tokio::time::timeout(wait, ping).await.map_err(|_| late())??)
         })
     }
 }

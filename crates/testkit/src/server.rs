@@ -181,8 +181,17 @@ impl Server {
     /// # Panics
     /// When there is none.
     pub async fn standby(&self) -> Client {
-        let standby = self.standby.as_ref().expect("a standby");
-        connect(&self.url.replace(&self.proxy.address.to_string(), &standby.address)).await
+        let [_, standby] = self.addresses();
+        connect(&self.url.replace(&self.proxy.address.to_string(), standby)).await
+    }
+
+    /// The host and port of the primary, and of the standby.
+    ///
+    /// # Panics
+    /// When there is no standby.
+    #[must_use]
+    pub fn addresses(&self) -> [&str; 2] {
+        [&self.primary.address, &self.standby.as_ref().expect("a standby").address]
     }
 
     /// From now on the standby hears nothing more, and nobody waits for it: a failover will lose what comes.

@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, str::FromStr};
 use sea_orm::sqlx::{ConnectOptions, postgres::PgConnectOptions};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error as _};
+use tokio_postgres::config::TargetSessionAttrs;
 
 use ConnectionStringError::Malformed;
 
@@ -128,7 +129,8 @@ impl ConnectionString {
     pub fn tokio_postgres(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {
         let mut config = self.config_from_parameters()?;
         // sqlx implements libpq's defaults and the password file.
-        if let Some(defaults) = self.sqlx_url().and_then(|url| url.parse::<PgConnectOptions>().ok()) {
+        if let Some(defaults) = self.sqlx_urls().first().and_then(|url| url.parse::<PgConnectOptions>().ok())
+        {
             config.user(defaults.get_username());
             if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
                 config.host(defaults.get_host());
@@ -138,6 +140,9 @@ impl ConnectionString {
             {
                 config.password(percent_encoding::percent_decode_str(password).collect::<Vec<u8>>());
             }
+        }
+        if config.get_hosts().len() > 1 && self.needs_primary() {
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
         // Only this schema, so that a missing table is never found in another outbox.
         if let Some(options) = self.options_with_search_path("") {
@@ -158,19 +163,31 @@ impl ConnectionString {
         Ok(text)
     }
 
-    /// `None` if the string names several servers, because sqlx takes only one.
-    pub(crate) fn sqlx_url(&self) -> Option<String> {
-        if self.get("host").is_some_and(|hosts| hosts.contains(',')) {
-            return None;
-        }
+    pub(crate) fn needs_primary(&self) -> bool {
+        matches!(self.get("target_session_attrs"), None | Some("read-write"))
+    }
+
+    /// One URL for each server, because sqlx takes only one.
+    pub(crate) fn sqlx_urls(&self) -> Vec<String> {
+        let servers = self.get("host").or(self.get("hostaddr")).unwrap_or_default().split(',').count();
+        (0..servers).map(|server| self.sqlx_url(server)).collect()
+    }
+
+    fn sqlx_url(&self, server: usize) -> String {
+        let value = |name: &str| match (name, self.get(name)?) {
+            ("host" | "hostaddr" | "port", list) if list.contains(',') => {
+                list.split(',').nth(server).filter(|entry| !entry.is_empty())
+            }
+            (_, value) => Some(value),
+        };
         let mut query = url::form_urlencoded::Serializer::new(String::new());
         let names = COMMON.iter().chain(&TLS).chain(&SQLX_ONLY).filter(|name| **name != "options");
-        query.extend_pairs(names.filter_map(|name| Some((name, self.get(name)?))));
+        query.extend_pairs(names.filter_map(|name| Some((name, value(name)?))));
         // A pool also serves the application's own tables.
         query.extend_pairs(
             self.options_with_search_path(",\"$user\",public").map(|options| ("options", options)),
         );
-        Some(format!("postgres://?{}", query.finish()))
+        format!("postgres://?{}", query.finish())
     }
 
     fn add(&mut self, name: &str, value: String) -> Result<(), ConnectionStringError> {

@@ -7,6 +7,7 @@ mod claim;
 mod connection_strings;
 mod marks;
 mod plan;
+mod primary;
 mod schema;
 mod sequence;
 mod slot;
