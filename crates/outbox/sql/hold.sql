@@ -1,6 +1,7 @@
--- Holds the rows $1 of blocked aggregates, so that fetches skip them. $2 and $3: the range of their created_at.
+-- Holds rows of blocked aggregates, so that fetches skip them. The parameters are those of mark_published.sql.
 update outbox
    set held = true
  where id = any ($1::bigint[])
    and created_at between $2 and $3
+   and ((id, created_at) in (select * from unnest($1::bigint[], $4::timestamptz[]))) is true
    and published_at is null and discarded_at is null

@@ -1,8 +1,20 @@
 //! Released items that the relay no longer uses, as adapters over those that it does.
 
+use time::OffsetDateTime;
 use tokio_postgres::types::Type;
 
-use crate::{Claim, Error, Session};
+use crate::{Claim, Error, Progress, Session, lane::to_micros};
+
+/// A [`Progress`] record without event ids.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sent {
+    /// The rows' ids.
+    pub ids: Vec<i64>,
+    /// Their earliest `created_at`.
+    pub first: OffsetDateTime,
+    /// Their latest `created_at`.
+    pub last: OffsetDateTime,
+}
 
 /// The size of a claim.
 #[derive(Debug, Clone, Copy)]
@@ -14,6 +26,20 @@ pub struct ClaimLimits {
 }
 
 impl Session {
+    /// [`Self::mark_progress`] for records without event ids. Returns the number of rows marked.
+    ///
+    /// # Errors
+    /// The database's. The session must be dropped.
+    pub async fn catch_up(&mut self, lane: i16, sent: &[Sent], offset: i64) -> Result<u64, Error> {
+        let record = |Sent { ids, first, last }: &Sent| Progress {
+            ids: ids.clone(),
+            first_us: to_micros(*first),
+            last_us: to_micros(*last),
+            event_ids: Vec::new(),
+        };
+        Ok(self.mark_progress(lane, &sent.iter().map(record).collect::<Vec<_>>(), offset).await?.marked)
+    }
+
     /// [`Self::lock_shards`], then [`Claim::fetch`].
     ///
     /// # Errors
@@ -92,6 +118,16 @@ impl Session {
 }
 
 impl Claim<'_> {
+    /// [`Self::progress`] without event ids.
+    ///
+    /// # Errors
+    /// None.
+    pub fn sent(&self, positions: &[usize]) -> Result<Option<Sent>, Error> {
+        let created = || self.rows_at(positions).map(|row| row.key.created_at);
+        let ids = self.rows_at(positions).map(|row| row.key.id).collect();
+        Ok(created().min().zip(created().max()).map(|(first, last)| Sent { ids, first, last }))
+    }
+
     /// The same as [`Self::is_truncated`].
     #[must_use]
     pub fn is_cut(&self) -> bool {

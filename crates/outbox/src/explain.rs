@@ -50,7 +50,10 @@ select o.aggregate_id, o.topic, o.shard, o.published_at is not null, o.parked_at
   from outbox o
  cross join outbox_control c
   left join outbox_blocked b on b.aggregate_id = o.aggregate_id
- where o.id = $1";
+ where o.id = $1
+ -- Rows can share an id after the sequence was set back. The one that needs attention comes first.
+ order by o.parked_at is null, o.published_at is not null
+ limit 1";
 
 const HOLDERS: &str = "
     select coalesce(string_agg(distinct format('process %s, from %s', l.pid, coalesce(

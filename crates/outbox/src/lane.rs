@@ -1,13 +1,30 @@
-//! Lanes: what exactly-once delivery keeps in the database, which is an offset for each.
+//! Lanes, and the progress records of exactly-once delivery. See `docs/design/exactly-once.md`.
 
+use std::collections::HashSet;
+
+use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio_postgres::{Client, types::Type};
+use uuid::Uuid;
 
-use crate::{Error, SHARDS, Session, connection::configure_session};
+use crate::{
+    Claim, Error, SHARDS, Session,
+    claim::{RowKey, update_rows},
+    connection::configure_session,
+};
 
-/// How many lanes an outbox has. Frozen: a lane's number is part of its transactional id, and only that keeps a
-/// publisher that is presumed dead from writing.
+/// The number of lanes. It cannot change, because a lane's number is part of the transactional id that fences a
+/// previous publisher.
 pub const LANES: i16 = 4;
+
+/// The first key of a lane's advisory lock. The second is the lane's number.
+pub(crate) const LOCK_KEY: &str = "
+    (select hashtext(concat('brew_outbox_lane', nullif(relnamespace::regnamespace::text, 'public')))
+       from pg_class where oid = 'outbox'::regclass)";
+const STATE: &str = "select outbox_source_name(), progress_offset from outbox_lane where lane = $1";
+const CANDIDATES: &str = "
+    select id, created_at, event_id from outbox
+     where id = any ($1::bigint[]) and created_at between $2 and $3";
 
 /// The lane of `shard`.
 #[must_use]
@@ -15,79 +32,146 @@ pub fn lane_of(shard: i16) -> i16 {
     shard.rem_euclid(SHARDS) % LANES
 }
 
-/// Rows that are in Kafka for certain: what a progress record says.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sent {
-    /// Their ids.
-    pub ids: Vec<i64>,
-    /// The first `created_at` among them.
-    pub first: OffsetDateTime,
-    /// The last.
-    pub last: OffsetDateTime,
+/// The value of a progress record, which lists the events of one Kafka transaction.
+///
+/// Any outbox of the same name may have written it, including a copy of this one. It therefore proves only that these
+/// events were sent, and not that these ids were.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub(crate) ids: Vec<i64>,
+    /// The range of the rows' `created_at`, in Unix microseconds.
+    pub(crate) first_us: i64,
+    pub(crate) last_us: i64,
+    /// One for each id. Publishers before version 1.1.0 wrote none.
+    #[serde(default)]
+    pub(crate) event_ids: Vec<Uuid>,
 }
 
-const OWN: &str = "select pg_try_advisory_lock(hashtext('brew_outbox_lane'), $1::smallint::int)";
-const STATE: &str = "select outbox_source_name(), progress_offset from outbox_lane where lane = $1";
+/// The result of [`Session::mark_progress`].
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct CaughtUp {
+    /// The number of rows marked.
+    pub marked: u64,
+    /// The number of progress records whose events this outbox does not have.
+    pub foreign: u64,
+}
 
-impl Session {
-    /// Makes this session the lane's keeper until it ends, unless another session is; says whether it is now. A matter
-    /// of manners: two publishers in one lane fence each other all the time, and do no harm. Not behind a pooler in
-    /// transaction mode. Once for each session.
+impl Progress {
+    /// The number of events.
+    #[must_use]
+    pub fn event_count(&self) -> usize {
+        self.ids.len()
+    }
+
+    /// When the newest event was created.
+    #[must_use]
+    pub fn newest(&self) -> Option<OffsetDateTime> {
+        from_micros(self.last_us)
+    }
+
+    /// Whether the outbox has none of the events. Another outbox sent them, or their rows were pruned or lost in a
+    /// restore.
     ///
     /// # Errors
-    /// The session is of no more use.
+    /// The database's.
+    pub async fn is_foreign(&self, client: &Client) -> Result<bool, Error> {
+        Ok(self.matching_rows(client).await?.is_empty())
+    }
+
+    async fn matching_rows(&self, client: &Client) -> Result<Vec<RowKey>, Error> {
+        let range = (from_micros(self.first_us), from_micros(self.last_us));
+        let events: HashSet<(i64, Uuid)> =
+            self.ids.iter().copied().zip(self.event_ids.iter().copied()).collect();
+        let mut keys = Vec::new();
+        for row in client.query(CANDIDATES, &[&self.ids, &range.0, &range.1]).await? {
+            let key = RowKey::of(&row)?;
+            if events.is_empty() || events.contains(&(key.id, row.try_get("event_id")?)) {
+                keys.push(key);
+            }
+        }
+        // Without event ids, each id must match exactly one row, and both ends of the range must match too.
+        let (ids, created) = RowKey::columns(&keys);
+        let is_same_batch = ids.len() == self.ids.len()
+            && ids.iter().collect::<HashSet<_>>() == self.ids.iter().collect()
+            && (created.iter().min().copied(), created.iter().max().copied()) == range;
+        Ok(if !events.is_empty() || is_same_batch { keys } else { Vec::new() })
+    }
+
+    /// Timestamps that a writer has rounded could be equal in two outboxes.
+    fn identifies_events(&self) -> bool {
+        !self.event_ids.is_empty() || self.first_us % 1000 != 0 || self.last_us % 1000 != 0
+    }
+}
+
+impl Session {
+    /// Tries to take the lane's advisory lock, which lasts as long as the session. The lock only keeps publishers from
+    /// fencing each other again and again. It does not work behind a pooler in transaction mode.
+    ///
+    /// # Errors
+    /// The database's. The session must be dropped.
     pub async fn keep_lane(&mut self, lane: i16) -> Result<bool, Error> {
         self.roll_back_claim().await?;
-        let kept = self.client.query_one(OWN, &[&lane]).await?.try_get(0)?;
-        if kept {
-            // A keeper that is frozen loses the lane as it loses a claim.
+        let lock = format!("select pg_try_advisory_lock({LOCK_KEY}, $1::smallint::int)");
+        let locked = self.client.query_one(&lock, &[&lane]).await?.try_get(0)?;
+        if locked {
+            // A frozen owner loses the lane as it loses a claim.
             configure_session(
                 &self.client,
                 &format!("set idle_session_timeout = {}", self.idle_timeout.as_millis()),
             )
             .await?;
         }
-        Ok(kept)
+        Ok(locked)
     }
 
-    /// The outbox's name, and up to which offset the lane's progress is marked.
+    /// The outbox's name, and the offset of the lane's first progress record whose rows may be unmarked.
     ///
     /// # Errors
-    /// The session is of no more use.
+    /// The database's. The session must be dropped.
     pub async fn lane(&mut self, lane: i16) -> Result<(String, i64), Error> {
         self.roll_back_claim().await?;
         let row = self.client.query_one(STATE, &[&lane]).await?;
         Ok((row.try_get(0)?, row.try_get(1)?))
     }
 
-    /// Marks what a publisher before this one has sent and not marked; `offset` is that of the progress record behind
-    /// the last that was read. Harmless if it was marked, or is being: it says only what is true.
+    /// Marks the rows that `records` prove to be sent, and stores `offset` as the lane's next progress record.
     ///
     /// # Errors
-    /// The session is of no more use, and what was marked unknown; to be done again.
-    pub async fn catch_up(&mut self, lane: i16, sent: &[Sent], offset: i64) -> Result<u64, Error> {
+    /// The database's. The session must be dropped, and the call can be repeated.
+    pub async fn mark_progress(
+        &mut self,
+        lane: i16,
+        records: &[Progress],
+        offset: i64,
+    ) -> Result<CaughtUp, Error> {
         self.roll_back_claim().await?;
-        let transaction = database::session::begin(&mut self.client).await?;
-        let mut marked = 0;
-        for one in sent {
-            let mark = &self.statements.mark_published;
-            marked += mark.execute(transaction.client(), &[&one.ids, &one.first, &one.last]).await?;
+        let tx = database::session::begin(&mut self.client).await?;
+        let mut caught_up = CaughtUp::default();
+        for record in records {
+            let keys = record.matching_rows(tx.client()).await?;
+            caught_up.foreign += u64::from(keys.is_empty());
+            if record.identifies_events() {
+                caught_up.marked += update_rows(tx.client(), &self.statements.mark_published, &keys).await?;
+            }
         }
-        advance(transaction.client(), lane, offset).await?;
-        transaction.commit().await?;
-        Ok(marked)
+        advance(tx.client(), lane, offset).await?;
+        tx.commit().await?;
+        Ok(caught_up)
     }
 }
 
-impl crate::Claim<'_> {
-    /// What a progress record says of the rows at `positions`; none if there are none.
+impl Claim<'_> {
+    /// The progress record for the rows at `positions`, or `None` if there are none.
     ///
     /// # Errors
-    /// Only if the table is not the one of this crate's migrations.
-    pub fn sent(&self, positions: &[usize]) -> Result<Option<Sent>, Error> {
-        let created = || self.rows_at(positions).map(|row| row.key.created_at);
+    /// The table does not match this crate's migrations.
+    pub fn progress(&self, positions: &[usize]) -> Result<Option<Progress>, Error> {
+        let created = || self.rows_at(positions).map(|row| to_micros(row.key.created_at));
         let ids = self.rows_at(positions).map(|row| row.key.id).collect();
-        Ok(created().min().zip(created().max()).map(|(first, last)| Sent { ids, first, last }))
+        let event_ids = self.rows_at(positions).map(|row| row.event_id()).collect::<Result<_, _>>()?;
+        let range = created().min().zip(created().max());
+        Ok(range.map(|(first_us, last_us)| Progress { ids, first_us, last_us, event_ids }))
     }
 
     /// Stores the offset after the lane's newest progress record, in the claim's transaction.
@@ -104,4 +188,12 @@ async fn advance(client: &Client, lane: i16, offset: i64) -> Result<(), Error> {
         .execute_typed(include_str!("../sql/advance_lane.sql"), &[(&lane, Type::INT2), (&offset, Type::INT8)])
         .await?;
     Ok(())
+}
+
+pub(crate) fn to_micros(at: OffsetDateTime) -> i64 {
+    i64::try_from(at.unix_timestamp_nanos() / 1000).unwrap_or(i64::MAX)
+}
+
+fn from_micros(micros: i64) -> Option<OffsetDateTime> {
+    OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1000).ok()
 }

@@ -30,12 +30,12 @@ mod wake;
 
 pub use append::{NewEvent, append, append_all};
 pub use claim::{Blocked, Claim, PendingRow, Settlement};
-pub use compat::ClaimLimits;
+pub use compat::{ClaimLimits, Sent};
 pub use connection::{connect, connect_to, connect_to_primary, is_direct};
 pub use database::Decider;
 pub use explain::{Explanation, explain};
 pub use install::{grant_roles_sql, install, install_sql, missing_migrations};
-pub use lane::{LANES, Sent, lane_of};
+pub use lane::{CaughtUp, LANES, Progress, lane_of};
 pub use late::recall_late;
 pub use migrations::migrations;
 pub use operate::{Action, Parked, decide, enable_binary, parked, pause};

@@ -123,9 +123,9 @@ struct Found {
 
 /// The row, with its shard locked before it is read.
 async fn find(tx: &Transaction<'_>, outbox_id: i64) -> Result<Option<Found>, Error> {
-    let lock =
-        "select s.shard from outbox o join outbox_shard s using (shard) where o.id = $1 for update of s";
-    if tx.query_opt(lock, &[&outbox_id]).await?.is_none() {
+    let lock = "select s.shard from outbox o join outbox_shard s using (shard) where o.id = $1
+          order by s.shard for update of s";
+    if tx.query(lock, &[&outbox_id]).await?.is_empty() {
         return Ok(None);
     }
     // A statement of its own: it sees what the shard's last holder has done.

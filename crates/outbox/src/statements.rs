@@ -16,8 +16,8 @@ pub(crate) struct Query {
     named: Option<Statement>,
 }
 
-/// Ids, and the span of their `created_at`.
-const IDS: &[Type] = &[Type::INT8_ARRAY, Type::TIMESTAMPTZ, Type::TIMESTAMPTZ];
+/// The parameters of `mark_published.sql`.
+const KEYS: &[Type] = &[Type::INT8_ARRAY, Type::TIMESTAMPTZ, Type::TIMESTAMPTZ, Type::TIMESTAMPTZ_ARRAY];
 
 type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
 
@@ -30,6 +30,10 @@ impl Query {
     ) -> Result<Self, Error> {
         let named = if prepared { Some(client.prepare_typed(sql, types).await?) } else { None };
         Ok(Self { sql, types, named })
+    }
+
+    pub(crate) async fn mark_published(client: &Client, prepared: bool) -> Result<Self, Error> {
+        Self::new(client, prepared, include_str!("../sql/mark_published.sql"), KEYS).await
     }
 
     pub(crate) async fn rows(&self, client: &Client, parameters: Parameters<'_>) -> Result<Vec<Row>, Error> {
@@ -128,14 +132,14 @@ impl Statements {
                 .await?,
             remove_requeued: query(
                 include_str!("../sql/remove_requeued.sql"),
-                &[Type::INT2_ARRAY, Type::INT8_ARRAY],
+                &[Type::INT2_ARRAY, Type::INT8_ARRAY, Type::TIMESTAMPTZ_ARRAY],
             )
             .await?,
-            mark_published: query(include_str!("../sql/mark_published.sql"), IDS).await?,
+            mark_published: Query::mark_published(client, prepared).await?,
             blocked: query(include_str!("../sql/blocked.sql"), &[Type::INT2_ARRAY, Type::TEXT_ARRAY]).await?,
             fetch_blocking_rows: query(include_str!("../sql/fetch_blocking_rows.sql"), &[Type::TEXT_ARRAY])
                 .await?,
-            hold: query(include_str!("../sql/hold.sql"), IDS).await?,
+            hold: query(include_str!("../sql/hold.sql"), KEYS).await?,
             schedule_retry: query(
                 include_str!("../sql/schedule_retry.sql"),
                 &[Type::INT8, Type::TIMESTAMPTZ, Type::TEXT, Type::INT8],

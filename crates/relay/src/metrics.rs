@@ -141,6 +141,10 @@ pub(crate) fn failed(source: &str, error: &TurnError) {
         TurnError::Progress { .. } => "progress",
         TurnError::Send { failure, .. } => reason(failure),
     };
+    count_failure(source, reason);
+}
+
+pub(crate) fn count_failure(source: &str, reason: &'static str) {
     FAILURES.add(1, &[KeyValue::new("source", source.to_owned()), KeyValue::new("reason", reason)]);
 }
 

@@ -15,14 +15,14 @@ mod watermark;
 use std::time::Duration;
 
 use futures::future::{try_join3, try_join4};
+use time::OffsetDateTime;
 use tokio_postgres::Client;
 
 use crate::{Error, Session};
 use blocks::Blocks;
 pub(crate) use fairness::Fairness;
-use row::update_rows;
 pub use row::{Blocked, PendingRow};
-pub(crate) use row::{FetchedRow, RowKey, headers};
+pub(crate) use row::{FetchedRow, RowKey, headers, update_rows};
 pub(crate) use watermark::{Observation, Watermarks};
 
 /// The size limit of a batch. A single row may exceed it. The producer holds a second copy of the batch.
@@ -143,7 +143,8 @@ impl Claim<'_> {
                 let rows = FetchedRow::all(rows)?;
                 let mut through = i64::MAX;
                 if let Some(last) = rows.last().filter(|_| !fitted || rows.len() as i64 == limit) {
-                    through = last.key.id;
+                    // The next row may have the same id.
+                    through = last.key.id - 1;
                     self.truncated = true;
                     fairness.record(&rows, self.shards.len());
                 }
@@ -162,7 +163,10 @@ impl Claim<'_> {
                     // The entries that are left refer to rows that are no longer pending.
                     statements
                         .remove_requeued
-                        .execute(client, &[&self.requeued_shards, &None::<Vec<i64>>])
+                        .execute(
+                            client,
+                            &[&self.requeued_shards, &None::<Vec<i64>>, &None::<Vec<OffsetDateTime>>],
+                        )
                         .await?;
                 }
                 all_fitted &= fitted;
@@ -207,8 +211,8 @@ impl Claim<'_> {
         let Session { client, statements, .. } = &*self.session;
         let acknowledged: Vec<RowKey> = self.rows_at(settlement.acknowledged).map(|row| row.key).collect();
         if !self.requeued_shards.is_empty() {
-            let ids: Vec<i64> = acknowledged.iter().map(|key| key.id).collect();
-            statements.remove_requeued.execute(client, &[&self.requeued_shards, &ids]).await?;
+            let (ids, created) = RowKey::columns(&acknowledged);
+            statements.remove_requeued.execute(client, &[&self.requeued_shards, &ids, &created]).await?;
         }
         if let Some((lane, offset)) = settlement.progress {
             self.record_progress(lane, offset).await?;

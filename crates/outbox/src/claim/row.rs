@@ -45,11 +45,22 @@ pub struct PendingRow<'c> {
     pub blocked: Option<&'c Blocked>,
 }
 
-/// A row's primary key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A row's primary key. Two rows can share an id after the sequence was set back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RowKey {
     pub(crate) id: i64,
     pub(crate) created_at: OffsetDateTime,
+}
+
+impl RowKey {
+    pub(crate) fn of(row: &Row) -> Result<Self, DbError> {
+        Ok(Self { id: row.try_get("id")?, created_at: row.try_get("created_at")? })
+    }
+
+    /// The keys as two arrays, for `unnest`.
+    pub(crate) fn columns(keys: &[Self]) -> (Vec<i64>, Vec<OffsetDateTime>) {
+        keys.iter().map(|key| (key.id, key.created_at)).unzip()
+    }
 }
 
 /// A result row of `fetch_pending.sql`.
@@ -67,12 +78,15 @@ impl FetchedRow {
     }
 
     fn new(columns: Row) -> Result<Self, DbError> {
-        let key = RowKey { id: columns.try_get("id")?, created_at: columns.try_get("created_at")? };
-        Ok(Self { key, shard: columns.try_get("shard")?, blocked: None, columns })
+        Ok(Self { key: RowKey::of(&columns)?, shard: columns.try_get("shard")?, blocked: None, columns })
     }
 
     pub(super) fn aggregate_id(&self) -> Result<&str, DbError> {
         self.columns.try_get("aggregate_id")
+    }
+
+    pub(crate) fn event_id(&self) -> Result<Uuid, DbError> {
+        self.columns.try_get("event_id")
     }
 
     pub(super) fn decode(&self) -> Result<PendingRow<'_>, DbError> {
@@ -82,7 +96,7 @@ impl FetchedRow {
             aggregate_id: self.aggregate_id()?,
             topic: self.columns.try_get("topic")?,
             payload: self.columns.try_get("payload")?,
-            event_id: self.columns.try_get("event_id")?,
+            event_id: self.event_id()?,
             event_type: self.columns.try_get("event_type")?,
             source: self.columns.try_get("source")?,
             headers: headers(self.columns.try_get("headers")?),
@@ -91,14 +105,13 @@ impl FetchedRow {
     }
 }
 
-/// Runs an update that takes ids and the range of their `created_at`, which lets Postgres skip the other partitions.
-pub(super) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]) -> Result<u64, DbError> {
+/// Runs an update that takes the parameters of `mark_published.sql`.
+pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]) -> Result<u64, DbError> {
     if keys.is_empty() {
         return Ok(0);
     }
-    let ids: Vec<i64> = keys.iter().map(|key| key.id).collect();
-    let created = || keys.iter().map(|key| key.created_at);
-    update.execute(client, &[&ids, &created().min(), &created().max()]).await
+    let (ids, created) = RowKey::columns(keys);
+    update.execute(client, &[&ids, &created.iter().min(), &created.iter().max(), &created]).await
 }
 
 /// Reads the `headers` column. It never fails, because an unreadable row would hold up its whole shard. A value that is

@@ -9,12 +9,13 @@ use super::{
     Mark, Mode,
     changes::Changes,
     lsn,
-    marks::unseen,
+    marks::{settled, unseen},
     setup::{SlotState, by_login, check, drop_slot, end_with_client, make_slot},
     streams, way,
 };
 use crate::{
     Error, SessionOptions,
+    claim::RowKey,
     connection::{configure_session, connection, drive},
 };
 
@@ -45,12 +46,6 @@ const WAITING: &str = "
                 order by o.id, o.created_at
                 limit 1) <= $1, false)
            or exists (select from outbox_recalled)";
-
-/// Which of the ids $1 need not be sent any more, or not now; $2 and $3: the span of their created_at.
-const SETTLED: &str = "
-    select id from outbox
-     where id = any ($1::bigint[]) and created_at between $2 and $3
-       and (published_at is not null or parked_at is not null or discarded_at is not null or held)";
 
 /// Where a stream begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,16 +223,17 @@ impl Keeper {
         Ok(u64::from(row.try_get::<_, PgLsn>(0)?))
     }
 
-    /// Which of `rows` are published, or set aside, as the table shows.
+    /// The ids of those `rows` that are published, parked, discarded or held. An id that several of them share is
+    /// returned only if that is true of all.
     ///
     /// # Errors
     /// The database's.
     pub async fn settled(&self, rows: &[super::Change]) -> Result<HashSet<i64>, Error> {
-        let ids: Vec<i64> = rows.iter().map(|row| row.id).collect();
-        let created = || rows.iter().map(|row| row.created_at);
-        let (Some(first), Some(last)) = (created().min(), created().max()) else { return Ok(HashSet::new()) };
-        let rows = self.client.query(SETTLED, &[&ids, &first, &last]).await?;
-        rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+        let keys: Vec<RowKey> = rows.iter().map(|row| Mark::from(row).key()).collect();
+        let settled = settled(&self.client, &keys).await?;
+        let pending: HashSet<i64> =
+            keys.iter().filter(|key| !settled.contains(key)).map(|key| key.id).collect();
+        Ok(keys.iter().map(|key| key.id).filter(|id| !pending.contains(id)).collect())
     }
 
     /// Which of `rows`, that the log has shown, the table does not show yet: who commits may still wait for a standby.

@@ -1,4 +1,4 @@
-//! Marks behind the stream: in batches, and with patience, since the log may show a row before the table does.
+//! Marks the rows that the stream has sent. The WAL can show a row before the table does, so a mark may have to wait.
 
 use std::collections::HashSet;
 
@@ -7,14 +7,18 @@ use time::OffsetDateTime;
 use tokio_postgres::{Client, Statement, types::PgLsn};
 
 use super::{Change, lsn};
-use crate::{Error, SessionOptions, connect, connection::configure_session};
+use crate::{
+    Error, SessionOptions,
+    claim::{RowKey, update_rows},
+    connect,
+    connection::configure_session,
+    statements::Query,
+};
 
-const MARK: &str = include_str!("../../sql/mark_published.sql");
-/// Of the ids $1, those that the table shows as settled.
 const SETTLED: &str = "
-    select id from outbox
+    select id, created_at from outbox
      where id = any ($1::bigint[]) and created_at between $2 and $3
-       and (published_at is not null or parked_at is not null or discarded_at is not null)";
+       and (published_at is not null or parked_at is not null or discarded_at is not null or held)";
 const SHOWN: &str = "select id from outbox where id = any ($1::bigint[]) and created_at between $2 and $3";
 /// The oldest transaction that has not ended.
 const OLDEST: &str = "select pg_snapshot_xmin(pg_current_snapshot())::text::bigint";
@@ -37,10 +41,16 @@ impl From<&Change> for Mark {
     }
 }
 
+impl Mark {
+    pub(super) fn key(&self) -> RowKey {
+        RowKey { id: self.id, created_at: self.created_at }
+    }
+}
+
 /// Rows that are in Kafka and not marked yet.
 pub struct Marks {
     client: Client,
-    mark: Statement,
+    mark: Query,
     oldest: Statement,
     sent: Vec<Mark>,
     upto: Option<u64>,
@@ -56,7 +66,7 @@ impl Marks {
         // As of a claim's marks: one that is lost costs a repeat, and the position is lost with it.
         let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
         configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
-        let (mark, oldest) = try_join(client.prepare(MARK), client.prepare(OLDEST)).await?;
+        let (mark, oldest) = try_join(Query::mark_published(&client, true), client.prepare(OLDEST)).await?;
         Ok(Self { client, mark, oldest, sent: Vec::new(), upto: None })
     }
 
@@ -85,25 +95,16 @@ impl Marks {
     /// The session is of no more use; what was added is marked or not, and sent again if not.
     pub async fn mark(&mut self) -> Result<Option<u64>, Error> {
         let tx = database::session::begin(&mut self.client).await?;
-        let ids: Vec<i64> = self.sent.iter().map(|row| row.id).collect();
-        let created = || self.sent.iter().map(|row| row.created_at);
+        let keys: Vec<RowKey> = self.sent.iter().map(Mark::key).collect();
+        // The snapshot is read first. A transaction that had ended by then is visible to the mark, or its row is gone.
+        let (oldest, marked) =
+            try_join(tx.query_one(&self.oldest, &[]), update_rows(tx.client(), &self.mark, &keys)).await?;
         let mut unseen: Vec<Mark> = Vec::new();
-        if let (Some(first), Some(last)) = (created().min(), created().max()) {
-            // Sent together, the question first: a transaction that had ended then is seen by the mark, or its row is
-            // gone.
-            let (oldest, marked) =
-                try_join(tx.query_one(&self.oldest, &[]), tx.execute(&self.mark, &[&ids, &first, &last]))
-                    .await?;
-            if marked < ids.len() as u64 {
-                let oldest: i64 = oldest.try_get(0)?;
-                let rows = tx.query(SETTLED, &[&ids, &first, &last]).await?;
-                let seen = rows
-                    .iter()
-                    .map(|row| row.try_get(0))
-                    .collect::<Result<HashSet<i64>, tokio_postgres::Error>>()?;
-                unseen = self.sent.iter().filter(|row| !seen.contains(&row.id)).copied().collect();
-                unseen.retain(|row| !ended(row.xid, oldest));
-            }
+        if marked < keys.len() as u64 {
+            let (oldest, settled) = (oldest.try_get(0)?, settled(tx.client(), &keys).await?);
+            unseen.extend(
+                self.sent.iter().filter(|row| !settled.contains(&row.key()) && !ended(row.xid, oldest)),
+            );
         }
         let upto = self.upto.filter(|_| unseen.is_empty());
         if let Some(upto) = upto {
@@ -117,6 +118,13 @@ impl Marks {
         }
         Ok(upto)
     }
+}
+
+/// A set that contains those of `keys` whose rows are published, parked, discarded or held.
+pub(super) async fn settled(client: &Client, keys: &[RowKey]) -> Result<HashSet<RowKey>, Error> {
+    let (ids, created) = RowKey::columns(keys);
+    let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;
+    Ok(rows.iter().map(RowKey::of).collect::<Result<_, _>>()?)
 }
 
 /// Which of `rows` the table does not show yet, although the log does.

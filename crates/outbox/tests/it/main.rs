@@ -8,6 +8,7 @@ mod connection_strings;
 mod marks;
 mod plan;
 mod primary;
+mod progress;
 mod schema;
 mod sequence;
 mod slot;

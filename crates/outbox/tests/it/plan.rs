@@ -109,13 +109,13 @@ async fn plans_hold_with_all_pending_and_after_a_million_published_rows() {
 /// Marking 100 rows touches some pages a row (heap, two indexes, the new version), whatever the table's size.
 async fn mark_stays_in_its_rows(client: &Client) {
     client.batch_execute(&format!("begin; {SETTINGS}")).await.unwrap();
-    let prepare = format!("prepare mark (bigint[], timestamptz, timestamptz) as {MARK}");
+    let prepare = format!("prepare mark (bigint[], timestamptz, timestamptz, timestamptz[]) as {MARK}");
     client.batch_execute(&prepare).await.unwrap();
-    let picked = "select array_agg(id)::text, min(created_at)::text, max(created_at)::text
+    let picked = "select array_agg(id)::text, min(created_at)::text, max(created_at)::text, array_agg(created_at)::text
                     from (select id, created_at from outbox where published_at is null order by id limit 100) o";
     let row = client.query_one(picked, &[]).await.unwrap();
-    let (ids, first, last): (&str, &str, &str) = (row.get(0), row.get(1), row.get(2));
-    let mark = format!("execute mark ('{ids}', '{first}', '{last}')");
+    let [ids, first, last, created]: [&str; 4] = std::array::from_fn(|column| row.get(column));
+    let mark = format!("execute mark ('{ids}', '{first}', '{last}', '{created}')");
     let pages = pages(client, &mark).await;
     client.batch_execute("rollback").await.unwrap();
     assert!(pages <= MARK_PAGES, "marking 100 rows touches {pages} pages");
@@ -127,12 +127,16 @@ async fn a_mark_touches_no_index() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     fill(&client, 2_000).await;
-    let ids = "select array_agg(id)::text, min(created_at)::text, max(created_at)::text from outbox";
+    let ids = "select array_agg(id)::text, min(created_at)::text, max(created_at)::text, array_agg(created_at)::text
+                 from outbox";
     let row = client.query_one(ids, &[]).await.unwrap();
-    let (ids, first, last): (&str, &str, &str) = (row.get(0), row.get(1), row.get(2));
+    let [ids, first, last, created]: [&str; 4] = std::array::from_fn(|column| row.get(column));
     client.batch_execute(&format!("begin; {SETTINGS}")).await.unwrap();
-    let mark = format!("prepare mark (bigint[], timestamptz, timestamptz) as {MARK}");
-    client.batch_execute(&format!("{mark}; execute mark ('{ids}', '{first}', '{last}')")).await.unwrap();
+    let mark = format!("prepare mark (bigint[], timestamptz, timestamptz, timestamptz[]) as {MARK}");
+    client
+        .batch_execute(&format!("{mark}; execute mark ('{ids}', '{first}', '{last}', '{created}')"))
+        .await
+        .unwrap();
     let marks = "select sum(n_tup_upd)::bigint, sum(n_tup_hot_upd)::bigint from pg_stat_xact_user_tables
                   where relid in (select relid from pg_partition_tree('outbox'))";
     let marks = client.query_one(marks, &[]).await.unwrap();

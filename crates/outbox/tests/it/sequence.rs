@@ -67,3 +67,53 @@ async fn the_watermark_does_not_pass_ids_that_a_writer_has_cached() {
         }
     }
 }
+
+/// Two pending rows with the id 1. The second belongs to `aggregate`, and the row with the id 2 is the newest.
+async fn with_a_shared_id(aggregate: &str) -> (TestDatabase, Session) {
+    let database = testkit::database(migrations("shop")).await;
+    database.execute("select outbox_append('a', 't', '1'); alter sequence outbox_id_seq restart").await;
+    database.execute(&format!("select outbox_append('{aggregate}', 't', '2')")).await;
+    database.execute("select outbox_append('a', 't', '3')").await;
+    let session = Session::connect(&session_options(&database.url)).await.unwrap();
+    (database, session)
+}
+
+#[tokio::test]
+async fn a_mark_spares_another_row_with_the_same_id() {
+    let (database, mut session) = with_a_shared_id("b").await;
+    let shard = database.number("select min(shard)::bigint from outbox where aggregate_id = 'a'").await;
+    assert_eq!(settle_all(session.claim(&[shard as i16], 0, ALL).await.unwrap()).await, 2);
+    assert_eq!(publish(&mut session).await, ["2"]);
+}
+
+#[tokio::test]
+async fn a_blocked_aggregate_holds_no_other_row_with_the_same_id() {
+    let (database, mut session) = with_a_shared_id("b").await;
+    let block =
+        "insert into outbox (id, aggregate_id, topic, payload, parked_at) values (0, 'a', 't', '0', now());
+                 insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason)
+                 values ('a', 0, now(), 't', 'too large')";
+    database.execute(block).await;
+    let shard = database.number("select min(shard)::bigint from outbox where aggregate_id = 'a'").await;
+    settle_all(session.claim(&[shard as i16], 0, ALL).await.unwrap()).await;
+    assert_eq!(database.number("select count(*) from outbox where held").await, 2);
+    assert_eq!(publish(&mut session).await, ["2"]);
+}
+
+#[tokio::test]
+async fn a_batch_that_ends_between_two_rows_with_the_same_id_keeps_their_order() {
+    let (_database, mut session) = with_a_shared_id("a").await;
+    settle_all(session.claim_pending(0, ClaimLimits { max_rows: 1, ..ALL }).await.unwrap()).await;
+    let every_shard: Vec<i16> = (0..64).collect();
+    assert_eq!(session.claim(&every_shard, 0, ALL).await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn an_operator_can_explain_and_redrive_a_parked_row_that_shares_its_id() {
+    let (database, _) = with_a_shared_id("b").await;
+    database.execute("update outbox set parked_at = now() where aggregate_id = 'b'").await;
+    let (mut client, decider) = (database.client().await, outbox::Decider { who: "a test", why: "" });
+    assert_eq!(outbox::explain(&mut client, 1).await.unwrap().unwrap().state, "parked");
+    let redriven = outbox::decide(&mut client, outbox::Action::Redrive, 1, decider, false).await.unwrap();
+    assert_eq!(redriven.aggregate_id, "b");
+}

@@ -7,12 +7,10 @@ use messaging::{
     Error as KafkaError, Headers, Piece, Producer, ProducerFailure, Record, RefusedReason, SendOutcome,
     partition_of, read_from,
 };
-use outbox::{LANES, Sent, Session};
-use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
+use outbox::{CaughtUp, LANES, Progress, Session};
 use tokio::time::Instant;
 
-use crate::{Setup, Target, TurnError};
+use crate::{Setup, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
@@ -24,15 +22,6 @@ pub(crate) struct Lane {
     pub(crate) number: i16,
     /// The progress topic.
     topic: String,
-}
-
-/// A progress record's value.
-#[derive(Serialize, Deserialize)]
-struct Progress {
-    ids: Vec<i64>,
-    /// Microseconds since 1970, as exact as the database is.
-    first_us: i64,
-    last_us: i64,
 }
 
 impl Lane {
@@ -50,14 +39,18 @@ impl Lane {
         let times = (timeout, options.longest_transaction());
         let producer = Producer::connect_transactional(&target.kafka, &setup.client_id(), &id, times).await?;
         match self.catch_up(session, &producer, target, offset, timeout).await {
-            Ok(0) => Ok(producer),
-            Ok(rows) => {
-                tracing::info!(
-                    source,
-                    lane = self.number,
-                    rows,
-                    "marked rows that an earlier Kafka transaction had published"
-                );
+            Ok(CaughtUp { marked, foreign, .. }) => {
+                let lane = self.number;
+                if marked > 0 {
+                    let message = "marked rows that an earlier Kafka transaction had published";
+                    tracing::info!(source, lane, rows = marked, "{message}");
+                }
+                if foreign > 0 {
+                    metrics::count_failure(&setup.source.name, "foreign_progress");
+                    let message = "ignored progress records of events that this outbox does not have. Unless the \
+                        database was restored, another outbox has the same name: run `brewctl outbox rename`";
+                    tracing::error!(source, lane, records = foreign, "{message}");
+                }
                 Ok(producer)
             }
             Err(error) => {
@@ -74,7 +67,7 @@ impl Lane {
         target: &Target,
         mut offset: i64,
         timeout: Duration,
-    ) -> Result<u64, TurnError> {
+    ) -> Result<CaughtUp, TurnError> {
         let (topic, declared) = (self.topic.clone(), PROGRESS_PARTITIONS);
         match producer.partitions(&topic) {
             None => return Err(KafkaError::NoTopic(topic).into()),
@@ -83,14 +76,14 @@ impl Lane {
             }
             Some(_) => {}
         }
-        let mut rows = 0;
+        let mut total = CaughtUp::default();
         loop {
             let place = (self.partition(), offset);
             let Piece { records, more, .. } =
                 read_from(&target.kafka, &topic, place, PIECE_BYTES, timeout).await?;
             let mut sent = Vec::with_capacity(records.len());
             for record in &records {
-                sent.push(read(&record.payload).ok_or_else(|| TurnError::Progress {
+                sent.push(serde_json::from_slice(&record.payload).map_err(|_| TurnError::Progress {
                     topic: topic.clone(),
                     partition: record.partition,
                     offset: record.offset,
@@ -98,10 +91,12 @@ impl Lane {
             }
             if let Some(last) = records.last() {
                 offset = last.offset + 1;
-                rows += session.catch_up(self.number, &sent, offset).await?;
+                let piece = session.mark_progress(self.number, &sent, offset).await?;
+                total.marked += piece.marked;
+                total.foreign += piece.foreign;
             }
             if !more {
-                return Ok(rows);
+                return Ok(total);
             }
         }
     }
@@ -111,7 +106,7 @@ impl Lane {
     pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,
-        sent: Option<Sent>,
+        sent: Option<Progress>,
         outcome: &mut SendOutcome,
         deadline: Instant,
     ) -> Option<i64> {
@@ -133,17 +128,14 @@ impl Lane {
     async fn commit(
         &self,
         producer: &mut Producer,
-        sent: &Sent,
+        sent: &Progress,
         deadline: Instant,
     ) -> Result<i64, ProducerFailure> {
         let key = self.key();
-        let value = write(sent);
-        let record = Record {
-            topic: &self.topic,
-            key: key.as_bytes(),
-            payload: value.as_bytes(),
-            headers: Headers::default(),
-        };
+        let value =
+            serde_json::to_vec(sent).map_err(|error| ProducerFailure::Transient(error.to_string()))?;
+        let record =
+            Record { topic: &self.topic, key: key.as_bytes(), payload: &value, headers: Headers::default() };
         let outcome = producer.send(vec![record], deadline).await;
         let (Some(Some(ack)), None) = (outcome.acks.first(), &outcome.failure) else {
             return Err(progress_failure(sent, &outcome));
@@ -173,11 +165,11 @@ fn time_left(deadline: Instant) -> Duration {
 }
 
 /// Classifies a failed progress record. If it is too large, the worker retries with fewer rows.
-fn progress_failure(sent: &Sent, outcome: &SendOutcome) -> ProducerFailure {
+fn progress_failure(sent: &Progress, outcome: &SendOutcome) -> ProducerFailure {
     let why = format!("failed to write the progress record: {}", outcome.why().unwrap_or_default());
     let too_large = matches!(outcome.failure, Some(ProducerFailure::BadRecord(_)))
         || outcome.refused.iter().any(|(_, reason)| matches!(reason, RefusedReason::TooLarge { .. }));
-    if too_large && sent.ids.len() > 1 {
+    if too_large && sent.event_count() > 1 {
         ProducerFailure::BadRecord(why)
     } else {
         ProducerFailure::Transient(why)
@@ -188,31 +180,9 @@ fn transient(error: KafkaError) -> ProducerFailure {
     ProducerFailure::Transient(telemetry::chain(&error))
 }
 
-fn write(sent: &Sent) -> String {
-    let micros = |at: OffsetDateTime| i64::try_from(at.unix_timestamp_nanos() / 1000).unwrap_or(i64::MAX);
-    let progress =
-        Progress { ids: sent.ids.clone(), first_us: micros(sent.first), last_us: micros(sent.last) };
-    // Numbers alone: there is nothing that could not be written.
-    serde_json::to_string(&progress).unwrap_or_default()
-}
-
-fn read(payload: &[u8]) -> Option<Sent> {
-    let Progress { ids, first_us, last_us } = serde_json::from_slice(payload).ok()?;
-    let at = |micros: i64| OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1000).ok();
-    Some(Sent { ids, first: at(first_us)?, last: at(last_us)? })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn progress_comes_back_as_it_was() {
-        let first = OffsetDateTime::from_unix_timestamp_nanos(1_764_000_000_123_456_000).unwrap();
-        let sent = Sent { ids: vec![1, i64::MAX], first, last: first + Duration::from_micros(1) };
-        assert_eq!(read(write(&sent).as_bytes()), Some(sent));
-        assert_eq!(read(b""), None);
-    }
 
     #[test]
     fn each_lane_has_a_partition_of_its_own() {

@@ -1,7 +1,7 @@
 //! Exactly-once delivery: each batch is one Kafka transaction (`docs/design/exactly-once.md`).
 //!
 //! A **lane** is a quarter of the shards with its own transactional id. One worker of one replica owns it at a time.
-//! Each transaction also contains a **progress record** with the ids of its rows.
+//! Each transaction also contains a **progress record** that identifies its events.
 //!
 //! A new producer first fences its predecessor, which makes the broker commit or abort any open transaction. It then
 //! reads the progress records, marks their rows, and only then claims. A row is therefore sent again only if it never
@@ -19,8 +19,17 @@ use crate::{
 };
 use lane::Lane;
 
+/// An id of up to 20 characters and a UUID, as JSON.
+const PROGRESS_BYTES_PER_EVENT: usize = 60;
+/// The other fields, the key and Kafka's framing.
+const PROGRESS_OVERHEAD_BYTES: usize = 500;
+
 /// Runs one worker per lane until `stop`, or until the outbox is drained if the setup asks for that.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
+    // A batch's progress record must fit into one Kafka record.
+    let mut setup = setup.clone();
+    let room = setup.target.kafka.max_message_bytes.saturating_sub(PROGRESS_OVERHEAD_BYTES);
+    setup.options.batch_size = setup.options.batch_size.min(room / PROGRESS_BYTES_PER_EVENT).max(1);
     let worker = |number| Worker::new(setup.clone(), ExactlyOnce { lane: Lane::new(number), owned: false });
     publish::join((0..LANES).map(|number| worker(number).run(stop.clone())).collect()).await
 }
@@ -68,7 +77,7 @@ impl Strategy for ExactlyOnce {
         let mut outcome = batch.send(producer).await;
         let acknowledged: Vec<usize> =
             (0..outcome.acks.len()).filter(|position| outcome.acks[*position].is_some()).collect();
-        let sent = claim.sent(&acknowledged)?;
+        let sent = claim.progress(&acknowledged)?;
         if let Some(offset) = self.lane.end_transaction(producer, sent, &mut outcome, deadline).await {
             claim.record_progress(self.lane.number, offset).await?;
         }

@@ -7,6 +7,7 @@ use std::{
 
 use messaging::{RefusedReason, SendOutcome};
 use outbox::PendingRow;
+use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use crate::options::Options;
@@ -21,7 +22,7 @@ const REMEMBERED: Duration = Duration::from_secs(10);
 /// Rows that the broker rejected while an earlier row of their aggregate was still unsent. Parking such a row at once
 /// would block the earlier one. The next batch therefore skips it, and parks it once the earlier row is acknowledged.
 #[derive(Debug, Default)]
-pub(crate) struct DeferredRejections(HashMap<i64, (String, Instant)>);
+pub(crate) struct DeferredRejections(HashMap<(i64, OffsetDateTime), (String, Instant)>);
 
 impl DeferredRejections {
     /// The positions in `rows` that must not be sent again, with the reason.
@@ -30,7 +31,7 @@ impl DeferredRejections {
             return BTreeMap::new();
         }
         let known = rows.iter().enumerate().filter_map(|(position, row)| {
-            let (why, since) = self.0.get(&row.id)?;
+            let (why, since) = self.0.get(&key(row))?;
             (since.elapsed() < REMEMBERED).then(|| (position, RefusedReason::Rejected(why.clone())))
         });
         known.collect()
@@ -54,16 +55,20 @@ impl DeferredRejections {
         let mut found = false;
         for (position, reason) in refused {
             let Some(row) = rows.get(position) else { continue };
-            found |= matches!(reason, RefusedReason::Rejected(_)) && !self.0.contains_key(&row.id);
+            found |= matches!(reason, RefusedReason::Rejected(_)) && !self.0.contains_key(&key(row));
             if first.contains_key(row.aggregate_id) {
-                self.0.remove(&row.id);
+                self.0.remove(&key(row));
                 outcome.refused.push((position, reason));
             } else if let RefusedReason::Rejected(why) = reason {
-                self.0.insert(row.id, (why, Instant::now()));
+                self.0.insert(key(row), (why, Instant::now()));
             }
         }
         found
     }
+}
+
+fn key(row: &PendingRow<'_>) -> (i64, OffsetDateTime) {
+    (row.id, row.created_at)
 }
 
 /// Positions in the batch, as [`outbox::Settlement`] takes them.

@@ -1,0 +1,25 @@
+//! Progress records that publishers before version 1.1.0 wrote have no event ids.
+
+use outbox::{Sent, Session, migrations};
+use testkit::session_options;
+use time::{Duration, macros::datetime};
+
+#[tokio::test]
+async fn a_record_without_event_ids_marks_rows_only_if_the_whole_batch_matches() {
+    let database = testkit::database(migrations("shop")).await;
+    let rows = "insert into outbox (aggregate_id, topic, payload, created_at) values
+        ('a', 't', '1', '2026-01-01 00:00:00.000001'), ('a', 't', '2', '2026-01-01 00:00:00.000002'),
+        ('a', 't', '3', '2026-01-01')";
+    database.execute(rows).await;
+    let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
+    let at = |micros| datetime!(2026-01-01 00:00 UTC) + Duration::microseconds(micros);
+    for (case, ids, first, last, marked) in [
+        ("a wider range", vec![1, 2], 1, 9, 0),
+        ("an id that is missing here", vec![1, 2, 4], 1, 2, 0),
+        ("rounded timestamps", vec![3], 0, 0, 0),
+        ("the same batch", vec![2, 1], 1, 2, 2),
+    ] {
+        let sent = Sent { ids, first: at(first), last: at(last) };
+        assert_eq!(session.catch_up(0, &[sent], 1).await.unwrap(), marked, "{case}");
+    }
+}
