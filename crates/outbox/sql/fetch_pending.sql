@@ -1,9 +1,16 @@
 -- The oldest pending rows of some locked shards, in primary key order.
 -- $1: the row limit. $2: the shards, one bit each. $3: their watermark.
-select o.id, o.created_at, o.aggregate_id, o.topic, o.payload::text as payload, o.event_id,
-       coalesce(o.event_type, o.payload ->> 'type', 'unknown') as event_type,
-       o.source, nullif(o.headers, '{}')::text as headers, o.shard
+-- Only a row that is small and certain to be readable comes with its content. load_rows.sql reads the others.
+select o.id, o.created_at, o.shard, content.*
   from outbox o
+  left join lateral (
+       select true as loaded, o.aggregate_id, o.topic, o.payload::text as payload, o.event_id,
+              coalesce(o.event_type, o.payload ->> 'type', 'unknown') as event_type,
+              o.source, nullif(o.headers, '{}')::text as headers
+        where pg_column_size(o.payload) + pg_column_size(o.headers) <= 2000
+          and pg_column_compression(o.payload) is null and pg_column_compression(o.headers) is null
+          and (select getdatabaseencoding() = 'UTF8')
+       offset 0) content on true
  where o.id > $3::bigint
    and $2::bigint & (1::bigint << o.shard) <> 0
    and o.published_at is null and o.parked_at is null and o.discarded_at is null and not o.held

@@ -1,10 +1,8 @@
--- Up to $2 requeued rows of each locked shard in $1. The columns are those of fetch_pending.sql.
-select x.*
+-- The keys of up to $2 requeued rows of each locked shard in $1.
+select x.id, x.created_at, x.shard, false as loaded
   from unnest($1::smallint[]) as s(shard)
  cross join lateral (
-       select o.id, o.created_at, o.aggregate_id, o.topic, o.payload::text as payload, o.event_id,
-              coalesce(o.event_type, o.payload ->> 'type', 'unknown') as event_type, o.source,
-              nullif(o.headers, '{}')::text as headers, o.shard
+       select o.id, o.created_at, o.shard
          from outbox_recalled r
          join outbox o on o.id = r.id and o.created_at = r.created_at
         where r.shard = s.shard

@@ -1,6 +1,11 @@
 -- $1 and $2: the first and last id that are asked for; $3: at most how many.
 -- Rows that cannot be sent, oldest first, with how many wait behind each.
-select o.id, o.aggregate_id, o.topic, coalesce(o.event_type, o.payload ->> 'type', 'unknown'),
+-- The text of an unreadable row is escaped. If such a row blocks its aggregate, the aggregate id is readable.
+select o.id,
+       case when unreadable and b.aggregate_id is null
+            then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end,
+       case when unreadable then encode(convert_to(o.topic, 'SQL_ASCII'), 'escape') else o.topic end,
+       case when unreadable then 'unknown' else coalesce(o.event_type, o.payload ->> 'type', 'unknown') end,
        o.parked_at is not null, coalesce(b.reason, o.last_error, ''), o.attempts::integer,
        (extract(epoch from clock_timestamp() - coalesce(b.since, o.parked_at)) * 1000)::bigint,
        (select count(*) from outbox w
@@ -11,6 +16,7 @@ select o.id, o.aggregate_id, o.topic, coalesce(o.event_type, o.payload ->> 'type
         select outbox_id, created_at from outbox_blocked) as head
   join outbox o on o.id = head.id and o.created_at = head.created_at
   left join outbox_blocked b on b.outbox_id = o.id and b.created_at = o.created_at
+ cross join starts_with(o.last_error, 'the row cannot be read') as unreadable
  where o.id between $1 and $2
  order by o.id
  limit $3

@@ -138,9 +138,9 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the server has refused to read its log on.
+    /// Whether the server has refused to continue the replication stream, or has sent what cannot be decoded.
     #[must_use]
     pub fn refuses_log(&self) -> bool {
-        matches!(self, Self::Stream(pgwire_replication::PgWireError::Server(_)))
+        matches!(self, Self::Stream(pgwire_replication::PgWireError::Server(_)) | Self::Decode(_))
     }
 }

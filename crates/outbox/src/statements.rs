@@ -96,6 +96,7 @@ pub(crate) struct Statements {
     pub(crate) claim_state: Query,
     pub(crate) fetch_pending: Query,
     pub(crate) fetch_requeued: Query,
+    pub(crate) load_rows: Query,
     pub(crate) remove_requeued: Query,
     pub(crate) mark_published: Query,
     pub(crate) blocked: Query,
@@ -130,6 +131,11 @@ impl Statements {
             .await?,
             fetch_requeued: query(include_str!("../sql/fetch_requeued.sql"), &[Type::INT2_ARRAY, Type::INT8])
                 .await?,
+            load_rows: query(
+                include_str!("../sql/load_rows.sql"),
+                &[Type::INT8_ARRAY, Type::TIMESTAMPTZ_ARRAY, Type::INT8],
+            )
+            .await?,
             remove_requeued: query(
                 include_str!("../sql/remove_requeued.sql"),
                 &[Type::INT2_ARRAY, Type::INT8_ARRAY, Type::TIMESTAMPTZ_ARRAY],

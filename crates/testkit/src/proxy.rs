@@ -44,7 +44,13 @@ pub struct Proxy {
     server: watch::Sender<Option<String>>,
     replies: watch::Sender<Replies>,
     holds: watch::Sender<Holds>,
-    connections: Arc<AtomicUsize>,
+    traffic: Arc<Traffic>,
+}
+
+#[derive(Default)]
+struct Traffic {
+    connections: AtomicUsize,
+    reply_bytes: AtomicUsize,
 }
 
 impl Proxy {
@@ -58,9 +64,9 @@ impl Proxy {
         let (server, to) = watch::channel(None);
         let (replies, mode) = watch::channel(Replies::Pass);
         let (holds, held) = watch::channel(Holds { changes: 0, first: |_| true, refused: |_| false });
-        let connections = Arc::default();
-        tokio::spawn(accept(listener, Arc::clone(&connections), to, mode, held));
-        Self { address, server, replies, holds, connections }
+        let traffic = Arc::default();
+        tokio::spawn(accept(listener, Arc::clone(&traffic), to, mode, held));
+        Self { address, server, replies, holds, traffic }
     }
 
     /// Where the server is.
@@ -71,7 +77,13 @@ impl Proxy {
     /// How many connections were ever made to it.
     #[must_use]
     pub fn connections(&self) -> usize {
-        self.connections.load(Ordering::Relaxed)
+        self.traffic.connections.load(Ordering::Relaxed)
+    }
+
+    /// How many bytes the server has sent over all connections.
+    #[must_use]
+    pub fn reply_bytes(&self) -> usize {
+        self.traffic.reply_bytes.load(Ordering::Relaxed)
     }
 
     /// From now on, also for connections that are open. One that lost a byte loses all that follows, too.
@@ -109,7 +121,7 @@ pub fn server_of(url: &str) -> &str {
 
 async fn accept(
     listener: TcpListener,
-    connections: Arc<AtomicUsize>,
+    traffic: Arc<Traffic>,
     to: watch::Receiver<Option<String>>,
     mode: watch::Receiver<Replies>,
     held: watch::Receiver<Holds>,
@@ -117,8 +129,8 @@ async fn accept(
     let (mut gone, all) = (to.clone(), to);
     let serving = async {
         while let Ok((client, _)) = listener.accept().await {
-            connections.fetch_add(1, Ordering::Relaxed);
-            tokio::spawn(carry(client, all.clone(), mode.clone(), held.clone()));
+            traffic.connections.fetch_add(1, Ordering::Relaxed);
+            tokio::spawn(carry(client, Arc::clone(&traffic), all.clone(), mode.clone(), held.clone()));
         }
     };
     tokio::select! {
@@ -129,6 +141,7 @@ async fn accept(
 
 async fn carry(
     client: TcpStream,
+    traffic: Arc<Traffic>,
     mut to: watch::Receiver<Option<String>>,
     mode: watch::Receiver<Replies>,
     held: watch::Receiver<Holds>,
@@ -142,7 +155,7 @@ async fn carry(
     let asked = AtomicBool::new(false);
     tokio::join!(
         ask(from_client, to_server, held.clone(), &asked),
-        answer(from_server, to_client, mode, held, &asked)
+        answer(from_server, to_client, mode, held, &asked, &traffic)
     );
 }
 
@@ -187,11 +200,13 @@ async fn answer(
     mode: watch::Receiver<Replies>,
     mut held: watch::Receiver<Holds>,
     asked: &AtomicBool,
+    traffic: &Traffic,
 ) {
     let began = held.borrow().changes;
     let mut buffer = vec![0; 64 * 1024];
     let mut lost = false;
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
+        traffic.reply_bytes.fetch_add(read, Ordering::Relaxed);
         lost |= *mode.borrow() == Replies::Lost;
         if asked.load(Ordering::Relaxed) && !let_go(&mut held, began).await {
             return;

@@ -10,9 +10,13 @@ use std::{
 };
 
 use futures::future::try_join_all;
-use tokio_postgres::{Client, Error as DbError};
+use tokio_postgres::{Client, Error as DbError, types::Type};
 
-use super::{Blocked, Claim, FetchedRow, MAX_BYTES, RowKey, Settlement, update_rows};
+use super::{
+    Blocked, Claim, FetchedRow, MAX_BYTES, RowKey, Settlement,
+    content::{Reader, try_read},
+    update_rows,
+};
 use crate::{Session, statements::Statements};
 
 /// The changes to blocks that a fetch has found necessary.
@@ -21,6 +25,8 @@ pub(super) struct Blocks {
     rows_to_hold: Vec<RowKey>,
     /// Aggregates whose blocking row is no longer pending.
     obsolete: Vec<String>,
+    /// See [`Reader::unreadable`].
+    pub(super) unreadable: Vec<(RowKey, String)>,
 }
 
 impl Blocks {
@@ -30,11 +36,11 @@ impl Blocks {
     /// otherwise starve new events.
     pub(super) async fn apply(
         &mut self,
-        client: &Client,
-        statements: &Statements,
+        reader: &mut Reader<'_>,
         retry_shards: &[i16],
         rows: &mut Vec<FetchedRow>,
     ) -> Result<(), DbError> {
+        let (client, statements) = (reader.client, reader.statements);
         let aggregates: Vec<&str> = rows.iter().map(FetchedRow::aggregate_id).collect::<Result<_, _>>()?;
         let entries = statements.blocked.rows(client, &[&retry_shards, &aggregates]).await?;
         let (mut blocked, mut due) = (HashSet::new(), HashMap::new());
@@ -55,8 +61,8 @@ impl Blocks {
         if !due.is_empty() {
             let aggregates: Vec<&str> = due.keys().copied().collect();
             let (retries, all_fitted) =
-                statements.fetch_blocking_rows.rows_within(client, &[&aggregates], MAX_BYTES).await?;
-            for mut retry in FetchedRow::all(retries)? {
+                reader.fetch(&statements.fetch_blocking_rows, &[&aggregates], MAX_BYTES).await?;
+            for mut retry in retries {
                 retry.blocked = due.remove(retry.aggregate_id()?);
                 rows.push(retry);
             }
@@ -75,7 +81,7 @@ impl Blocks {
     }
 
     pub(super) fn has_updates(&self) -> bool {
-        !self.rows_to_hold.is_empty() || !self.obsolete.is_empty()
+        !self.rows_to_hold.is_empty() || !self.obsolete.is_empty() || !self.unreadable.is_empty()
     }
 
     /// Schedules retries, parks rows and holds the rows behind them. Returns the aggregates to [`unblock`].
@@ -94,6 +100,10 @@ impl Blocks {
         try_join_all(retries).await?;
         update_rows(client, &statements.hold, &self.rows_to_hold).await?;
 
+        for (key, reason) in &self.unreadable {
+            set_aside(claim.session, *key, reason, settlement.pass_parked).await?;
+        }
+
         let mut to_unblock = self.obsolete;
         for (position, reason) in settlement.parked {
             let Some(row) = claim.rows.get(*position) else { continue };
@@ -110,6 +120,24 @@ impl Blocks {
         }
         Ok(to_unblock)
     }
+}
+
+/// Parks an unreadable row, or holds it if its aggregate is already blocked.
+async fn set_aside(session: &Session, key: RowKey, reason: &str, pass_parked: bool) -> Result<(), DbError> {
+    let Session { client, statements, .. } = session;
+    let sql = include_str!("../../sql/aggregate_of_row.sql");
+    let query = async {
+        client.query_typed(sql, &[(&key.id, Type::INT8), (&key.created_at, Type::TIMESTAMPTZ)]).await
+    };
+    let aggregate = try_read(client, query).await?.unwrap_or_default().pop();
+    if aggregate.as_ref().map(|row| row.try_get("blocked")).transpose()? == Some(true) {
+        return update_rows(client, &statements.hold, &[key]).await.map(drop);
+    }
+    // If the aggregate id is unreadable, so are all its rows. Each is parked, and no block is needed.
+    let blocks = aggregate.is_some() && !pass_parked;
+    statements.park.execute(client, &[&key.id, &key.created_at, &reason, &blocks]).await?;
+    tracing::error!(outbox_id = key.id, reason, "row parked: see `brew outbox parked`");
+    Ok(())
 }
 
 pub(super) async fn unblock(

@@ -4,10 +4,11 @@
 //! * A **shard** is one of 64 groups of aggregates. Its row in `outbox_shard` is the lock that keeps their events in
 //!   order.
 //! * A **requeued** row has become pending again, possibly below the watermark. `outbox_recalled` lists those rows.
-//! * [`watermark`] decides where a fetch starts, [`fairness`] divides it among the shards, and [`blocks`] handles
-//!   aggregates with a rejected row.
+//! * [`watermark`] decides where a fetch starts, [`fairness`] divides it among the shards, [`content`] limits its
+//!   size, and [`blocks`] handles aggregates with a rejected row.
 
 mod blocks;
+mod content;
 mod fairness;
 mod row;
 mod watermark;
@@ -20,6 +21,7 @@ use tokio_postgres::Client;
 
 use crate::{Error, Session};
 use blocks::Blocks;
+use content::Reader;
 pub(crate) use fairness::Fairness;
 pub use row::{Blocked, PendingRow};
 pub(crate) use row::{FetchedRow, RowKey, headers, update_rows};
@@ -132,19 +134,18 @@ impl Claim<'_> {
         let max_bytes = MAX_BYTES / queries;
 
         let fetch = async {
+            let mut reader = Reader { client, statements, unreadable: Vec::new() };
             let mut all_fitted = true;
             for (done, shards) in groups.into_iter().enumerate() {
                 let limit = ((max_rows - self.rows.len() as i64) / (queries - done) as i64).max(1);
                 let bits = shards.iter().fold(0_i64, |bits, shard| bits | 1 << shard);
-                let (rows, fitted) = statements
-                    .fetch_pending
-                    .rows_within(client, &[&limit, &bits, &watermarks.of(&shards)], max_bytes)
+                let (rows, fitted) = reader
+                    .fetch(&statements.fetch_pending, &[&limit, &bits, &watermarks.of(&shards)], max_bytes)
                     .await?;
-                let rows = FetchedRow::all(rows)?;
                 let mut through = i64::MAX;
-                if let Some(last) = rows.last().filter(|_| !fitted || rows.len() as i64 == limit) {
-                    // The next row may have the same id.
-                    through = last.key.id - 1;
+                if !fitted || rows.len() as i64 == limit {
+                    // The next row may have the same id as the last one.
+                    through = rows.last().map_or(0, |last| last.key.id - 1);
                     self.truncated = true;
                     fairness.record(&rows, self.shards.len());
                 }
@@ -155,11 +156,10 @@ impl Claim<'_> {
             if !self.requeued_shards.is_empty() {
                 let per_shard =
                     ((max_rows - self.rows.len() as i64) / self.requeued_shards.len() as i64).max(1);
-                let (rows, fitted) = statements
-                    .fetch_requeued
-                    .rows_within(client, &[&self.requeued_shards, &per_shard], max_bytes)
+                let (rows, fitted) = reader
+                    .fetch(&statements.fetch_requeued, &[&self.requeued_shards, &per_shard], max_bytes)
                     .await?;
-                if rows.is_empty() {
+                if rows.is_empty() && fitted {
                     // The entries that are left refer to rows that are no longer pending.
                     statements
                         .remove_requeued
@@ -171,9 +171,9 @@ impl Claim<'_> {
                 }
                 all_fitted &= fitted;
                 self.truncated = true;
-                self.rows.extend(FetchedRow::all(rows)?);
+                self.rows.extend(rows);
             }
-            // The server also sends the rows beyond the size limit, so ask for fewer next time and grow slowly.
+            // The server also sends the keys beyond the size limit, so ask for fewer next time and grow slowly.
             *rows_that_fit = if all_fitted {
                 rows_that_fit.saturating_add(*rows_that_fit / 4 + 1)
             } else {
@@ -181,7 +181,10 @@ impl Claim<'_> {
             };
 
             if let Some(blocks) = &mut self.blocks {
-                blocks.apply(client, statements, &ordinary, &mut self.rows).await?;
+                blocks.apply(&mut reader, &ordinary, &mut self.rows).await?;
+            }
+            if !reader.unreadable.is_empty() {
+                self.blocks.get_or_insert_default().unreadable = reader.unreadable;
             }
             Ok(())
         };

@@ -69,6 +69,8 @@ pub(crate) struct FetchedRow {
     pub(super) shard: i16,
     /// Set if this row blocks its aggregate and is being retried.
     pub(super) blocked: Option<Blocked>,
+    /// If false, `columns` has only the key and the shard.
+    pub(super) loaded: bool,
     columns: Row,
 }
 
@@ -78,7 +80,14 @@ impl FetchedRow {
     }
 
     fn new(columns: Row) -> Result<Self, DbError> {
-        Ok(Self { key: RowKey::of(&columns)?, shard: columns.try_get("shard")?, blocked: None, columns })
+        let loaded = columns.try_get::<_, Option<bool>>("loaded")? == Some(true);
+        Ok(Self {
+            key: RowKey::of(&columns)?,
+            shard: columns.try_get("shard")?,
+            blocked: None,
+            loaded,
+            columns,
+        })
     }
 
     pub(super) fn aggregate_id(&self) -> Result<&str, DbError> {

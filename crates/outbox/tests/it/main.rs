@@ -5,6 +5,7 @@ mod append;
 mod blocked;
 mod claim;
 mod connection_strings;
+mod large_rows;
 mod marks;
 mod plan;
 mod primary;

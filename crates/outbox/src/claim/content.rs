@@ -1,0 +1,93 @@
+//! Reads the content of a batch's rows, within the batch's size limit.
+//!
+//! A fetch returns small rows whole, and only the keys of the others. A second statement loads as many of those as fit.
+//! That statement runs in a savepoint, because a row can be **unreadable**: its text cannot be converted to UTF-8, or
+//! its TOAST data is damaged. The batch then ends before that row. Once the row comes first, it is parked.
+
+use futures::future::join3;
+use tokio_postgres::{Client, Error as DbError, types::ToSql};
+
+use super::{FetchedRow, RowKey};
+use crate::statements::{Query, Statements};
+
+/// `parked.sql` recognises an unreadable row by this start of its `last_error`.
+const UNREADABLE: &str = "the row cannot be read";
+
+/// Runs the fetches of one claim.
+pub(super) struct Reader<'s> {
+    pub(super) client: &'s Client,
+    pub(super) statements: &'s Statements,
+    /// The unreadable rows that no pending row of their aggregate precedes, each with Postgres's error.
+    pub(super) unreadable: Vec<(RowKey, String)>,
+}
+
+impl Reader<'_> {
+    /// Returns the rows of `query` up to about `max_bytes`, and whether those are all of them.
+    pub(super) async fn fetch(
+        &mut self,
+        query: &Query,
+        parameters: &[&(dyn ToSql + Sync)],
+        max_bytes: usize,
+    ) -> Result<(Vec<FetchedRow>, bool), DbError> {
+        let (rows, fitted) = query.rows_within(self.client, parameters, max_bytes).await?;
+        let room = max_bytes.saturating_sub(rows.iter().map(|row| row.raw_size_bytes()).sum());
+        let mut rows = FetchedRow::all(rows)?;
+        let keys: Vec<RowKey> = rows.iter().filter(|row| !row.loaded).map(|row| row.key).collect();
+        if keys.is_empty() {
+            return Ok((rows, fitted));
+        }
+        let mut loaded = match self.load(&keys, room).await? {
+            Ok(loaded) => loaded.into_iter(),
+            Err(error) => {
+                let first = rows.first().filter(|row| !row.loaded);
+                self.unreadable.extend(first.map(|row| (row.key, format!("{UNREADABLE}: {error}"))));
+                Vec::new().into_iter()
+            }
+        };
+        for row in rows.iter_mut().filter(|row| !row.loaded) {
+            let Some(whole) = loaded.next().filter(|whole| whole.key == row.key) else { break };
+            *row = whole;
+        }
+        let first_gap = rows.iter().position(|row| !row.loaded);
+        rows.truncate(first_gap.unwrap_or(rows.len()));
+        Ok((rows, fitted && first_gap.is_none()))
+    }
+
+    /// Loads the first of `keys`, and as many further ones as fit and can be read.
+    async fn load(
+        &self,
+        mut keys: &[RowKey],
+        max_bytes: usize,
+    ) -> Result<Result<Vec<FetchedRow>, String>, DbError> {
+        loop {
+            let ((ids, created), limit) = (RowKey::columns(keys), max_bytes as i64);
+            let parameters: [&(dyn ToSql + Sync); 3] = [&ids, &created, &limit];
+            let load = self.statements.load_rows.rows_within(self.client, &parameters, max_bytes);
+            match try_read(self.client, load).await? {
+                Ok((rows, _)) => return FetchedRow::all(rows).map(Ok),
+                Err(_) if keys.len() > 1 => keys = &keys[..keys.len() / 2],
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+    }
+}
+
+/// Runs a query in a savepoint. The inner error is Postgres's message if the data cannot be read. The transaction then
+/// stays usable.
+pub(super) async fn try_read<T>(
+    client: &Client,
+    query: impl Future<Output = Result<T, DbError>>,
+) -> Result<Result<T, String>, DbError> {
+    let end = client.batch_execute("rollback to savepoint reading; release savepoint reading");
+    let (begun, result, ended) = join3(client.batch_execute("savepoint reading"), query, end).await;
+    begun.and(ended)?;
+    let Err(error) = result else { return result.map(Ok) };
+    // The classes are data exception, program limit exceeded, and internal error, which includes corruption.
+    match error
+        .as_db_error()
+        .filter(|server| matches!(server.code().code().get(..2), Some("22" | "54" | "XX")))
+    {
+        Some(server) => Ok(Err(server.message().to_owned())),
+        None => Err(error),
+    }
+}

@@ -1,0 +1,33 @@
+//! The server sends about one batch of bytes, however large the rows are.
+
+use outbox::{ClaimLimits, Session, migrations};
+use testkit::{Proxy, server_of, session_options, settle_all};
+
+const BATCH_BYTES: usize = 8 << 20;
+const LIMITS: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 4000 };
+
+#[tokio::test]
+async fn a_backlog_of_large_rows_is_sent_by_the_server_about_once() {
+    let compressed = "repeat('x', 400000)";
+    let uncompressed = "(select string_agg(md5(n::text), '') from generate_series(1, 12500) n)";
+    let requeue = "insert into outbox_recalled select shard, id, created_at from outbox";
+    for (text, then) in [(compressed, ""), (uncompressed, ""), (compressed, requeue)] {
+        let database = testkit::database(migrations("shop")).await;
+        let fill = format!(
+            "insert into outbox (aggregate_id, topic, payload)
+             select 'a-' || n % 7, 't', to_jsonb({text}) from generate_series(1, 80) n; {then}"
+        );
+        database.execute(&fill).await;
+        let (proxy, server) = (Proxy::start().await, server_of(&database.url));
+        proxy.lead_to(server);
+        let options = session_options(&database.url.replace(server, &proxy.address.to_string()));
+        let mut marked = 0;
+        while marked < 80 {
+            // A new session knows nothing of the rows' size.
+            let (mut session, before) = (Session::connect(&options).await.unwrap(), proxy.reply_bytes());
+            marked += settle_all(session.claim_pending(0, LIMITS).await.unwrap()).await;
+            let sent = proxy.reply_bytes() - before;
+            assert!(sent < BATCH_BYTES * 5 / 4, "{sent} bytes for one batch of {text} {then}");
+        }
+    }
+}
