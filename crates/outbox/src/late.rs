@@ -87,7 +87,15 @@ pub async fn recall_late(client: &mut Client, every: Duration) -> Result<u64, Er
             };
             from += step;
             let began = Instant::now();
-            recalled += recall_piece(client, &format!("from {table} late where {piece}")).await?;
+            match recall_piece(client, &format!("from {table} late where {piece}")).await {
+                Ok(rows) => recalled += rows,
+                Err(error) if client.is_closed() => return Err(error),
+                Err(error) => {
+                    let error = telemetry::chain(&error);
+                    tracing::warn!(table, error, "failed to search a partition for rows below the watermark");
+                    break;
+                }
+            }
             tokio::time::sleep(began.elapsed() * REST).await;
             if told.elapsed() > every / 2 {
                 // Or another publisher begins as well.

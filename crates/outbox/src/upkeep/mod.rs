@@ -10,7 +10,10 @@ mod prune;
 use std::time::Duration;
 
 use time::{Date, OffsetDateTime};
-use tokio_postgres::{Client, Transaction, error::SqlState};
+use tokio_postgres::{
+    Client, Error as DbError, Transaction,
+    error::{Severity, SqlState},
+};
 
 use crate::Error;
 
@@ -46,7 +49,7 @@ pub struct Kept {
 /// One run. A second one at the same time does nothing.
 ///
 /// # Errors
-/// The database's; a lock that does not come in time is none. Safe to cancel: a step is done or not.
+/// The connection's. A step that fails for one partition is listed in [`Kept::left`]. Safe to cancel.
 pub async fn keep(client: &mut Client, upkeep: Upkeep) -> Result<Kept, Error> {
     let mut kept = Kept::default();
     let lock = "select pg_try_advisory_lock(hashtextextended('outbox upkeep', 0))";
@@ -70,7 +73,7 @@ async fn run(client: &mut Client, upkeep: Upkeep, kept: &mut Kept) -> Result<(),
 }
 
 /// A transaction that gives up rather than block others.
-async fn bounded(client: &mut Client, upkeep: Upkeep) -> Result<Transaction<'_>, tokio_postgres::Error> {
+async fn bounded(client: &mut Client, upkeep: Upkeep) -> Result<Transaction<'_>, DbError> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute(&format!(
         "set local lock_timeout = {}; set local statement_timeout = {}",
@@ -81,21 +84,23 @@ async fn bounded(client: &mut Client, upkeep: Upkeep) -> Result<Transaction<'_>,
     Ok(tx)
 }
 
-/// Done, or left for another time; or a failure that is neither.
-fn or_left(
-    done: Result<(), tokio_postgres::Error>,
-    what: &str,
-    kept: &mut Kept,
-) -> Result<bool, tokio_postgres::Error> {
-    let Err(error) = done else { return Ok(true) };
-    let why = match error.code() {
-        Some(&SqlState::LOCK_NOT_AVAILABLE) => "lock timeout",
-        Some(&SqlState::QUERY_CANCELED) => "statement timeout",
-        Some(&SqlState::T_R_DEADLOCK_DETECTED) => "deadlock",
-        _ => return Err(error),
-    };
+/// The result of a step, or `None` if Postgres refused it. The step is then listed in `kept.left`, and the run goes on.
+fn or_left<T>(done: Result<T, DbError>, what: &str, kept: &mut Kept) -> Result<Option<T>, DbError> {
+    let Err(error) = done else { return done.map(Some) };
+    let refusal = error.as_db_error().filter(|server| server.parsed_severity() == Some(Severity::Error));
+    let Some(why) = contention(&error).or(refusal.map(|server| server.message())) else { return Err(error) };
     kept.left.push((what.to_owned(), why.to_owned()));
-    Ok(false)
+    Ok(None)
+}
+
+/// Names an error that other sessions' work has caused.
+fn contention(error: &DbError) -> Option<&'static str> {
+    match *error.code()? {
+        SqlState::LOCK_NOT_AVAILABLE => Some("lock timeout"),
+        SqlState::QUERY_CANCELED => Some("statement timeout"),
+        SqlState::T_R_DEADLOCK_DETECTED => Some("deadlock"),
+        _ => None,
+    }
 }
 
 /// `outbox_20261202`.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use time::{Date, Duration};
-use tokio_postgres::{Client, Error as DbError, Transaction};
+use tokio_postgres::{Client, Error as DbError};
 
-use super::{Kept, UNSETTLED, Upkeep, begin, bounded, name, or_left};
+use super::{Kept, UNSETTLED, Upkeep, begin, bounded, contention, name, or_left};
 use crate::Error;
 
 /// So many rows are moved while nobody can write.
@@ -30,32 +30,38 @@ pub(super) async fn make(client: &mut Client, upkeep: Upkeep, kept: &mut Kept) -
         there.insert(row.try_get(0)?);
     }
     days.retain(|day| !there.contains(&name(*day)));
-    for day in &days {
-        create(client, *day).await?;
+    for day in days.clone() {
+        if or_left(create(client, day).await, &name(day), kept)?.is_none() {
+            days.remove(&day);
+        }
     }
     if days.is_empty() || !is_nearly_empty(client, upkeep, &days, kept).await? {
         return Ok(());
     }
-    let tx = bounded(client, upkeep).await?;
-    let mut moved = 0;
-    let done = attach(&tx, &days).await.map(|rows| moved = rows);
-    if or_left(done, DEFAULT, kept)? && or_left(tx.commit().await, DEFAULT, kept)? {
-        kept.made.extend(days.into_iter().map(name));
-        kept.moved += moved;
+    match attach(client, upkeep, &days, kept).await {
+        // Find the day that is at fault, and attach the others.
+        Err(error) if contention(&error).is_none() => {
+            for day in days {
+                or_left(attach(client, upkeep, &[day].into(), kept).await, &name(day), kept)?;
+            }
+        }
+        attached => drop(or_left(attached, DEFAULT, kept)?),
     }
     Ok(())
 }
 
-async fn create(client: &Client, day: Date) -> Result<(), Error> {
+/// Fails if a table of that name exists that partition maintenance did not create, such as a detached partition.
+async fn create(client: &Client, day: Date) -> Result<(), DbError> {
     let (table, from) = (name(day), begin(day));
     let to = from + Duration::DAY;
     // With the rule as a check, attaching need not read the rows. Each row's second version has its place beside the
     // first: see migration 0010.
     let create = format!(
         "create table if not exists {table} (like outbox including all,
-             constraint {table}_day check (created_at >= '{from}' and created_at < '{to}')) with (fillfactor = 48)"
+             constraint {table}_day check (created_at >= '{from}' and created_at < '{to}')) with (fillfactor = 48);
+         alter table {table} validate constraint {table}_day"
     );
-    Ok(client.batch_execute(&create).await?)
+    client.batch_execute(&create).await
 }
 
 /// Whether the default partition has so little that it can be moved while everybody waits. Where no publisher was there
@@ -67,8 +73,12 @@ async fn is_nearly_empty(
     days: &BTreeSet<Date>,
     kept: &mut Kept,
 ) -> Result<bool, Error> {
-    let count = format!("select count(*), count(*) filter (where {UNSETTLED}) from outbox_default");
-    let counted = client.query_one(&count, &[]).await?;
+    // The rows of a day that cannot be attached stay where they are, and do not count.
+    let of_days = "from outbox_default where (created_at at time zone 'UTC')::date = any ($1)";
+    let count = format!("select count(*), count(*) filter (where {UNSETTLED}) {of_days}");
+    let dates: Vec<Date> = days.iter().copied().collect();
+    let counted = client.query_one(&count, &[&dates]).await;
+    let Some(counted) = or_left(counted, DEFAULT, kept)? else { return Ok(false) };
     let (mut rows, unsettled): (i64, i64) = (counted.try_get(0)?, counted.try_get(1)?);
     if unsettled > AT_ONCE {
         let why = format!("{unsettled} unpublished row(s) are too many to move in one transaction");
@@ -77,7 +87,7 @@ async fn is_nearly_empty(
     }
     if rows > AT_ONCE {
         for day in days {
-            kept.moved += move_settled(client, *day).await?;
+            kept.moved += or_left(move_settled(client, *day).await, &name(*day), kept)?.unwrap_or_default();
         }
         client.batch_execute("vacuum outbox_default").await?;
     }
@@ -86,10 +96,10 @@ async fn is_nearly_empty(
     let tx = bounded(client, quick).await?;
     let counted = async {
         tx.batch_execute("set local enable_seqscan = off").await?;
-        rows = tx.query_one("select count(*) from outbox_default", &[]).await?.try_get(0)?;
+        rows = tx.query_one(&format!("select count(*) {of_days}"), &[&dates]).await?.try_get(0)?;
         tx.commit().await
     };
-    if !or_left(counted.await, DEFAULT, kept)? {
+    if or_left(counted.await, DEFAULT, kept)?.is_none() {
         return Ok(false);
     }
     if rows > AT_ONCE {
@@ -100,7 +110,7 @@ async fn is_nearly_empty(
 
 /// Moves the rows of a day that nobody changes any more, in the order of their ids: who began anew for each chunk would
 /// pass all that went before.
-async fn move_settled(client: &Client, day: Date) -> Result<u64, Error> {
+async fn move_settled(client: &Client, day: Date) -> Result<u64, DbError> {
     let (table, from) = (name(day), begin(day));
     let chunk = format!(
         "with moved as (
@@ -131,8 +141,14 @@ async fn move_settled(client: &Client, day: Date) -> Result<u64, Error> {
 }
 
 /// The rest of the rows, and the partitions themselves, at once. Publishers that hold a claim are waited for, so no row
-/// is moved that somebody is about to mark. Returns how many were moved.
-async fn attach(tx: &Transaction<'_>, days: &BTreeSet<Date>) -> Result<u64, DbError> {
+/// is moved that somebody is about to mark.
+async fn attach(
+    client: &mut Client,
+    upkeep: Upkeep,
+    days: &BTreeSet<Date>,
+    kept: &mut Kept,
+) -> Result<(), DbError> {
+    let tx = bounded(client, upkeep).await?;
     // The shards first: a claim that has read the default partition and marks in the parent, and this, would wait for
     // each other. The parent too, against writers: one that has chosen the default partition already would fail once
     // the day has a partition of its own. Readers must wait at the parent too. A poll that was planned with the old
@@ -167,5 +183,8 @@ async fn attach(tx: &Transaction<'_>, days: &BTreeSet<Date>) -> Result<u64, DbEr
         ))
         .await?;
     }
-    Ok(moved)
+    tx.commit().await?;
+    kept.made.extend(days.iter().copied().map(name));
+    kept.moved += moved;
+    Ok(())
 }

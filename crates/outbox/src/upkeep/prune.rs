@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use time::{OffsetDateTime, UtcOffset};
-use tokio_postgres::{Client, Transaction};
+use tokio_postgres::Client;
 
 use super::{Kept, UNSETTLED, Upkeep, bounded, name, or_left};
 use crate::{Error, connection::configure_session};
@@ -40,17 +40,11 @@ pub(super) async fn prune(
     let before = now - retention;
     for row in client.query(include_str!("../../sql/partitions.sql"), &[]).await? {
         let table: String = row.try_get(0)?;
-        // Its day must have ended so long ago, too.
-        if table >= name(before.to_offset(UtcOffset::UTC).date()) || has_adopted_rows(client, &table).await? {
-            continue;
-        }
-        let Some(rows) = settled_rows(client, &table, before).await? else { continue };
-        let indexed = async {
-            unsettled(client, upkeep, &table).await?;
-            index(client, upkeep, &table, "settled", "using brin (published_at, discarded_at)").await
-        };
-        if or_left(indexed.await, &table, kept)? {
-            prune_one(client, upkeep, &table, rows, before, kept).await?;
+        // Its day must have ended before that time too.
+        if table < name(before.to_offset(UtcOffset::UTC).date())
+            && let Some(Some(rows)) = or_left(prune_one(client, upkeep, &table, before).await, &table, kept)?
+        {
+            kept.pruned.push((table, rows));
         }
     }
     Ok(())
@@ -116,30 +110,21 @@ async fn index(
     made
 }
 
+/// Drops `table` if all its rows were settled `before` that time, and then returns their number.
 async fn prune_one(
     client: &mut Client,
     upkeep: Upkeep,
     table: &str,
-    rows: i64,
     before: OffsetDateTime,
-    kept: &mut Kept,
-) -> Result<(), Error> {
-    let tx = bounded(client, upkeep).await?;
-    let mut free = false;
-    let done = drop_if_settled(&tx, table, rows, before, &mut free).await;
-    if or_left(done, table, kept)? && free && or_left(tx.commit().await, table, kept)? {
-        kept.pruned.push((table.to_owned(), rows));
+) -> Result<Option<i64>, tokio_postgres::Error> {
+    if has_adopted_rows(client, table).await? {
+        return Ok(None);
     }
-    Ok(())
-}
+    let Some(rows) = settled_rows(client, table, before).await? else { return Ok(None) };
+    unsettled(client, upkeep, table).await?;
+    index(client, upkeep, table, "settled", "using brin (published_at, discarded_at)").await?;
 
-async fn drop_if_settled(
-    tx: &Transaction<'_>,
-    table: &str,
-    rows: i64,
-    before: OffsetDateTime,
-    free: &mut bool,
-) -> Result<(), tokio_postgres::Error> {
+    let tx = bounded(client, upkeep).await?;
     // The parent first, as everybody else does; dropping a partition needs it.
     tx.batch_execute(&format!(
         "set local enable_seqscan = off;
@@ -154,11 +139,11 @@ async fn drop_if_settled(
             and not exists (select from {table} where discarded_at >= $1)",
         none_is_unsettled(table)
     );
-    *free = tx.query_one(&look, &[&before]).await?.try_get(0)?;
-    if *free {
-        tx.batch_execute(&format!("drop table {table}")).await?;
-        let note = "insert into outbox_prunes (partition, rows) values ($1, $2)";
-        tx.execute(note, &[&table, &rows]).await?;
+    if !tx.query_one(&look, &[&before]).await?.try_get::<_, bool>(0)? {
+        return Ok(None);
     }
-    Ok(())
+    tx.batch_execute(&format!("drop table {table}")).await?;
+    tx.execute("insert into outbox_prunes (partition, rows) values ($1, $2)", &[&table, &rows]).await?;
+    tx.commit().await?;
+    Ok(Some(rows))
 }

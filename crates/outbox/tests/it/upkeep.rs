@@ -295,3 +295,47 @@ async fn a_poll_that_starts_while_rows_are_moved_sees_them() {
     assert_eq!(kept.unwrap().moved, 1);
     assert_eq!(shards.unwrap().len(), 1);
 }
+
+#[tokio::test]
+async fn a_row_committed_during_the_wait_for_the_lock_survives_any_default_isolation_level() {
+    for level in ["repeatable read", "serializable"] {
+        let (database, mut client) = outbox().await;
+        client.batch_execute(&format!("set default_transaction_isolation = '{level}'")).await.unwrap();
+        let writer = database.client().await;
+        writer.batch_execute("begin").await.unwrap();
+        write(&writer, "0", None, 1).await;
+        let commit = async {
+            let waits = "select count(*) from pg_stat_activity
+                          where wait_event_type = 'Lock' and datname = current_database()";
+            testkit::until("the lock wait", async || (database.number(waits).await == 1).then_some(())).await;
+            writer.batch_execute("commit").await.unwrap();
+        };
+        let (kept, ()) = tokio::join!(keep(&mut client, Upkeep { lock_timeout: HOUR, ..UPKEEP }), commit);
+        assert_eq!(kept.unwrap().made.len(), 3);
+        conserved(&database, 1).await;
+    }
+}
+
+#[tokio::test]
+async fn a_partition_that_cannot_be_attached_or_dropped_is_named_and_stops_no_other() {
+    let (database, mut client) = outbox().await;
+    for day in ["2020-01-01", "2020-01-02"] {
+        let old = format!("insert into outbox values (default, 'a', 't', '1', '{day}', '{day}')");
+        client.batch_execute(&old).await.unwrap();
+    }
+    keep(&mut client, Upkeep { retention: None, ..UPKEEP }).await.unwrap();
+    let obstacles = "
+        create view archive as table outbox_20200101;
+        create table outbox_20200103 (note text);
+        create table evening partition of outbox for values from ('2020-01-05 18:00') to ('2020-01-06');
+        insert into outbox values (default, 'a', 't', '1', '2020-01-05');
+        insert into outbox values (default, 'a', 't', '1', '2020-01-03'), (default, 'a', 't', '1', '2020-01-04')";
+    client.batch_execute(obstacles).await.unwrap();
+
+    let run = kept(&mut client).await;
+    let left: Vec<&str> = run.left.iter().map(|(table, _)| table.as_str()).collect();
+    assert_eq!(left, ["outbox_20200103", "outbox_20200105", "outbox_20200101"], "{run:?}");
+    assert_eq!(run.made, ["outbox_20200104"]);
+    assert_eq!(run.pruned, [("outbox_20200102".to_owned(), 1)]);
+    conserved(&database, 5).await;
+}
