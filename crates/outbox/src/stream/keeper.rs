@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use tokio::task::JoinSet;
-use tokio_postgres::{Client, error::SqlState, types::PgLsn};
+use tokio_postgres::{Client, Statement, error::SqlState, types::PgLsn};
 
 use super::{
     Mark, Mode,
@@ -47,6 +47,12 @@ const WAITING: &str = "
                 limit 1) <= $1, false)
            or exists (select from outbox_recalled)";
 
+/// Changes whenever the publication or its list of tables is altered.
+const PUBLICATION_VERSION: &str = "
+    select array(select p.xmin::text || '/' || r.xmin::text
+                   from pg_publication p join pg_publication_rel r on r.prpubid = p.oid
+                  where p.pubname = 'brew_outbox' and r.prrelid = 'outbox'::regclass)::text";
+
 /// Where a stream begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
@@ -54,7 +60,7 @@ pub enum Begin {
     ReadOn,
     /// With the table: it is not known what was sent last.
     Anew,
-    /// The same, with another slot: the log cannot be read from where this one is.
+    /// The same, with another slot: the WAL cannot be read from this one's position, or the publication has changed.
     NewSlot,
 }
 
@@ -89,6 +95,8 @@ pub struct Keeper {
     /// Ends with the keeper, whatever it waits for.
     _connection: JoinSet<()>,
     options: SessionOptions,
+    /// The prepared [`PUBLICATION_VERSION`], and its result when the stream began.
+    publication: Option<(Statement, String)>,
 }
 
 impl Keeper {
@@ -101,9 +109,11 @@ impl Keeper {
         let mut driving = JoinSet::new();
         driving.spawn(drive(connection));
         let idle = options.idle_in_transaction_timeout.as_millis();
-        configure_session(&client, &format!("set idle_session_timeout = {idle}")).await?;
+        // A failover may lose what this session writes, because every stream starts by publishing the table.
+        let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
+        configure_session(&client, &settings).await?;
         end_with_client(&client).await;
-        Ok(Self { client, _connection: driving, options: options.clone() })
+        Ok(Self { client, _connection: driving, options: options.clone(), publication: None })
     }
 
     /// Whether this session is the keeper, from now on if nobody else is. Once for each session, until it is true.
@@ -142,6 +152,9 @@ impl Keeper {
     /// # Errors
     /// [`Error::NotReadyForCdc`], with what to do; the stream's; the database's.
     pub async fn begin(&mut self, begin: Begin) -> Result<Begun, Error> {
+        let query = self.client.prepare(PUBLICATION_VERSION).await?;
+        let version = self.client.query_one(&query, &[]).await?.try_get(0)?;
+        self.publication = Some((query, version));
         let mut found = check(&self.client).await?;
         found.usable()?;
         if let SlotState::Usable { active_pid: Some(pid), .. } | SlotState::Making { pid } = found.slot {
@@ -150,7 +163,7 @@ impl Keeper {
             by_login(&self.client, "select pg_terminate_backend($1, 5000)", &[&pid]).await?;
         }
         if begin == Begin::NewSlot {
-            tracing::error!(slot = found.slot_name, "the replication slot cannot be read; recreating it");
+            tracing::warn!(slot = found.slot_name, "recreating the replication slot");
             drop_slot(&self.client, false).await?;
             found.slot = SlotState::Missing;
         }
@@ -165,6 +178,29 @@ impl Keeper {
             self.take_shards().await?;
         }
         Ok(Begun { changes, sweep: resumed.is_none(), swept, epochs: state.try_get(2)? })
+    }
+
+    /// Whether the publication was altered since [`Self::begin`]. The stream may then have omitted rows.
+    ///
+    /// # Errors
+    /// The database's.
+    pub async fn publication_changed(&self) -> Result<bool, Error> {
+        let Some((query, version)) = &self.publication else { return Ok(false) };
+        Ok(self.client.query_one(query, &[]).await?.try_get::<_, &str>(0)? != version)
+    }
+
+    /// Moves the slot to the end of the WAL without publishing anything, after the stream was closed. The next stream
+    /// finds the slot ahead of the marks, and starts by publishing the table.
+    ///
+    /// # Errors
+    /// The database's.
+    pub async fn advance_slot(&self) -> Result<(), Error> {
+        let slot = check(&self.client).await?.slot_name;
+        let release =
+            "select pg_terminate_backend(active_pid, 5000) from pg_replication_slots where slot_name = $1";
+        by_login(&self.client, release, &[&slot]).await?;
+        let advance = "select pg_replication_slot_advance($1, pg_current_wal_flush_lsn())";
+        by_login(&self.client, advance, &[&slot]).await.map(drop)
     }
 
     /// Assigns all shards to the stream, after the claims in progress have ended. The next stream starts by publishing
@@ -184,12 +220,13 @@ impl Keeper {
         Ok(())
     }
 
-    /// The highest id that was drawn.
+    /// The highest id that was drawn, or that a row has.
     ///
     /// # Errors
     /// The database's.
     pub async fn highest_id(&self) -> Result<i64, Error> {
-        Ok(self.client.query_one("select last_value from outbox_id_seq", &[]).await?.try_get(0)?)
+        let highest = "select greatest(last_value, (select max(id) from outbox)) from outbox_id_seq";
+        Ok(self.client.query_one(highest, &[]).await?.try_get(0)?)
     }
 
     /// Whether a row up to `id` waits in the table, and could be sent.
@@ -236,7 +273,8 @@ impl Keeper {
         Ok(keys.iter().map(|key| key.id).filter(|id| !pending.contains(id)).collect())
     }
 
-    /// Which of `rows`, that the log has shown, the table does not show yet: who commits may still wait for a standby.
+    /// The ids of those `rows` that the WAL has and the table does not show yet. Their commits may be waiting for a
+    /// synchronous standby.
     ///
     /// # Errors
     /// The database's.

@@ -19,9 +19,12 @@ const SETTLED: &str = "
     select id, created_at from outbox
      where id = any ($1::bigint[]) and created_at between $2 and $3
        and (published_at is not null or parked_at is not null or discarded_at is not null or held)";
-const SHOWN: &str = "select id from outbox where id = any ($1::bigint[]) and created_at between $2 and $3";
 /// The oldest transaction that has not ended.
 const OLDEST: &str = "select pg_snapshot_xmin(pg_current_snapshot())::text::bigint";
+const SNAPSHOT: &str = "
+    select pg_snapshot_xmax(snapshot)::text::bigint as xmax,
+           array(select pg_snapshot_xip(snapshot)::text::bigint & 4294967295) as running
+      from pg_current_snapshot() snapshot";
 const UPTO: &str = "update outbox_stream set marked_lsn = $1 where marked_lsn < $1";
 
 /// A row that is in Kafka.
@@ -127,21 +130,11 @@ pub(super) async fn settled(client: &Client, keys: &[RowKey]) -> Result<HashSet<
     Ok(rows.iter().map(RowKey::of).collect::<Result<_, _>>()?)
 }
 
-/// Which of `rows` the table does not show yet, although the log does.
-///
-/// # Errors
-/// The database's.
+/// The ids of those `rows` whose transactions are not visible yet.
 pub(super) async fn unseen(client: &Client, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
-    let created = || rows.iter().map(|row| row.created_at);
-    let (Some(first), Some(last)) = (created().min(), created().max()) else { return Ok(HashSet::new()) };
-    let ids: Vec<i64> = rows.iter().map(|row| row.id).collect();
-    // First, as above.
-    let oldest: i64 = client.query_one(OLDEST, &[]).await?.try_get(0)?;
-    let mut shown: HashSet<i64> = HashSet::with_capacity(ids.len());
-    for row in client.query(SHOWN, &[&ids, &first, &last]).await? {
-        shown.insert(row.try_get(0)?);
-    }
-    let unseen = rows.iter().filter(|row| !shown.contains(&row.id) && !ended(row.xid, oldest));
+    let snapshot = client.query_typed_one(SNAPSHOT, &[]).await?;
+    let (xmax, running): (i64, Vec<i64>) = (snapshot.try_get("xmax")?, snapshot.try_get("running")?);
+    let unseen = rows.iter().filter(|row| !ended(row.xid, xmax) || running.contains(&row.xid.into()));
     Ok(unseen.map(|row| row.id).collect())
 }
 

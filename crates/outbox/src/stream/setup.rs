@@ -8,6 +8,8 @@ use tokio_postgres::{
 use super::PUBLICATION;
 use crate::{Error, connection::configure_session};
 
+const MISSING: &str = "is missing";
+
 /// What stands in the server, as far as a stream needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
@@ -71,7 +73,12 @@ impl Found {
         }
         if let Some(lacks) = self.publication_lacks {
             let what = format!("the publication {PUBLICATION} {lacks}");
-            return not(what, "run outbox-publisher setup-cdc as the table's owner".to_owned());
+            let first = if lacks == MISSING {
+                ""
+            } else {
+                "unless another outbox uses it, drop the publication and "
+            };
+            return not(what, format!("{first}run outbox-publisher setup-cdc as the table's owner"));
         }
         if let SlotState::Foreign(whose) = &self.slot {
             let what = format!("the replication slot {} is {whose}", self.slot_name);
@@ -95,7 +102,11 @@ const LOOK: &str = "
            'brew_outbox_' || (select oid from pg_database where datname = current_database())";
 const PUBLISHED: &str = "
     select p.pubinsert and not p.pubupdate and not p.pubdelete and not p.pubtruncate, p.pubviaroot,
-           exists (select from pg_publication_rel r where r.prpubid = p.oid and r.prrelid = 'outbox'::regclass)
+           exists (select from pg_publication_rel r where r.prpubid = p.oid and r.prrelid = 'outbox'::regclass),
+           -- Row filters and column lists exist since Postgres 15.
+           exists (select from pg_publication_rel r join pg_class c on c.oid = r.prrelid
+                    where r.prpubid = p.oid and c.relname = 'outbox'
+                      and (c.oid <> 'outbox'::regclass or jsonb_strip_nulls(to_jsonb(r)) ?| '{prqual, prattrs}'))
       from pg_publication p where p.pubname = $1";
 const SLOT: &str = "
     select plugin, database = current_database(), temporary, wal_status, confirmed_flush_lsn, active_pid
@@ -110,10 +121,11 @@ pub async fn check(client: &Client) -> Result<Found, Error> {
     let slot_name: String = row.try_get(4)?;
     let publication = client.query_opt(PUBLISHED, &[&PUBLICATION]).await?;
     let publication_lacks = match publication {
-        None => Some("is missing"),
+        None => Some(MISSING),
         Some(row) if !row.try_get::<_, bool>(2)? => Some("does not include the table outbox"),
         Some(row) if !row.try_get::<_, bool>(0)? => Some("must publish inserts and nothing else"),
         Some(row) if !row.try_get::<_, bool>(1)? => Some("must have publish_via_partition_root = true"),
+        Some(row) if row.try_get(3)? => Some("must have no row filter, column list or second outbox"),
         Some(_) => None,
     };
     let slot = slot_state(client, &slot_name).await?;
@@ -159,7 +171,7 @@ async fn slot_state(client: &Client, name: &str) -> Result<SlotState, Error> {
 /// # Errors
 /// [`Error::NotReadyForCdc`]; the database's, which has changed nothing then.
 pub async fn setup(client: &Client) -> Result<Found, Error> {
-    if check(client).await?.publication_lacks == Some("is missing") {
+    if check(client).await?.publication_lacks == Some(MISSING) {
         let make = format!(
             "create publication {PUBLICATION} for table outbox
                with (publish = 'insert', publish_via_partition_root = true)"

@@ -4,8 +4,8 @@
 //! other replicas stand by.
 //!
 //! The stream retries nothing. A row that it cannot send stays pending. A **sweep** publishes such rows from the table
-//! with the ordinary publish loop. A sweep runs at the start, unless the previous stream can be resumed. It also runs
-//! after a failure, when the stream has skipped rows, when a retry is due, and when rows have been requeued.
+//! with the ordinary publish loop. Every stream starts with a sweep, because only the table shows every pending row.
+//! A sweep also runs when the stream has skipped or missed rows, when a retry is due, and when rows have been requeued.
 
 mod handover;
 mod marker;
@@ -41,6 +41,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY_BATCH_ROWS: usize = 100;
 /// How long the batch after a busy one waits for more rows. Larger batches cost less per row.
 const BATCH_LINGER: Duration = Duration::from_millis(15);
+/// How long a batch waits for its commits to become visible. A later sweep publishes the rows that are still invisible.
+const VISIBILITY_WAIT: Duration = Duration::from_millis(100);
 /// The time limit for closing the replication connection cleanly.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,6 +50,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 enum End {
     /// The stream did not start, and the table was polled instead.
     Polled,
+    /// The stream may have omitted rows, and must start again.
+    PublicationChanged,
     /// Another replica is the leader.
     Standby,
     /// A stop was requested, or a sweep found the outbox paused in [`Mode::UntilDrained`].
@@ -65,14 +69,14 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
         gauges: StreamGauges::new(&setup.source.name),
         keeper: None,
         avoided: Avoided::default(),
-        begin: initial_begin(setup.mode),
+        begin: Begin::Anew,
         failed_start_lsn: None,
         tracker: Tracker::new(setup),
     };
     while !stop.is_cancelled() {
         let pause = match stream.try_lead(stop).await {
             Ok(End::Stopped | End::Drained) => break,
-            Ok(End::Polled) => Duration::ZERO,
+            Ok(End::Polled | End::PublicationChanged) => Duration::ZERO,
             Ok(End::Standby) => {
                 stream.tracker.reset_delay();
                 STANDBY_WAIT
@@ -92,11 +96,6 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     }
     stream.sweeper.close().await;
     stream.tracker.report
-}
-
-/// [`Mode::UntilDrained`] always starts with a sweep, because only the table shows whether rows are still pending.
-fn initial_begin(mode: Mode) -> Begin {
-    if mode == Mode::UntilDrained { Begin::Anew } else { Begin::ReadOn }
 }
 
 struct Stream<'s> {
@@ -135,10 +134,10 @@ struct StreamState {
     received_lsn: u64,
     /// Decides whether the next batch lingers. See [`BUSY_BATCH_ROWS`].
     last_batch_rows: usize,
-    /// True until `received_lsn` is first updated. The previous stream may have ended in the middle of a transaction,
-    /// with some of its rows already marked.
-    in_first_transaction: bool,
     committed_at: Option<time::OffsetDateTime>,
+    /// The oldest pending row at the last poll of the table.
+    oldest_pending: Option<i64>,
+    polled_at: Instant,
     heartbeat_at: Instant,
     topics_refreshed_at: Instant,
     paused: bool,
@@ -154,7 +153,7 @@ impl Stream<'_> {
         };
         if !keeper.keep().await? {
             self.setup.health.ready(self.setup.health_part());
-            self.begin = initial_begin(self.setup.mode);
+            self.begin = Begin::Anew;
             let drained = self.setup.mode == Mode::UntilDrained
                 && (keeper.look().await?.paused || !keeper.waits(i64::MAX).await?);
             self.keeper = Some(keeper);
@@ -169,15 +168,10 @@ impl Stream<'_> {
             Err(error) => return self.poll_instead(keeper, error.into(), stop).await,
         };
         // The slot has just been recreated, so the next attempt need not recreate it.
-        if self.begin == Begin::NewSlot {
-            self.begin = Begin::Anew;
-        }
-        let sweep = begun.sweep;
-        let mut state = self.open(begun, &session).await?;
-        // The next attempt must start with a sweep, unless this stream ends cleanly.
         self.begin = Begin::Anew;
+        let mut state = self.open(begun, &session).await?;
         let from = state.received_lsn;
-        let end = self.stream_changes(&keeper, &mut state, sweep, stop).await;
+        let end = self.stream_changes(&keeper, &mut state, stop).await;
         let StreamState { mut changes, producer, marker, .. } = state;
         let (marked, marks) = marker.close().await;
         changes.confirm(marked);
@@ -193,7 +187,18 @@ impl Stream<'_> {
         }
         let end = end?;
         marks?;
-        self.begin = initial_begin(self.setup.mode);
+        if matches!(end, End::PublicationChanged) {
+            tracing::warn!(
+                source = self.setup.source.name,
+                "the publication has changed; restarting the stream"
+            );
+            // Creating a slot waits for the open transactions, which may have rows that the stream would omit.
+            self.begin = Begin::NewSlot;
+        }
+        // Draining publishes from the table alone, so the slot would retain the WAL for ever.
+        if self.setup.mode == Mode::UntilDrained {
+            stop.run_until_cancelled(keeper.advance_slot()).await.transpose()?;
+        }
         Ok(end)
     }
 
@@ -208,7 +213,7 @@ impl Stream<'_> {
         let marker = Marker::start(Marks::connect(session).await?, received_lsn);
         let metrics = BatchMetrics::new(self.setup);
         let (skipped_aggregates, heartbeat_at) = (HashSet::new(), Instant::now());
-        let (in_first_transaction, paused, unswept) = (true, false, Vec::new());
+        let (paused, unswept) = (false, Vec::new());
         Ok(StreamState {
             changes,
             producer,
@@ -221,7 +226,8 @@ impl Stream<'_> {
             epochs,
             received_lsn,
             last_batch_rows: 0,
-            in_first_transaction,
+            oldest_pending: None,
+            polled_at: heartbeat_at,
             committed_at: None,
             heartbeat_at,
             topics_refreshed_at: heartbeat_at,
@@ -233,30 +239,18 @@ impl Stream<'_> {
         &mut self,
         keeper: &Keeper,
         state: &mut StreamState,
-        sweep: bool,
         stop: &CancellationToken,
     ) -> Result<End, TurnError> {
-        let at = state.received_lsn;
-        if sweep {
-            if !self.sweep(keeper, state, stop).await? {
-                return Ok(End::Stopped);
-            }
-            state.swept_lsn = keeper.swept(Some(at), state.epochs).await?;
-            tracing::info!(
-                source = self.setup.source.name,
-                "published the table's backlog; now streaming from the WAL"
-            );
-        } else {
-            state.skipped_aggregates = keeper.blocked().await?;
-            tracing::info!(source = self.setup.source.name, "resumed streaming from the WAL");
+        if !self.sweep(keeper, state, stop).await? {
+            return Ok(End::Stopped);
         }
+        state.swept_lsn = keeper.swept(Some(state.received_lsn), state.epochs).await?;
+        tracing::info!(
+            source = self.setup.source.name,
+            "published the table's backlog; now streaming from the WAL"
+        );
         if self.setup.mode == Mode::UntilDrained {
             return Ok(End::Drained);
-        }
-        self.setup.health.ready(self.setup.health_part());
-        // An operator may have unblocked an aggregate while no publisher ran. Its rows must precede any newer ones.
-        if !self.check_outbox(keeper, state, stop).await? {
-            return Ok(End::Stopped);
         }
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -270,7 +264,9 @@ impl Stream<'_> {
                     }
                 }
                 batch = state.changes.next(self.setup.options.batch_size, linger), if !state.paused => {
-                    self.publish(keeper, state, batch?).await?;
+                    if !self.publish(keeper, state, batch?).await? {
+                        return Ok(End::PublicationChanged);
+                    }
                 }
             }
             let marked = *state.marker.marked_lsn.borrow();
@@ -278,24 +274,34 @@ impl Stream<'_> {
         }
     }
 
+    /// Returns false, and sends nothing, if the publication has changed.
     async fn publish(
         &mut self,
         keeper: &Keeper,
         state: &mut StreamState,
         batch: Batch,
-    ) -> Result<(), TurnError> {
+    ) -> Result<bool, TurnError> {
         let Batch { mut rows, upto, committed_at } = batch;
         state.last_batch_rows = rows.len();
-        if !rows.is_empty() && (state.in_first_transaction || state.received_lsn < state.swept_lsn) {
+        if !rows.is_empty() && state.received_lsn < state.swept_lsn {
             let settled = keeper.settled(&rows).await?;
             rows.retain(|row| !settled.contains(&row.id));
+        }
+        if !rows.is_empty() {
+            let (changed, invisible) =
+                tokio::try_join!(keeper.publication_changed(), await_visible(keeper, &rows))?;
+            if changed {
+                return Ok(false);
+            }
+            let waiting = rows.iter().filter(|row| invisible.contains(&row.id));
+            state.skipped_aggregates.extend(waiting.map(|row| row.aggregate_id().to_owned()));
         }
         if !state.skipped_aggregates.is_empty() {
             let skipped = rows.extract_if(.., |row| state.skipped_aggregates.contains(row.aggregate_id()));
             state.unswept.extend(skipped.map(|row| (Mark::from(&row), row.aggregate_id().to_owned())));
         }
         if let Some(upto) = upto {
-            (state.received_lsn, state.in_first_transaction) = (upto, false);
+            state.received_lsn = upto;
             state.committed_at = committed_at.or(state.committed_at);
         }
         if !rows.is_empty() {
@@ -310,11 +316,12 @@ impl Stream<'_> {
                 state.marker.mark(Vec::new(), upto).await?;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn send(&mut self, state: &mut StreamState, changes: &[Change]) -> Result<(), TurnError> {
-        let options = &self.setup.options;
+        let Setup { options, target, .. } = self.setup;
+        target.check(|topic| state.producer.partitions(topic))?;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
@@ -350,5 +357,20 @@ impl Stream<'_> {
             }
             None => Ok(()),
         }
+    }
+}
+
+/// Returns the ids of the rows that are still invisible after [`VISIBILITY_WAIT`].
+///
+/// The WAL has a commit before a synchronous standby has confirmed it. A failover could still undo that commit, so its
+/// events must not be sent yet.
+async fn await_visible(keeper: &Keeper, rows: &[Change]) -> Result<HashSet<i64>, outbox::Error> {
+    let (rows, began): (Vec<Mark>, _) = (rows.iter().map(Mark::from).collect(), Instant::now());
+    loop {
+        let invisible = keeper.unseen(&rows).await?;
+        if invisible.is_empty() || began.elapsed() > VISIBILITY_WAIT {
+            return Ok(invisible);
+        }
+        tokio::time::sleep(began.elapsed() / 4).await;
     }
 }

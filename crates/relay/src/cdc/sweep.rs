@@ -14,6 +14,8 @@ use crate::{
 
 /// How often the leader writes a heartbeat to the WAL. Otherwise an idle outbox would retain a busy server's WAL.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the leader polls the table for a row that the stream has missed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait after a sweep iteration that could send nothing.
 const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
 
@@ -83,15 +85,11 @@ impl Stream<'_> {
             state.heartbeat_at = Instant::now();
             state.producer.tend();
             keeper.beat().await?;
-            // No claim advances the watermark while the stream is publishing, so advance it here.
-            self.sweeper
-                .with_session(async |_, session| {
-                    session.poll().await?;
-                    Ok(session.save_watermark().await?)
-                })
-                .await?;
         }
-        if status.paused || !(status.due || !state.unswept.is_empty() || status.epochs != state.epochs) {
+        let is_stuck = state.polled_at.elapsed() > POLL_INTERVAL && self.has_stuck_row(state).await?;
+        if status.paused
+            || !(status.due || is_stuck || !state.unswept.is_empty() || status.epochs != state.epochs)
+        {
             return Ok(true);
         }
         // The flush waits until the sent rows are visible in the table. It must be cancellable, because a writer's
@@ -110,6 +108,29 @@ impl Stream<'_> {
             state.marker.mark(Vec::new(), Some(position)).await?;
         }
         Ok(true)
+    }
+
+    /// Polls the table, and returns whether its oldest pending row is the same as at the previous poll. The stream has
+    /// then missed that row, or is far behind.
+    async fn has_stuck_row(&mut self, state: &mut StreamState) -> Result<bool, TurnError> {
+        state.polled_at = Instant::now();
+        let poll = async |_: &mut _, session: &mut Session| {
+            let pending = session.poll().await?;
+            // No claim advances the watermark while the stream is publishing.
+            session.save_watermark().await?;
+            Ok(pending.oldest_id)
+        };
+        let oldest = self.sweeper.with_session(poll).await?.filter(|_| !state.paused);
+        let is_stuck = std::mem::replace(&mut state.oldest_pending, oldest) == oldest && oldest.is_some();
+        if is_stuck {
+            let (source, outbox_id) = (&self.setup.source.name, oldest);
+            tracing::warn!(
+                source,
+                outbox_id,
+                "the stream has not delivered a pending row; publishing from the table"
+            );
+        }
+        Ok(is_stuck)
     }
 
     /// Runs the publish loop until no sendable row is pending up to the highest id allocated before the call.
@@ -140,9 +161,9 @@ impl Stream<'_> {
                 return Ok(false);
             }
             let retries = drains && self.sweeper.has_scheduled_retries().await;
-            // With thousands of blocked aggregates, some retry is always due. Due retries therefore force only one
-            // iteration. The next `check_outbox` handles the rest.
-            if (tried || !status.due) && !retries && !keeper.waits(highest).await? {
+            // The first iteration validates the watermark and sends due retries. With thousands of blocked aggregates,
+            // some retry is always due, so the next `check_outbox` handles the rest.
+            if tried && !retries && !keeper.waits(highest).await? {
                 break;
             }
             tried = true;

@@ -92,6 +92,24 @@ impl Stage {
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     }
 
+    /// The report of `doctor`, which is an error if it has found a problem.
+    #[allow(dead_code, reason = "not every test binary uses it")]
+    pub(crate) async fn doctor(&self, more: &[(&str, &str)]) -> Result<String, String> {
+        let run = run_to_end(PROGRAM, &["doctor"], &self.settings(more)).await;
+        let report = String::from_utf8(run.stdout).unwrap();
+        if run.status.success() { Ok(report) } else { Err(report) }
+    }
+
+    /// Starts a publisher, and returns it once `/readyz` names `cause`.
+    #[allow(dead_code, reason = "not every test binary uses it")]
+    pub(crate) async fn publisher_that_reports(&self, cause: &str, more: &[(&str, &str)]) -> Service {
+        let admin = testkit::free_address();
+        let publisher = self.publisher(&[more, &[("BREW__ADMIN__ADDRESS", &admin)]].concat());
+        let named = async || testkit::asked(&admin, "/readyz").await.filter(|answer| answer.contains(cause));
+        testkit::until(cause, named).await;
+        publisher
+    }
+
     fn settings<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let mut settings = vec![
             ("BREW__SOURCES__SHOP__URL", self.database.url.as_str()),

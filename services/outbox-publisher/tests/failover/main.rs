@@ -67,8 +67,7 @@ async fn a_standby_that_takes_over_in_the_middle_loses_nothing() {
     eprintln!("{} repeats", ended(stage, publishers, 6200).await);
 }
 
-/// All was published, the standby has it, and the copy of the slot goes on: nothing is asked of the table. Publishers
-/// that have lost their primary themselves may ask, to be sure; so these begin after it.
+/// All was published, the standby has it, and the publishers continue with the copy of the slot.
 #[tokio::test]
 async fn a_switchover_repeats_nothing_and_goes_on_with_the_slot() {
     let (mut server, stage, publishers) = at_work(true).await;
@@ -76,13 +75,13 @@ async fn a_switchover_repeats_nothing_and_goes_on_with_the_slot() {
     for publisher in publishers {
         end(publisher).await;
     }
-    let swept = stage.number(SWEPT).await;
     server.fail_over(true).await;
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
     streaming(&stage).await;
     stage.append(1000, 100).await;
     stage.until_published().await;
-    assert_eq!(stage.number(SWEPT).await, swept, "the table was published instead");
+    let copies = "select count(*) from pg_replication_slots where synced and active";
+    assert_eq!(stage.number(copies).await, 1, "the slot was created again");
     assert_eq!(ended(stage, publishers, 2200).await, 0);
 }
 

@@ -13,6 +13,7 @@ mod others;
 mod replication_login;
 mod signals;
 mod stream;
+mod stream_gaps;
 
 use std::os::unix::process::ExitStatusExt;
 

@@ -1,0 +1,122 @@
+//! CDC publishes what the table shows: no row that the stream has missed stays behind, and none is sent early.
+
+use testkit::{Server, until};
+
+use crate::{
+    common::{Stage, end},
+    stream::{SLOT, streaming},
+};
+
+const OMIT_TABLE: &str = "alter publication brew_outbox drop table outbox";
+const ADD_TABLE: &str = "alter publication brew_outbox add table outbox";
+
+async fn started() -> (Stage, testkit::Service) {
+    let stage = Stage::cdc(testkit::kafka()).await;
+    let publisher = stage.publisher(&[]);
+    streaming(&stage).await;
+    for _ in 0..2 {
+        stage.append(10, 5).await;
+        stage.until_published().await;
+    }
+    (stage, publisher)
+}
+
+#[tokio::test]
+async fn order_holds_when_the_publication_is_recreated_while_no_publisher_runs() {
+    for remove in [OMIT_TABLE, "drop publication brew_outbox"] {
+        let (stage, publisher) = started().await;
+        end(publisher).await;
+        stage.database.execute(remove).await;
+        stage.append(10, 5).await;
+        stage.database.execute("drop publication if exists brew_outbox").await;
+        outbox::setup_stream(&stage.database.client().await).await.unwrap();
+        stage.append(10, 5).await;
+        assert_eq!(stage.settled([stage.publisher(&[])]).await.ids.len(), 40, "{remove}");
+    }
+}
+
+#[tokio::test]
+async fn order_holds_when_the_publication_briefly_omits_the_table() {
+    let (stage, publisher) = started().await;
+    let insert = format!("select outbox_append('order-1', '{}', '{{}}')", stage.topic);
+    stage.database.execute(&format!("{OMIT_TABLE}; {insert}; {ADD_TABLE}; {insert}")).await;
+    assert_eq!(stage.settled([publisher]).await.ids.len(), 22);
+}
+
+#[tokio::test]
+async fn a_row_that_an_operator_makes_pending_again_is_published() {
+    let (stage, publisher) = started().await;
+    let reset = format!(
+        "insert into outbox (aggregate_id, topic, payload, published_at) values ('a', '{}', '1', now());
+         update outbox set published_at = null where aggregate_id = 'a'",
+        stage.topic
+    );
+    stage.database.execute(&reset).await;
+    assert_eq!(stage.settled([publisher]).await.ids.len(), 21);
+}
+
+#[tokio::test]
+async fn a_backlog_above_a_sequence_that_was_set_back_is_published() {
+    let stage = Stage::on(testkit::kafka()).await;
+    stage.append(10, 5).await;
+    stage.database.execute("update outbox set id = id + 100; alter sequence outbox_id_seq restart").await;
+    testkit::stream(&stage.database).await;
+    stage.drain().await;
+    stage.sound().await;
+}
+
+#[tokio::test]
+async fn an_event_is_not_sent_while_its_commit_waits_for_a_synchronous_standby() {
+    let Some(server) = Server::if_any().await else { return };
+    let stage = Stage::cdc_in(server.database(outbox::migrations("shop")).await, testkit::kafka()).await;
+    let publisher = stage.publisher(&[]);
+    stage.append(1, 1).await;
+    stage.until_published().await;
+    let admin = stage.database.client().await;
+    let wait_for = async |standby: &str| {
+        admin
+            .batch_execute(&format!("alter system set synchronous_standby_names = '{standby}'"))
+            .await
+            .unwrap();
+        admin.batch_execute("select pg_reload_conf()").await.unwrap();
+    };
+    let append = |aggregate: &str| format!("select outbox_append('{aggregate}', '{}', '{{}}')", stage.topic);
+    let keys =
+        async || testkit::read(&stage.topic).await.into_iter().map(|record| record.key).collect::<Vec<_>>();
+
+    wait_for("absent").await;
+    // The checkpointer switches the waiting on, and it reloads its settings before it starts a checkpoint.
+    admin.batch_execute("checkpoint").await.unwrap();
+    admin.batch_execute("checkpoint").await.unwrap();
+    let (writer, waiting) = (stage.database.client().await, append("waiting"));
+    let observe = async {
+        let waits =
+            "select count(*) from pg_stat_activity where wait_event = 'SyncRep' and query ~ 'waiting'";
+        until("the commit to wait", async || (stage.number(waits).await == 1).then_some(())).await;
+        stage.database.execute(&format!("set synchronous_commit = local; {}", append("later"))).await;
+        let later = async || Some(keys().await).filter(|keys| keys.contains(&b"later".to_vec()));
+        let sent = until("a later commit that did not wait", later).await;
+        wait_for("").await;
+        sent
+    };
+    let (committed, sent) = tokio::join!(writer.batch_execute(&waiting), observe);
+    committed.unwrap();
+    assert!(!sent.contains(&b"waiting".to_vec()));
+    assert_eq!(stage.settled([publisher]).await.ids.len(), 3);
+}
+
+#[tokio::test]
+async fn draining_advances_the_slot() {
+    let stage = Stage::cdc(testkit::kafka()).await;
+    for _ in 0..2 {
+        stage.append(100, 10).await;
+        stage.database.execute("checkpoint").await;
+        let written = stage.number("select (pg_current_wal_flush_lsn() - '0/0')::bigint").await;
+        stage.drain().await;
+        let confirmed =
+            format!("select (confirmed_flush_lsn - '0/0')::bigint from pg_replication_slots where {SLOT}");
+        assert!(stage.number(&confirmed).await >= written);
+    }
+    stage.append(100, 10).await;
+    assert_eq!(stage.settled([stage.publisher(&[])]).await.repeats, 0);
+}
