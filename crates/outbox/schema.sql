@@ -131,7 +131,7 @@ create table outbox_decisions (
     detail       text        null,
     constraint outbox_decisions_action
         check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                          'enable-binary', 'prune-adopted'))
+                          'enable-binary', 'prune-adopted', 'rename'))
 );
 
 -- Dropped partitions and their row counts.

@@ -104,5 +104,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0019_keep_adopted_rows.up.sql"),
             include_str!("../migrations/0019_keep_adopted_rows.down.sql"),
         ),
+        Migration::new(
+            "outbox_0020_audit_rename",
+            include_str!("../migrations/0020_audit_rename.up.sql"),
+            include_str!("../migrations/0020_audit_rename.down.sql"),
+        ),
     ]
 }

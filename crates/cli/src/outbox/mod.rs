@@ -71,6 +71,16 @@ pub(crate) enum Command {
     EnableBinary(parked::Why),
     /// Let publishers prune the rows that `migrate --adopt` took over, once `upkeep.retention_hours` has passed.
     PruneAdopted(parked::Why),
+    /// Change the outbox's name. Two outboxes with exactly-once delivery must not share a name on one Kafka cluster.
+    ///
+    /// Stop publishers that use exactly-once delivery first. Afterwards, create the new progress topic with
+    /// `brew topics --outbox NAME`. Existing rows keep the old name in their `outbox-source` header.
+    Rename {
+        /// Up to 63 lowercase letters, digits and hyphens, starting with a letter.
+        name: String,
+        #[command(flatten)]
+        why: parked::Why,
+    },
     /// Show or set the publish mode.
     ///
     /// Publishers switch within seconds. No event is lost, and each aggregate's events stay in order.
@@ -169,6 +179,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Resume(why) => parked::pause(false, &why).await,
         Command::EnableBinary(why) => parked::enable_binary(&why).await,
         Command::PruneAdopted(why) => parked::prune_adopted(&why).await,
+        Command::Rename { name, why } => parked::rename(&name, &why).await,
         Command::Mode { mode, why } => parked::mode(mode, &why).await,
         Command::Selftest(args) => selftest::run(&args).await,
     }

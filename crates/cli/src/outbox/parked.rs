@@ -166,6 +166,17 @@ pub(super) async fn mode(way: Option<Way>, why: &Why) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
+pub(super) async fn rename(name: &str, why: &Why) -> anyhow::Result<ExitCode> {
+    let previous = ::outbox::rename(&mut why.which.open().await?, name, why.because.decider()).await?;
+    if previous == name {
+        line(format_args!("{name} (unchanged)"));
+    } else {
+        line(format_args!("renamed {previous} to {name}"));
+        note(format_args!("for exactly-once delivery, now run: brewctl topics --outbox {name}"));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
 pub(super) async fn enable_binary(why: &Why) -> anyhow::Result<ExitCode> {
     let changed = ::outbox::enable_binary(&mut why.which.open().await?, why.because.decider()).await?;
     line(if changed { "binary payloads are now enabled" } else { "binary payloads were already enabled" });

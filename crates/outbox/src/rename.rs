@@ -1,0 +1,37 @@
+//! Gives an outbox another name.
+
+use database::Decider;
+use tokio_postgres::Client;
+
+use crate::{Error, LANES, lane::LOCK_KEY};
+
+/// Sets the name that new rows carry in their `outbox-source` header, and that exactly-once delivery uses for its
+/// progress topic and transactional ids. Existing rows keep theirs, because consumers identify an event by it.
+/// Returns the previous name. Writers wait for two seconds at most.
+///
+/// # Errors
+/// An invalid name, a publisher that owns a lane, or the database's. Nothing has changed then.
+pub async fn rename(client: &mut Client, name: &str, decider: Decider<'_>) -> Result<String, Error> {
+    let tx = database::session::begin(client).await?;
+    let previous: String = tx.query_one("select outbox_source_name()", &[]).await?.try_get(0)?;
+    if previous == name {
+        return Ok(previous);
+    }
+    // A lane's owner would go on storing offsets of the old progress topic.
+    let lock_lanes = format!(
+        "select bool_and(pg_try_advisory_xact_lock({LOCK_KEY}, lane)) from generate_series(0, {}) lane",
+        LANES - 1
+    );
+    if !tx.query_one(&lock_lanes, &[]).await?.try_get::<_, bool>(0)? {
+        return Err(Error::Invalid {
+            field: "publishers with exactly-once delivery",
+            rule: "stop before a rename",
+        });
+    }
+    tx.batch_execute("set local lock_timeout = '2s'; update outbox_lane set progress_offset = 0").await?;
+    tx.execute("select outbox_set_source($1)", &[&name]).await?;
+    let record = "insert into outbox_decisions (action, by_whom, why, detail) values ('rename', $1, $2, $3)";
+    tx.execute(record, &[&decider.who, &decider.why, &format!("{previous} to {name}")]).await?;
+    tx.commit().await?;
+    Ok(previous)
+}
