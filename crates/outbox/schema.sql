@@ -2,7 +2,7 @@
 -- The migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. They and the publisher create
 -- the daily partitions, `outbox_YYYYMMDD`.
 
--- Limits a row's stored size, and the size of its text form. A jsonb number such as 1e131071 is far longer as text.
+-- The size limit of version 1.0.0. The table no longer uses it.
 create function outbox_can_be_read(published_at timestamptz, payload jsonb, headers jsonb) returns boolean
 language plpgsql immutable as $$
 begin
@@ -40,9 +40,7 @@ create table outbox (
     held         boolean     not null default false,
     constraint outbox_pkey primary key (id, created_at),
     constraint outbox_one_state check (num_nonnulls(published_at, parked_at, discarded_at) <= 1),
-    constraint outbox_names_size check (octet_length(concat(aggregate_id, topic, event_type, source)) <= 2500),
-    constraint outbox_payload_size check (
-        pg_column_size(payload) + pg_column_size(headers) <= 1000 or outbox_can_be_read(published_at, payload, headers))
+    constraint outbox_names_size check (octet_length(concat(aggregate_id, topic, event_type, source)) <= 2500)
 ) partition by range (created_at);
 
 alter sequence outbox_id_seq owned by outbox.id;
@@ -297,5 +295,26 @@ begin
 end
 $$;
 
+-- Limits a new row's size, whether or not its values arrive compressed. `#> '{}'` decompresses a value.
+-- A jsonb number such as 1e131071 is far longer as text.
+create or replace function outbox_check_size() returns trigger language plpgsql as $$
+declare
+    jsonb_bytes integer := pg_column_size(new.payload #> '{}') + pg_column_size(new.headers #> '{}');
+    text_bytes  integer := octet_length(concat(new.payload, new.headers));
+begin
+    if new.published_at is null and (least(jsonb_bytes, text_bytes) > 966384 or text_bytes > 6000000) then
+        raise exception using
+            errcode = 'check_violation', schema = tg_table_schema, table = tg_table_name, constraint = 'outbox_payload_size',
+            message = format('new row for relation "%s" violates check constraint "outbox_payload_size"', tg_table_name),
+            detail = format('payload and headers must have at most 966384 bytes, and have %s', text_bytes);
+    end if;
+    return new;
+end
+$$;
+-- Attaching a partition copies the trigger, which needs this privilege. Writers do not need it.
+grant execute on function outbox_check_size to public;
+
+create trigger outbox_check_size before insert on outbox for each row
+    when (pg_column_size(new.payload) + pg_column_size(new.headers) > 1000) execute function outbox_check_size();
 create trigger outbox_recall_waiting before delete on outbox_blocked for each row execute function outbox_recall_waiting();
 create trigger outbox_begin_anew after truncate on outbox for each statement execute function outbox_begin_anew();

@@ -120,6 +120,19 @@ begin
         execute format('grant %s on %s to %s', item.privileges, item.name, item.grantee);
     end loop;
 
+    -- The database may withhold EXECUTE from PUBLIC.
+    for item in
+        select p.oid::regprocedure as name, grantee
+          from pg_proc p
+          join (values ('outbox_append', service), ('outbox_append_bytes', service), ('outbox_binary_enabled', service),
+                       ('outbox_lock_all_aggregates', service), ('outbox_source_name', outbox_role),
+                       ('outbox_set_source', outbox_role), ('outbox_check_size', outbox_role))
+               wanted (name, grantee) on wanted.name = p.proname
+         where pronamespace = home and not has_function_privilege(grantee, p.oid, 'execute')
+    loop
+        execute format('grant execute on function %s to %s', item.name, item.grantee);
+    end loop;
+
     if not owns_database then
         return;
     end if;

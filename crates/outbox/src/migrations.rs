@@ -109,5 +109,10 @@ pub fn migrations(source: &str) -> Vec<Migration> {
             include_str!("../migrations/0020_audit_rename.up.sql"),
             include_str!("../migrations/0020_audit_rename.down.sql"),
         ),
+        Migration::new(
+            "outbox_0021_check_size_on_insert",
+            include_str!("../migrations/0021_check_size_on_insert.up.sql"),
+            include_str!("../migrations/0021_check_size_on_insert.down.sql"),
+        ),
     ]
 }

@@ -86,7 +86,7 @@ async fn an_outbox_that_is_not_as_it_should_be_is_said() {
     let cases = [
         ("alter sequence outbox_id_seq cache 50", "caches 50 ids"),
         ("alter table outbox alter column source set default 'unnamed'", "outbox_set_source"),
-        ("alter table outbox drop constraint outbox_payload_size", "was accepted: a constraint is missing"),
+        ("drop trigger outbox_check_size on outbox", "was accepted: a constraint is missing"),
         (
             "create or replace function outbox_append(aggregate_id text, topic text, payload jsonb,
                  event_type text default null, headers jsonb default '{}') returns bigint language sql as

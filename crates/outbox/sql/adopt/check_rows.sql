@@ -8,7 +8,8 @@ select format('row %s has %s', id, problem)
                then 'a created_at outside the years 2000 to 2999'
            when octet_length(aggregate_id) + octet_length(topic) > 2400
                then 'an aggregate_id and topic of over 2400 bytes'
-           when pg_column_size(payload) > 950000 or (published_at is null and octet_length(payload::text) > 5000000)
+           when published_at is null and (least(pg_column_size(payload #> '{}'), octet_length(payload::text)) > 950000
+                                          or octet_length(payload::text) > 5000000)
                then 'a payload of over 950000 bytes'
            end) found (problem)
  where problem is not null

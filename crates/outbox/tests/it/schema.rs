@@ -103,10 +103,11 @@ async fn an_insert_pays_for_few_rules() {
     let rules = "select coalesce(string_agg(conname, ' ' order by conname), '') from pg_constraint
                   where conrelid = 'outbox'::regclass and contype = 'c'";
     let rules: String = client.query_one(rules, &[]).await.unwrap().get(0);
-    assert_eq!(rules, "outbox_names_size outbox_one_state outbox_payload_size");
+    assert_eq!(rules, "outbox_names_size outbox_one_state");
     let triggers = "select count(*) from information_schema.triggers
-                     where event_object_table = 'outbox' and event_manipulation in ('INSERT', 'UPDATE')";
-    assert_eq!(database.number(triggers).await, 0);
+                     where event_object_table = 'outbox' and event_manipulation in ('INSERT', 'UPDATE')
+                       and (event_manipulation = 'UPDATE' or action_condition is null)";
+    assert_eq!(database.number(triggers).await, 0, "only a large new row runs a trigger");
     let casts =
         "select count(*) from pg_attrdef d join pg_attribute a on attrelid = adrelid and attnum = adnum
                   where adrelid = 'outbox'::regclass and attname = 'shard'
