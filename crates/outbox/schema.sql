@@ -1,9 +1,10 @@
--- The current outbox schema, for reading. Install it with the migrations; a test checks that both give the same result.
+-- The current outbox schema. Install it with the migrations; a test checks that both give the same result.
+-- `migrate` runs this file only to restore objects that another tool has dropped (sql/repair.sql).
 -- The migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. They and the publisher create
 -- the daily partitions, `outbox_YYYYMMDD`.
 
 -- The size limit of version 1.0.0. The table no longer uses it.
-create function outbox_can_be_read(published_at timestamptz, payload jsonb, headers jsonb) returns boolean
+create or replace function outbox_can_be_read(published_at timestamptz, payload jsonb, headers jsonb) returns boolean
 language plpgsql immutable as $$
 begin
     return pg_column_size(payload) + pg_column_size(headers) <= 966384
@@ -11,10 +12,10 @@ begin
 end
 $$;
 
-create sequence outbox_id_seq;
+create sequence if not exists outbox_id_seq;
 
 -- One row per event. A writer has to supply only aggregate_id, topic and payload.
-create table outbox (
+create table if not exists outbox (
     -- The writer gets a transaction id before it draws a row id. The watermark relies on that.
     id           bigint      not null
         default case when pg_current_xact_id() is not null then nextval('outbox_id_seq') end,
@@ -44,16 +45,16 @@ create table outbox (
 ) partition by range (created_at);
 
 alter sequence outbox_id_seq owned by outbox.id;
-create index outbox_held on outbox (aggregate_id, id) where held;
-create index outbox_parked on outbox (parked_at) where parked_at is not null;
+create index if not exists outbox_held on outbox (aggregate_id, id) where held;
+create index if not exists outbox_parked on outbox (parked_at) where parked_at is not null;
 
 -- Takes the rows that have no daily partition. Every partition leaves half of each page free for the HOT update.
-create table outbox_default partition of outbox (
+create table if not exists outbox_default partition of outbox (
     constraint outbox_created_at_sane check (created_at >= '2000-01-01' and created_at < '3000-01-01')
 ) default with (fillfactor = 48);
 
 -- Publishers lock these rows, and never outbox rows.
-create table outbox_shard (
+create table if not exists outbox_shard (
     shard    smallint primary key constraint outbox_shard_range check (shard between 0 and 63),
     -- Increases when rows become pending again, which makes a CDC publisher read the table.
     epoch    bigint  not null default 0,
@@ -62,7 +63,7 @@ create table outbox_shard (
 );
 
 -- The stored watermark. No row at or below `low` is pending, unless it is in outbox_recalled.
-create table outbox_bound (
+create table if not exists outbox_bound (
     only_row  boolean     primary key default true constraint outbox_bound_one_row check (only_row),
     low       bigint      not null,
     -- The last search for pending rows below the watermark.
@@ -72,7 +73,7 @@ create table outbox_bound (
 );
 
 -- Requeued rows. They are published wherever the watermark is.
-create table outbox_recalled (
+create table if not exists outbox_recalled (
     shard      smallint    not null,
     id         bigint      not null,
     created_at timestamptz not null,
@@ -80,7 +81,7 @@ create table outbox_recalled (
 );
 
 -- Aggregates whose next row was rejected.
-create table outbox_blocked (
+create table if not exists outbox_blocked (
     aggregate_id text        primary key,
     shard        smallint    not null generated always as ((hashtextextended(aggregate_id, 0) & 63)::smallint) stored,
     outbox_id    bigint      not null,
@@ -92,11 +93,11 @@ create table outbox_blocked (
     -- Null if the row is parked.
     retry_at     timestamptz null
 );
-create index outbox_blocked_by_shard on outbox_blocked (shard);
-create index outbox_blocked_due on outbox_blocked (retry_at) where retry_at is not null;
+create index if not exists outbox_blocked_by_shard on outbox_blocked (shard);
+create index if not exists outbox_blocked_due on outbox_blocked (retry_at) where retry_at is not null;
 
 -- The live polling replicas, which divide a backlog among themselves.
-create unlogged table outbox_replicas (
+create unlogged table if not exists outbox_replicas (
     id          uuid        primary key,
     name        text        not null,
     seen_at     timestamptz not null default clock_timestamp(),
@@ -104,7 +105,7 @@ create unlogged table outbox_replicas (
 );
 
 -- The pause switch and the publish mode.
-create table outbox_control (
+create table if not exists outbox_control (
     only_row   boolean     primary key default true constraint outbox_control_one_row check (only_row),
     paused_at  timestamptz null,
     paused_by  text        null,
@@ -118,7 +119,7 @@ create table outbox_control (
 );
 
 -- The audit trail of operator commands.
-create table outbox_decisions (
+create table if not exists outbox_decisions (
     id           bigint      primary key generated always as identity,
     at           timestamptz not null default clock_timestamp(),
     action       text        not null,
@@ -133,7 +134,7 @@ create table outbox_decisions (
 );
 
 -- Dropped partitions and their row counts.
-create table outbox_prunes (
+create table if not exists outbox_prunes (
     id        bigint      primary key generated always as identity,
     at        timestamptz not null default clock_timestamp(),
     partition text        not null,
@@ -141,13 +142,13 @@ create table outbox_prunes (
 );
 
 -- Exactly-once delivery: the offset after each lane's last progress record whose rows are marked.
-create table outbox_lane (
+create table if not exists outbox_lane (
     lane            smallint primary key constraint outbox_lane_range check (lane between 0 and 3),
     progress_offset bigint   not null default 0 constraint outbox_lane_offset check (progress_offset >= 0)
 );
 
 -- CDC: the WAL positions up to which rows are marked, and up to which they may have been published from the table.
-create table outbox_stream (
+create table if not exists outbox_stream (
     only_row     boolean primary key default true constraint outbox_stream_one_row check (only_row),
     marked_lsn   pg_lsn  null,
     swept_lsn    pg_lsn  null,
@@ -157,7 +158,7 @@ create table outbox_stream (
 -- In each function's search_path, the first entry is the schema that holds the outbox.
 
 -- Appends an event. It locks the aggregate before drawing the id, so id order is commit order.
-create function outbox_append(
+create or replace function outbox_append(
     aggregate_id text,
     topic text,
     payload jsonb,
@@ -198,19 +199,19 @@ end
 $$;
 
 -- Locks every aggregate with one lock, until the transaction ends. A plain INSERT of any size then keeps commit order.
-create function outbox_lock_all_aggregates() returns void language sql
+create or replace function outbox_lock_all_aggregates() returns void language sql
 set search_path = public, "$user", public, pg_temp as $$
     select pg_advisory_xact_lock(4711003, 'outbox'::regclass::oid::int)
 $$;
 
 -- Runs as the owner, because writers have no access to outbox_control.
-create function outbox_binary_enabled() returns boolean language sql stable security definer
+create or replace function outbox_binary_enabled() returns boolean language sql stable security definer
 set search_path = public, pg_temp as $$
     select binary_payloads from outbox_control
 $$;
 
 -- Appends bytes, or a tombstone if the payload is null. The row holds them as a base64 string, and the publisher decodes it.
-create function outbox_append_bytes(
+create or replace function outbox_append_bytes(
     aggregate_id text,
     topic text,
     payload bytea,
@@ -237,7 +238,7 @@ end
 $$;
 
 -- Sets the outbox name that new rows carry.
-create function outbox_set_source(name text) returns void language plpgsql
+create or replace function outbox_set_source(name text) returns void language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
     if name !~ '^[a-z][a-z0-9-]{0,62}$' then
@@ -248,7 +249,7 @@ end
 $$;
 
 -- Returns that name.
-create function outbox_source_name() returns text language sql stable
+create or replace function outbox_source_name() returns text language sql stable
 set search_path = public, "$user", public, pg_temp as $$
     select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)
       from pg_attrdef d
@@ -257,7 +258,7 @@ set search_path = public, "$user", public, pg_temp as $$
 $$;
 
 -- For migrations: alters the outbox and any daily table that is not attached yet.
-create function outbox_alter(change text) returns void language plpgsql
+create or replace function outbox_alter(change text) returns void language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 declare
     part regclass;
@@ -275,7 +276,7 @@ end
 $$;
 
 -- Requeues the held rows of an aggregate when it is unblocked.
-create function outbox_recall_waiting() returns trigger language plpgsql
+create or replace function outbox_recall_waiting() returns trigger language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
     insert into outbox_recalled (shard, id, created_at)
@@ -286,7 +287,7 @@ end
 $$;
 
 -- Discards the watermarks after TRUNCATE.
-create function outbox_begin_anew() returns trigger language plpgsql
+create or replace function outbox_begin_anew() returns trigger language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
     delete from outbox_recalled;
@@ -314,7 +315,9 @@ $$;
 -- Attaching a partition copies the trigger, which needs this privilege. Writers do not need it.
 grant execute on function outbox_check_size to public;
 
-create trigger outbox_check_size before insert on outbox for each row
+create or replace trigger outbox_check_size before insert on outbox for each row
     when (pg_column_size(new.payload) + pg_column_size(new.headers) > 1000) execute function outbox_check_size();
-create trigger outbox_recall_waiting before delete on outbox_blocked for each row execute function outbox_recall_waiting();
-create trigger outbox_begin_anew after truncate on outbox for each statement execute function outbox_begin_anew();
+create or replace trigger outbox_recall_waiting before delete on outbox_blocked
+    for each row execute function outbox_recall_waiting();
+create or replace trigger outbox_begin_anew after truncate on outbox
+    for each statement execute function outbox_begin_anew();

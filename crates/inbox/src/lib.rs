@@ -100,7 +100,12 @@ impl Accepted {
 /// Every migration of the inbox.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
-    vec![
+    // A schema-only dump has the tables and no migration history, so these migrations must be repeatable.
+    let repeatable = |migration: Migration| {
+        let up = migration.up.replace("create table ", "create table if not exists ");
+        Migration { up: up.replace("create index ", "create index if not exists "), ..migration }
+    };
+    [
         Migration::new(
             "inbox_0001_create_processed_outbox_ids",
             include_str!("../migrations/0001_create_processed_outbox_ids.up.sql"),
@@ -122,6 +127,8 @@ pub fn migrations() -> Vec<Migration> {
             include_str!("../migrations/0004_audit_release.down.sql"),
         ),
     ]
+    .map(repeatable)
+    .into()
 }
 
 /// Notes `batch` as processed by `consumer` and returns, position by position, what becomes of the event. Of copies

@@ -24,10 +24,11 @@ if 'outbox_0001_create_outbox' <> all (applied) then
     end if;
     applied := applied || array(select version from outbox_migrations);
 end if;
-record_version := format('insert into %I (version, applied_at) values ($1, extract(epoch from now()))', history);
+record_version := format('insert into %s.%I (version, applied_at) values ($1, extract(epoch from now()))',
+                         (select relnamespace::regnamespace from pg_class where oid = to_regclass(history)), history);
 
-if 'outbox_0001_create_outbox' <> all (applied)
-    and to_regclass(quote_ident(current_schema) || '.outbox') is not null then
+if ('outbox_0001_create_outbox' = any (applied) or to_regclass(quote_ident(current_schema) || '.outbox') is not null)
+    and (:is_foreign_table) then
     raise exception 'a table named outbox exists, and Brew did not create it'
         using hint = 'Take it over with `outbox-publisher migrate --adopt`, or add ?schema=brew to the database URL.';
 end if;

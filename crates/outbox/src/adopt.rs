@@ -12,7 +12,9 @@
 use database::session::transaction_sql;
 use tokio_postgres::Client;
 
-use crate::{Decider, Error, install::retry_on_locks, install_sql, migrations, operate::audited};
+use crate::{
+    Decider, Error, has_foreign_table, install::retry_on_locks, install_sql, migrations, operate::audited,
+};
 
 const BATCH_ROWS: i64 = 20_000;
 /// The swap begins once the change log is shorter than this.
@@ -47,9 +49,8 @@ pub enum Table {
 /// # Errors
 /// The database's.
 pub async fn inspect(client: &Client) -> Result<Table, Error> {
-    let is_ours =
-        "select from pg_constraint where conrelid = to_regclass('outbox') and conname = 'outbox_one_state'";
-    if !client.query_typed(is_ours, &[]).await?.is_empty() {
+    let exists = "select where to_regclass('outbox') is not null";
+    if !client.query_typed(exists, &[]).await?.is_empty() && !has_foreign_table(client).await? {
         return Ok(Table::Installed);
     }
     for check in [include_str!("../sql/adopt/check_table.sql"), include_str!("../sql/adopt/check_rows.sql")] {

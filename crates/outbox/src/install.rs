@@ -10,12 +10,16 @@ use database::Migration;
 use tokio::time::Instant;
 use tokio_postgres::{Client, error::SqlState};
 
-use crate::Error;
+use crate::{
+    Error,
+    repair::{IS_FOREIGN_TABLE, repair_sql},
+};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
 
-/// The script that applies `migrations`, all or none. It creates `schema` if one is given.
+/// The script that applies `migrations`, all or none. It creates `schema` if one is given. It also restores the parts
+/// of an installed outbox that another tool has removed.
 #[must_use]
 pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     let step = |Migration { name, up, .. }: &Migration| {
@@ -25,9 +29,10 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
         )
     };
     let body = format!(
-        "\ndeclare\n    own_schema text := {};\n{}{}\nperform set_config('search_path', callers_path, true);\nend\n",
+        "\ndeclare\n    own_schema text := {};\n{}{}{}\nperform set_config('search_path', callers_path, true);\nend\n",
         schema.map_or("null".to_owned(), quoted),
-        include_str!("../sql/install_prelude.sql"),
+        include_str!("../sql/install_prelude.sql").replace(":is_foreign_table", IS_FOREIGN_TABLE),
+        repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),
     );
     format!("do {};\n", quoted(&body))
@@ -100,7 +105,7 @@ where
 }
 
 /// A dollar-quoted literal, with a tag that `text` does not contain.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let mut tag = "$brew".to_owned();
     while text.contains(&tag) {
         tag.push('_');

@@ -71,6 +71,7 @@ async fn prepare_mode(
     setup: &Setup,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
+    outbox::check_fixed_rows(&outbox::connect(&setup.options.direct_session(&setup.source)).await?).await?;
     if setup.mode == Mode::UntilDrained {
         apply_mode_setting(setup, setting_applied).await?;
     }

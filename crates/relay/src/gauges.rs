@@ -18,7 +18,8 @@ const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 const STATUS_WAIT_FACTOR: u32 = 20;
 
 /// Updates the gauges and requeues late rows until `shutdown`. Reports the relay as not ready while an ACL denies a
-/// topic. If Postgres is unreachable, the gauges keep their last values. The publishers report that failure.
+/// topic, or a fixed row is missing. If Postgres is unreachable, the gauges keep their last values. The publishers
+/// report that failure.
 pub(crate) async fn watch(
     source: String,
     session: SessionOptions,
@@ -43,6 +44,11 @@ async fn record_status(source: &str, session: &SessionOptions, health: &Health) 
         let began = Instant::now();
         let found = async {
             let mut client = outbox::connect(session).await?;
+            let part = format!("schema of {source}");
+            match outbox::check_fixed_rows(&client).await {
+                Ok(()) => health.ready(part),
+                Err(error) => health.not_ready(part, telemetry::chain(&error)),
+            }
             let part = format!("topics of {source}");
             match outbox::denied_topics(&client).await?.as_slice() {
                 [] => health.ready(part),

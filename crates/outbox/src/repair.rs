@@ -1,0 +1,76 @@
+//! Finds and restores the parts of an outbox that another tool has removed.
+//!
+//! A schema-only dump and a test reset leave the tables without their **fixed rows**, such as the 64 shards, and
+//! without the migration history. Schema tools drop the tables that they do not know.
+
+use database::Migration;
+use tokio_postgres::{Client, error::SqlState, types::Type};
+
+use crate::{Error, LANES, SHARDS, install::quoted, migrations, missing_migrations};
+
+pub(crate) const IS_FOREIGN_TABLE: &str = include_str!("../sql/is_foreign_table.sql");
+const MISSING_OBJECTS: &str = include_str!("../sql/missing_objects.sql");
+/// The number of migrations in the first release.
+const FIRST_RELEASE: usize = 13;
+const FIXED_ROWS: [(&str, i16); 5] = [
+    ("outbox_shard", SHARDS),
+    ("outbox_control", 1),
+    ("outbox_bound", 1),
+    ("outbox_lane", LANES),
+    ("outbox_stream", 1),
+];
+
+/// Whether the search path has a table named `outbox` that Brew did not create.
+///
+/// # Errors
+/// The database's.
+pub async fn has_foreign_table(client: &Client) -> Result<bool, Error> {
+    Ok(client.query_typed_one(IS_FOREIGN_TABLE, &[]).await?.try_get(0)?)
+}
+
+/// The tables, functions and triggers that the outbox should have and lacks, such as `table outbox_shard`.
+///
+/// # Errors
+/// The database's.
+pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
+    let all = migrations("any");
+    let applied = (all.len() - missing_migrations(client, &all).await?.len()).max(FIRST_RELEASE) as i32;
+    let rows = client.query_typed(MISSING_OBJECTS, &[(&applied, Type::INT4)]).await?;
+    Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+}
+
+/// Checks the fixed rows of the tables that this role may read. A poll finds nothing in a shard whose row is missing.
+///
+/// # Errors
+/// [`Error::Invalid`] with the table's name, or the database's.
+pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
+    for (table, count) in FIXED_ROWS {
+        match client.query_typed(&format!("select from {table} having count(*) < {count}"), &[]).await {
+            Ok(short) if short.is_empty() => {}
+            Ok(_) => {
+                let rule = "have all its rows, which `outbox-publisher migrate` restores";
+                return Err(Error::Invalid { field: table, rule });
+            }
+            Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// The PL/pgSQL block for `install_sql`. It is empty unless `wanted` includes every outbox migration.
+pub(crate) fn repair_sql(wanted: &[Migration]) -> String {
+    let names: Vec<&str> = migrations("any").iter().map(|migration| migration.name).collect();
+    let outbox: Vec<&Migration> = wanted.iter().filter(|migration| names.contains(&migration.name)).collect();
+    // The first migration ends with the statement that names the outbox.
+    let set_source = outbox.first().and_then(|first| first.up.lines().last());
+    let Some(set_source) = set_source.filter(|_| outbox.len() == names.len()) else { return String::new() };
+    let fixed_rows = FIXED_ROWS.map(|(table, count)| format!("('{table}', {count})"));
+    include_str!("../sql/repair.sql")
+        .replace(":migrations", &format!("array['{}']", names.join("', '")))
+        .replace(":is_foreign_table", IS_FOREIGN_TABLE)
+        .replace(":fixed_rows", &fixed_rows.join(", "))
+        .replace(":missing_objects", &quoted(MISSING_OBJECTS))
+        .replace(":schema", &quoted(include_str!("../schema.sql")))
+        .replace(":set_source", &quoted(set_source))
+}
