@@ -17,6 +17,10 @@ use crate::{
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 
+/// Nothing in the table shows whether its writers do this.
+const OWN_IDS: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
+    GenerationType.SEQUENCE does, is not supported: its events would be sent late and out of order";
+
 /// The arguments of `outbox-publisher migrate`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
@@ -108,7 +112,8 @@ async fn migrate_source(
         match found {
             Table::Unsuitable(differences) => return Ok(differences),
             Table::Adoptable { rows, pending, .. } => say(format_args!(
-                "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as outbox_before_adoption"
+                "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as \
+                 outbox_before_adoption\n{name}: {OWN_IDS}"
             )),
             _ => say(format_args!("{name}: the outbox is already Brew's")),
         }

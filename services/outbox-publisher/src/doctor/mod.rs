@@ -1,7 +1,10 @@
 //! `outbox-publisher doctor`: checks everything that publishing needs, and changes nothing.
 
+mod exactly_once;
+mod flow;
 mod kafka;
 mod postgres;
+mod tables;
 
 use std::{fmt::Display, path::Path};
 
@@ -91,4 +94,9 @@ fn print(Finding { level, subject, found, fix }: &Finding) {
     if let Some(fix) = fix {
         say(format_args!("{:8} fix: {fix}", ""));
     }
+}
+
+/// The first column of a query.
+async fn texts(client: &tokio_postgres::Client, sql: &str) -> Result<Vec<String>, outbox::Error> {
+    Ok(client.query_typed(sql, &[]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }

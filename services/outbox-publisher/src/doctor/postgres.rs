@@ -3,33 +3,29 @@
 use std::collections::BTreeSet;
 
 use database::ConnectionString;
-use outbox::{Error, SessionOptions};
+use outbox::{Error, Session, SessionOptions, Settlement};
 use relay::{Delivery, WantedMode};
 use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
 use super::{
     Level::{Problem, Warning},
-    Report,
+    Report, exactly_once, flow, tables, texts,
 };
 use crate::settings::{Settings, SourceSettings};
 
-/// The grants that this login lacks.
-const MISSING_GRANTS: &str = "
-    select format('grant %s on %s to %I;', privilege, string_agg(c.oid::regclass::text, ', '), current_user)
-      from pg_class c, unnest('{select, insert, update, delete}'::text[]) privilege
-     where relnamespace = (select relnamespace from pg_class where oid = 'outbox'::regclass)
-       and (relname ~ '^outbox(_(shard|bound|recalled|blocked|replicas|control|decisions|lane|stream))?$'
-            or privilege = 'select' and relname ~ '^outbox_(id_seq|migrations|default|[0-9]{8})$')
-       and not has_table_privilege(c.oid, privilege)
-     group by privilege";
+/// The owners of the outbox and its partitions that this login is not a member of.
+const OTHER_OWNERS: &str = "
+    select format('%s, the owner of %s', relowner::regrole, min(relname))
+      from pg_class
+     where oid in (select relid from pg_partition_tree('outbox')) and not pg_has_role(relowner, 'usage')
+     group by relowner";
 
-const OTHER_OWNER: &str = "
-    select relowner::regrole::text from pg_class where oid = 'outbox'::regclass and not pg_has_role(relowner, 'usage')";
-
+/// Escaping keeps a topic in an invalid encoding from failing the query.
 const TOPICS_IN_USE: &str = "
-    (select topic from outbox where discarded_at is null order by id desc limit 10000)
-    union select topic from outbox_blocked limit 100";
+    select encode(convert_to(topic, 'SQL_ASCII'), 'escape')
+      from ((select topic from outbox where discarded_at is null order by id desc limit 10000)
+             union select topic from outbox_blocked limit 100) recent";
 
 /// Adds the topics that the source needs to `topics`.
 pub(super) async fn check(
@@ -39,24 +35,42 @@ pub(super) async fn check(
     report: &mut Report,
 ) {
     let checks = async {
-        let client = connect(settings, source, report).await?;
-        if has_usable_tables(&client, report).await? {
-            check_state(&client, settings, report).await?;
-            topics.extend(texts(&client, TOPICS_IN_USE).await?);
-            match source.delivery {
-                Delivery::AtLeastOnce => check_cdc(&client, settings, source, report).await?,
-                Delivery::ExactlyOnce => {
-                    let name = texts(&client, "select outbox_source_name()").await?.concat();
-                    topics.insert(events::topic::progress(&name));
-                }
-            }
+        let mut client = connect(settings, source, report).await?;
+        if !tables::are_usable(&client, report).await? || !can_claim(settings, source, report).await? {
+            return Ok(());
+        }
+        if let (true, Some(owner)) = (settings.upkeep.enabled, texts(&client, OTHER_OWNERS).await?.pop()) {
+            let fix = format!("make this login a member of {owner}, or set upkeep.enabled = false");
+            report.add(Problem, "only the table's owner can maintain its partitions", fix);
+        }
+        flow::check(&mut client, report).await?;
+        topics.extend(texts(&client, TOPICS_IN_USE).await?);
+        match source.delivery {
+            Delivery::AtLeastOnce => check_cdc(&client, settings, source, report).await?,
+            Delivery::ExactlyOnce => topics.extend([exactly_once::check(&client, settings, report).await?]),
         }
         Ok(())
     };
     let limit = settings.direct_session(source).keepalive;
     if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
-        report.add(Problem, telemetry::chain(&error), "check the database URL, its login and pg_hba.conf");
+        let fix = "check the database URL, its login and pg_hba.conf. The server must be a primary that runs \
+                   Postgres 14 or later, with default_transaction_read_only off";
+        report.add(Problem, telemetry::chain(&error), fix);
     }
+}
+
+/// Starts an empty claim as a worker would. Workers use `url`, which can have another login than `direct_url`.
+async fn can_claim(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<bool, Error> {
+    let url = source.url.expose_secret().to_owned();
+    let options = SessionOptions { url, prepared: false, ..settings.direct_session(source) };
+    let client = outbox::connect(&options).await?;
+    if !tables::sees_every_row(&client, report).await? || !tables::has_grants(&client, report).await? {
+        return Ok(false);
+    }
+    let mut session = Session::connect(&options).await?;
+    session.poll().await?;
+    session.lock_shards(&[], 0, 0).await?.settle(Settlement::default()).await?;
+    Ok(true)
 }
 
 /// Checks both URLs, and returns a connection to the direct one.
@@ -70,9 +84,6 @@ async fn connect(settings: &Settings, source: &SourceSettings, report: &mut Repo
     let client = outbox::connect(&direct).await?;
     report
         .ok(format_args!("connected to Postgres {}", texts(&client, "show server_version").await?.concat()));
-    if texts(&client, "show transaction_read_only").await? == ["on"] {
-        report.add(Problem, "the server is read-only", "connect to the primary");
-    }
     let identity = "select concat_ws('.', current_database(), to_regclass('outbox')::oid)";
     if texts(&usual, identity).await? != texts(&client, identity).await? {
         report.add(
@@ -104,54 +115,6 @@ async fn connect(settings: &Settings, source: &SourceSettings, report: &mut Repo
     Ok(client)
 }
 
-async fn has_usable_tables(client: &Client, report: &mut Report) -> Result<bool, Error> {
-    let tables =
-        "select name from unnest('{outbox, outbox_shard}'::text[]) name where to_regclass(name) is not null";
-    let tables = texts(client, tables).await?;
-    if tables == ["outbox"] {
-        report.add(Problem, "Brew did not create the table outbox", "outbox-publisher migrate --adopt");
-    } else if tables.len() < 2 {
-        report.add(Problem, "there is no outbox in the search path", "outbox-publisher migrate");
-    } else if let grants @ [_, ..] = texts(client, MISSING_GRANTS).await?.as_slice() {
-        report.add(Problem, "this login lacks privileges", grants.join(" "));
-    } else if let [first, ..] =
-        outbox::missing_migrations(client, &outbox::migrations("any")).await?.as_slice()
-    {
-        report.add(
-            Problem,
-            format_args!("migration {first} is missing, or this login cannot read the history"),
-            "outbox-publisher migrate",
-        );
-    } else {
-        report.ok("the schema is up to date, and this login has the privileges to publish");
-        return Ok(true);
-    }
-    Ok(false)
-}
-
-async fn check_state(client: &Client, settings: &Settings, report: &mut Report) -> Result<(), Error> {
-    if let (true, Some(owner)) = (settings.upkeep.enabled, texts(client, OTHER_OWNER).await?.pop()) {
-        let fix = format!("make this login a member of {owner}, or set upkeep.enabled = false");
-        report.add(Problem, "only the table's owner can maintain its partitions", fix);
-    }
-    if let Some(by) =
-        texts(client, "select paused_by from outbox_control where paused_at is not null").await?.pop()
-    {
-        report.add(Warning, format_args!("the outbox was paused by {by:?}"), "brewctl outbox resume");
-    }
-    if let Some(reason) = texts(client, "select reason from outbox_blocked limit 1").await?.pop() {
-        report.add(Warning, format_args!("a row cannot be sent: {reason}"), "brewctl outbox parked");
-    }
-    for topic in outbox::denied_topics(client).await? {
-        report.add(
-            Problem,
-            format_args!("the ACLs refuse writes to {topic}"),
-            "grant the Kafka login Write on the topic",
-        );
-    }
-    Ok(())
-}
-
 async fn check_cdc(
     client: &Client,
     settings: &Settings,
@@ -178,8 +141,4 @@ async fn check_cdc(
         Err(error) => return Err(error),
     }
     Ok(())
-}
-
-async fn texts(client: &Client, sql: &str) -> Result<Vec<String>, Error> {
-    Ok(client.query_typed(sql, &[]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }

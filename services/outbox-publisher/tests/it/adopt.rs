@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{PROGRAM, install::run};
 
-const OLD_TABLE: &str = "
+pub(crate) const OLD_TABLE: &str = "
     create table outbox (
         id bigserial primary key, aggregate_id text not null, topic varchar(255) not null, payload jsonb not null,
         created_at timestamptz not null default now(), published_at timestamptz);

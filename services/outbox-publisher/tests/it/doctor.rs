@@ -2,9 +2,9 @@
 
 use testkit::{Service, asked, run_to_end, until};
 
-use crate::{PROGRAM, install::run};
+use crate::{PROGRAM, common::Stage, install::run};
 
-async fn first_fix(url: &str) -> String {
+pub(crate) async fn first_fix(url: &str) -> String {
     let output = run(url, "doctor").await.unwrap_err();
     output.lines().find_map(|line| line.trim().strip_prefix("fix: ")).unwrap().to_owned()
 }
@@ -21,12 +21,13 @@ async fn following_the_fixes_leads_to_a_clean_report() {
     run(&database.url, "migrate").await.unwrap();
     client.batch_execute(&first_fix(&url).await).await.unwrap();
     assert!(first_fix(&url).await.contains("upkeep.enabled"));
-    client
-        .batch_execute(&format!(
-            "alter table outbox owner to {name}; select outbox_append('a', '{name}', '1')"
-        ))
-        .await
-        .unwrap();
+    database
+        .execute(&format!("alter table outbox owner to {name}; select outbox_append('a', '{name}', '1')"))
+        .await;
+    assert!(first_fix(&url).await.contains("the owner of outbox_2"), "the partitions have kept their owner");
+    for partition in client.query("select relid::text from pg_partition_tree('outbox')", &[]).await.unwrap() {
+        database.execute(&format!("alter table {} owner to {name}", partition.get::<_, &str>(0))).await;
+    }
     assert_eq!(first_fix(&url).await, format!("brewctl topics --topic {name}"));
     testkit::make_topic(&testkit::kafka(), name).await;
     run(&url, "doctor --json").await.unwrap();
@@ -62,4 +63,36 @@ async fn the_doctor_and_readyz_name_a_wrong_password_and_a_missing_acl() {
         let _publisher = Service::start(PROGRAM, &[], &settings);
         until(cause[0], async || asked(&admin, "/readyz").await.filter(names_cause)).await;
     }
+}
+
+#[tokio::test]
+async fn the_doctor_fails_whenever_the_outbox_holds_events_back() {
+    let block = "insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason)
+                 select aggregate_id, id, created_at, topic, 'too large' from outbox";
+    for (sql, delivery, cause) in [
+        ("update outbox_control set paused_at = now(), paused_by = 'ada'", "at-least-once", "paused"),
+        (block, "at-least-once", "too large"),
+        ("update outbox_control set mode = 'cdc'", "exactly-once", "requires polling"),
+    ] {
+        let stage = Stage { delivery, ..Stage::exactly_once(testkit::kafka()).await };
+        stage.append(1, 1).await;
+        stage.doctor(&[]).await.unwrap();
+        stage.database.execute(sql).await;
+        assert!(stage.doctor(&[]).await.unwrap_err().contains(cause), "{cause}");
+    }
+}
+
+#[tokio::test]
+async fn the_doctor_fails_when_a_running_publisher_makes_no_progress_for_an_unknown_cause() {
+    let stage = Stage::on(testkit::kafka()).await;
+    stage.append(1, 1).await;
+    let ignore_marks = "
+        update outbox set created_at = now() - interval '1 hour';
+        create function ignore() returns trigger language plpgsql as 'begin return null; end';
+        create trigger append_only before update on outbox for each row execute function ignore()";
+    stage.database.execute(ignore_marks).await;
+    assert!(stage.doctor(&[]).await.unwrap().contains("no publisher"));
+    let _publisher = stage.publisher(&[]);
+    until("the publisher", async || testkit::read(&stage.topic).await.pop()).await;
+    assert!(stage.doctor(&[]).await.unwrap_err().contains("brewctl outbox explain 1"));
 }

@@ -7,13 +7,17 @@ mod binary;
 mod common;
 mod crash_points;
 mod doctor;
+mod hardened;
 mod install;
 mod lanes;
 mod others;
+mod progress;
+mod repair;
 mod replication_login;
 mod signals;
 mod stream;
 mod stream_gaps;
+mod unreadable;
 
 use std::os::unix::process::ExitStatusExt;
 

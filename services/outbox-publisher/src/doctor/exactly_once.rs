@@ -1,0 +1,81 @@
+//! The doctor's checks of exactly-once delivery.
+
+use std::time::{Duration, SystemTime};
+
+use messaging::{KafkaOptions, admin, read_from};
+use outbox::{Error, Progress};
+use tokio_postgres::Client;
+
+use super::{Level::Problem, Report, texts};
+use crate::settings::Settings;
+
+/// How many offsets at the end of each lane's partition are read.
+const RECENT_OFFSETS: i64 = 40;
+const MAX_BYTES: usize = 8 << 20;
+/// The rows of an older record may have been pruned.
+const RECENT: Duration = Duration::from_secs(3600);
+
+/// Returns the outbox's progress topic.
+pub(super) async fn check(
+    client: &Client,
+    settings: &Settings,
+    report: &mut Report,
+) -> Result<String, Error> {
+    if texts(client, "select mode from outbox_control").await? == ["cdc"] {
+        let found = "exactly-once delivery requires polling, but the outbox is in CDC mode";
+        report.add(Problem, found, "brewctl outbox mode polling");
+    }
+    let name = texts(client, "select outbox_source_name()").await?.concat();
+    let topic = events::topic::progress(&name);
+    let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
+    // The Kafka checks report a missing topic and an unreachable broker.
+    let Ok(ends) = admin::offsets(&settings.kafka, &topic, timeout).await else { return Ok(topic) };
+    for (lane, range) in ends.into_iter().enumerate() {
+        match recent_progress(&settings.kafka, &topic, (lane, range.end - RECENT_OFFSETS), timeout).await {
+            Ok(records) if has_foreign(client, &records).await? => {
+                let found = format!(
+                    "{topic} lists recent events that this outbox does not have. Unless the database was restored \
+                     within the last hour, another outbox is also named {name}"
+                );
+                report.add(
+                    Problem,
+                    found,
+                    "stop this outbox's publishers, and run: brewctl outbox rename NEW-NAME",
+                );
+                break;
+            }
+            // A transaction is open, and the records behind it cannot be read yet.
+            Ok(_) | Err(messaging::Error::EndNotReached { .. }) => {}
+            Err(error) => {
+                report.add(
+                    Problem,
+                    telemetry::chain(&error),
+                    format_args!("grant the Kafka login Read on {topic}"),
+                );
+                break;
+            }
+        }
+    }
+    Ok(topic)
+}
+
+async fn recent_progress(
+    kafka: &KafkaOptions,
+    topic: &str,
+    from: (usize, i64),
+    timeout: Duration,
+) -> Result<Vec<Progress>, messaging::Error> {
+    let records = read_from(kafka, topic, from, MAX_BYTES, timeout).await?.records;
+    let progress =
+        records.iter().filter_map(|record| serde_json::from_slice::<Progress>(&record.payload).ok());
+    Ok(progress.filter(|record| record.newest().is_some_and(|at| at + RECENT > SystemTime::now())).collect())
+}
+
+async fn has_foreign(client: &Client, records: &[Progress]) -> Result<bool, Error> {
+    for record in records {
+        if record.is_foreign(client).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

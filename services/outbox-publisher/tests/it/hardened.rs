@@ -1,0 +1,159 @@
+//! A database that is locked down: serializable, no superuser, no EXECUTE for PUBLIC, and unusual session defaults.
+
+use testkit::TestDatabase;
+
+use crate::{
+    common::{Stage, end},
+    doctor::first_fix,
+    install::run,
+};
+
+const DEFAULTS: [&str; 8] = [
+    "default_transaction_isolation = serializable",
+    "datestyle = 'SQL, DMY'",
+    // Postgres prints this zone as IST, and reads IST as Israel's time.
+    "timezone = 'Asia/Kolkata'",
+    "quote_all_identifiers = on",
+    "standard_conforming_strings = off",
+    "bytea_output = escape",
+    "lock_timeout = 1",
+    "idle_session_timeout = '2s'",
+];
+
+struct Hardened {
+    /// Its database connects as the superuser.
+    stage: Stage,
+    owner: TestDatabase,
+    writer: TestDatabase,
+}
+
+impl Hardened {
+    /// A database without tables.
+    async fn new() -> Self {
+        let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
+        let name = database.name();
+        let mut setup = format!(
+            "create role {name} login replication password 'p';
+             create role {name}_writer login password 'p';
+             alter database {name} owner to {name};
+             alter default privileges for role {name} revoke execute on functions from public;
+             alter role {name}_writer set default_transaction_isolation = serializable;"
+        );
+        setup.extend(DEFAULTS.map(|setting| format!("alter role {name} set {setting};")));
+        database.execute(&setup).await;
+        let login = |role: &str| TestDatabase { url: format!("{}?user={role}&password=p", database.url) };
+        let (owner, writer) = (login(name), login(&format!("{name}_writer")));
+        let topic = testkit::topic(&kafka, None).await;
+        Self { stage: Stage { database, kafka, topic, delivery: "at-least-once", cdc: false }, owner, writer }
+    }
+
+    fn as_owner(&self) -> [(&str, &str); 2] {
+        [("BREW__SOURCES__SHOP__URL", &self.owner.url), ("BREW__UPKEEP__ENABLED", "true")]
+    }
+
+    fn writer_role(&self) -> String {
+        format!("{}_writer", self.stage.database.name())
+    }
+
+    fn insert(&self) -> String {
+        let payload = "to_jsonb(repeat('x', 3000))";
+        format!(
+            "insert into outbox (aggregate_id, topic, payload) values ('a', '{}', {payload})",
+            self.stage.topic
+        )
+    }
+}
+
+#[tokio::test]
+async fn a_writer_with_the_documented_grants_is_published_in_every_mode() {
+    let mut blocks = include_str!("../../../../docs/writers.md").split("```");
+    let grants =
+        blocks.find_map(|block| block.strip_prefix("sql").filter(|sql| sql.contains("grant"))).unwrap();
+    for (delivery, mode) in
+        [("at-least-once", "polling"), ("exactly-once", "polling"), ("at-least-once", "cdc")]
+    {
+        let mut hardened = Hardened::new().await;
+        hardened.stage.delivery = delivery;
+        let Hardened { stage, owner, writer } = &hardened;
+        let name = stage.database.name().replace('_', "-");
+        testkit::progress_topic(&stage.kafka, &name).await;
+        for step in [&format!("migrate --inbox --name {name}"), "setup-cdc"] {
+            run(&owner.url, step).await.unwrap();
+        }
+        stage.database.execute(&grants.replace("ratings", &hardened.writer_role())).await;
+        stage
+            .database
+            .execute(&format!("update outbox_control set binary_payloads = true, mode = '{mode}'"))
+            .await;
+        stage.database.drop_days().await;
+
+        let publishers = [stage.publisher(&hardened.as_owner()), stage.publisher(&hardened.as_owner())];
+        let (topic, client) = (&stage.topic, writer.client().await);
+        let events = format!(
+            "begin isolation level serializable; select outbox_lock_all_aggregates(); {};
+             select outbox_append('a', '{topic}', '1'); select outbox_append_bytes('b', '{topic}', 'x'); commit",
+            hardened.insert()
+        );
+        let mut written = 0;
+        testkit::until("today's partition", async || {
+            client.batch_execute(&events).await.unwrap();
+            written += 3;
+            (written >= 60 && stage.number("select count(*) from outbox_default").await == 0).then_some(())
+        })
+        .await;
+        assert_eq!(stage.settled(publishers).await.ids.len(), written, "{delivery}, {mode}");
+        stage.doctor(&hardened.as_owner()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_writer_of_an_adopted_table_needs_no_new_grant() {
+    let hardened = Hardened::new().await;
+    let Hardened { stage, owner, writer } = &hardened;
+    let role = hardened.writer_role();
+    let old = format!(
+        "{} grant insert on outbox to {role}; grant usage on outbox_id_seq to {role}",
+        crate::adopt::OLD_TABLE
+    );
+    owner.execute(&old).await;
+    writer.execute(&hardened.insert()).await;
+    assert!(run(&owner.url, "migrate --adopt --dry-run").await.unwrap().contains("nextval"));
+    run(&owner.url, "migrate --adopt").await.unwrap();
+    writer.execute(&hardened.insert()).await;
+    stage.drain_with(&hardened.as_owner()).await;
+    assert_eq!(stage.sound().await.ids.len(), 2);
+}
+
+#[tokio::test]
+async fn row_level_security_stops_publishing_until_the_doctors_fix_is_applied() {
+    let tenant_policy = "alter table outbox force row level security;
+                         create policy tenant on outbox using (id % 2 = 0)";
+    for (policy, cdc) in [(tenant_policy, false), (tenant_policy, true), ("", false)] {
+        let hardened = Hardened::new().await;
+        let Hardened { stage, owner, writer } = &hardened;
+        for step in ["migrate", "setup-cdc"] {
+            run(&owner.url, step).await.unwrap();
+        }
+        if cdc {
+            testkit::stream(&stage.database).await;
+        }
+        // Only a forced policy applies to the owner.
+        let url = if policy.is_empty() { &writer.url } else { &owner.url };
+        let role = hardened.writer_role();
+        let secure = format!(
+            "grant all on all tables in schema public to {role}; grant all on outbox_id_seq to {role};
+             alter table outbox enable row level security; {policy}"
+        );
+        stage.database.execute(&secure).await;
+        stage.append(20, 3).await;
+
+        let login = [("BREW__SOURCES__SHOP__URL", url.as_str())];
+        assert!(stage.doctor(&login).await.unwrap_err().contains("row-level security"));
+        let publisher = stage.publisher_that_reports("row-level security", &login).await;
+        assert_eq!(stage.pending().await, 20);
+        stage.database.execute(&first_fix(url).await).await;
+        stage.until_published().await;
+        end(publisher).await;
+        stage.sound().await;
+    }
+}

@@ -1,0 +1,125 @@
+//! `doctor` names what another tool has removed, and `migrate` restores it.
+
+use std::collections::BTreeSet;
+
+use testkit::{TestDatabase, until};
+
+use crate::{adopt::OLD_TABLE, common::Stage, doctor::first_fix, install::run};
+
+/// Runs `command` on each table that is not a partitioned parent, or on every table.
+fn on_tables(command: &str, kinds: &str) -> String {
+    format!(
+        "do $$ declare name text; begin
+             for name in select relname from pg_class
+                          where relnamespace = 'public'::regnamespace and relkind in ({kinds}) loop
+                 execute format('{command}', name);
+             end loop; end $$"
+    )
+}
+
+/// What `pg_dump --schema-only` leaves, and a test reset that truncates every table.
+fn truncate_all() -> String {
+    on_tables("truncate %I", "'r', 'p'")
+}
+
+/// `drizzle-kit push --force` drops every table that it does not know. It does not see partitioned tables.
+fn drizzle_push() -> String {
+    on_tables("drop table %I cascade", "'r'")
+}
+
+/// `typeorm schema:drop` leaves only the functions.
+fn typeorm_drop() -> String {
+    on_tables("drop table if exists %I cascade", "'r', 'p'")
+}
+
+async fn definitions(database: &TestDatabase) -> BTreeSet<String> {
+    let days = "select count(*) from pg_inherits where inhparent = 'outbox'::regclass";
+    if database.number(days).await > 1 {
+        database.drop_days().await;
+    }
+    database.outbox_definitions().await
+}
+
+#[tokio::test]
+async fn migrate_restores_each_released_schema_after_each_tool() {
+    let (all, topic) = (outbox::migrations("default"), testkit::topic(&testkit::kafka(), None).await);
+    let expected = definitions(&testkit::database(all.clone()).await).await;
+    for released in [13, 19, all.len()] {
+        for damage in [truncate_all(), drizzle_push(), typeorm_drop()] {
+            let database = testkit::database([&all[..released], &inbox::migrations()].concat()).await;
+            database.execute(&damage).await;
+            assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate", "{released}: {damage}");
+            run(&database.url, "migrate --inbox").await.unwrap();
+            let differences: Vec<_> =
+                definitions(&database).await.symmetric_difference(&expected).cloned().collect();
+            assert!(differences.is_empty(), "{released}: {damage}: {differences:#?}");
+
+            database.number(&format!("select outbox_append('a', '{topic}', '{{}}')")).await;
+            run(&database.url, "doctor").await.unwrap();
+            run(&database.url, "--exit-when-drained").await.unwrap();
+            assert_eq!(database.number("select count(published_at) from outbox").await, 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_publisher_is_not_ready_while_a_fixed_row_is_missing_and_the_repair_changes_no_event() {
+    for table in ["outbox_shard", "outbox_control", "outbox_bound"] {
+        let stage = Stage::on(testkit::kafka()).await;
+        let admin = testkit::free_address();
+        let running = stage.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
+        let reports =
+            async |text| testkit::asked(&admin, "/readyz").await.filter(|answer| answer.contains(text));
+        until("readiness", async || reports("200 OK").await).await;
+        stage
+            .database
+            .execute(&format!("delete from {table} where ctid in (select ctid from {table} limit 32)"))
+            .await;
+        stage.append(100, 50).await;
+        assert!(stage.doctor(&[]).await.unwrap_err().contains(table));
+        let started = stage.publisher_that_reports(table, &[]).await;
+        until(table, async || reports(table).await).await;
+        let events = "select sum(hashtext((id, event_id, payload, created_at)::text)) from outbox";
+        let before = stage.number(events).await;
+        run(&stage.database.url, "migrate").await.unwrap();
+        assert_eq!(stage.settled([running, started]).await.ids.len(), 100);
+        assert_eq!(stage.number(events).await, before);
+    }
+}
+
+#[tokio::test]
+async fn rows_behind_a_parked_row_stay_blocked_when_the_table_of_blocks_is_restored() {
+    let stage = Stage::on(testkit::kafka()).await;
+    stage
+        .database
+        .execute("insert into outbox (aggregate_id, topic, payload) values ('order-0', '?', '1')")
+        .await;
+    stage.append(3, 1).await;
+    stage.drain().await;
+    for (damage, pending) in [("drop table outbox_blocked", 5), ("truncate outbox_blocked, outbox_shard", 6)]
+    {
+        stage.database.execute(damage).await;
+        run(&stage.database.url, "migrate").await.unwrap();
+        stage.append(1, 1).await;
+        stage.drain().await;
+        assert_eq!(stage.pending().await, pending, "{damage}");
+    }
+
+    let (mut client, decider) =
+        (stage.database.client().await, outbox::Decider { who: "a test", why: "typo" });
+    outbox::decide(&mut client, outbox::Action::Discard, 1, decider, false).await.unwrap();
+    let _publisher = stage.publisher(&[]);
+    until("the released rows", async || (stage.pending().await == 1).then_some(())).await;
+}
+
+#[tokio::test]
+async fn the_advice_for_a_table_that_replaced_brews_leads_to_its_adoption() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
+    assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");
+    let refusal = run(&database.url, "migrate --adopt").await.unwrap_err();
+    let (_, fix) = refusal.split_once("run: ").expect(&refusal);
+    database.execute(fix.lines().next().unwrap()).await;
+    run(&database.url, "migrate --adopt").await.unwrap();
+    run(&database.url, "doctor").await.unwrap();
+}

@@ -1,0 +1,78 @@
+//! A row that Postgres cannot send is parked, and blocks only its own aggregate.
+
+use crate::common::Stage;
+
+/// Byte 0x81 is not UTF-8, and has no character in WIN1252.
+const BAD_TEXT: &str = "convert_from('\\x81', getdatabaseencoding())";
+
+#[tokio::test]
+async fn a_row_that_cannot_be_converted_to_utf8_is_parked_and_can_be_discarded() {
+    for (encoding, cdc) in [("sql_ascii", false), ("win1252", false), ("sql_ascii", true)] {
+        let mut stage = Stage::on(testkit::kafka()).await;
+        stage.database = testkit::database_encoded(encoding, outbox::migrations("shop")).await;
+        let publisher = stage.publisher(&[]);
+        if cdc {
+            testkit::stream(&stage.database).await;
+            crate::stream::streaming(&stage).await;
+        }
+        let rows = format!(
+            "insert into outbox (aggregate_id, topic, payload)
+             select aggregate, '{}', to_jsonb(text)
+               from (values ('a', 'é'), ('a', {BAD_TEXT}), ('a', 'held'), ('a', {BAD_TEXT}), ({BAD_TEXT}, 'key'),
+                            ('b', 'sent')) rows (aggregate, text)",
+            stage.topic
+        );
+        stage.database.execute(&rows).await;
+        let (mut client, decider) =
+            (stage.database.client().await, outbox::Decider { who: "a test", why: "bad" });
+        let wait_for = async |states: &str| {
+            let sql = format!(
+                "select count(*) from (
+                     select string_agg(case when published_at is not null then 'sent' when held then 'held'
+                                            when parked_at is not null then 'parked' else '-' end, ' ' order by id)
+                       from outbox) found (states) where states = '{states}'"
+            );
+            testkit::until(states, async || (stage.number(&sql).await == 1).then_some(())).await;
+        };
+        wait_for("sent parked held held parked sent").await;
+        let parked = outbox::parked(&client, 0, 10).await.unwrap();
+        assert!(parked.len() == 2 && parked.iter().all(|row| row.reason.contains("0x81")), "{parked:?}");
+        assert!(stage.doctor(&[]).await.unwrap_err().contains("0x81"));
+
+        for (action, id) in [(outbox::Action::Redrive, 2), (outbox::Action::Redrive, 5)] {
+            outbox::decide(&mut client, action, id, decider, false).await.unwrap();
+        }
+        wait_for("sent parked held held parked sent").await;
+        for id in [2, 5] {
+            outbox::decide(&mut client, outbox::Action::Discard, id, decider, false).await.unwrap();
+        }
+        wait_for("sent - sent parked - sent").await;
+        crate::common::end(publisher).await;
+        let records = testkit::read(&stage.topic).await;
+        assert!(records.iter().any(|record| record.payload == "\"é\"".as_bytes()), "{encoding}");
+    }
+}
+
+#[tokio::test]
+async fn a_row_with_damaged_toast_data_is_parked() {
+    let stage = Stage::on(testkit::kafka()).await;
+    stage.append(5, 5).await;
+    let damage = format!(
+        "select outbox_append('large', '{}', to_jsonb(string_agg(md5(n::text), ''))) from generate_series(1, 900) n;
+         set allow_system_table_mods = on;
+         do $$ declare toast regclass := (
+                   select reltoastrelid from pg_class where oid = (select max(tableoid) from outbox));
+               begin
+                   update pg_class set relkind = 'r' where oid = toast;
+                   execute format('delete from %s where chunk_seq = 3', toast);
+                   update pg_class set relkind = 't' where oid = toast;
+               end $$",
+        stage.topic
+    );
+    stage.database.execute(&damage).await;
+    stage.append(5, 5).await;
+    let _publisher = stage.publisher(&[]);
+    testkit::until("the other rows", async || (stage.pending().await == 1).then_some(())).await;
+    let parked = outbox::parked(&stage.database.client().await, 0, 10).await.unwrap();
+    assert!(parked[0].outbox_id == 6 && parked[0].reason.contains("chunk"), "{parked:?}");
+}
