@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, value::RawValue};
 use time::OffsetDateTime;
 use tokio_postgres::{Client, Error as DbError, Row};
 use uuid::Uuid;
@@ -123,20 +123,29 @@ pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]
     update.execute(client, &[&ids, &created.iter().min(), &created.iter().max(), &created]).await
 }
 
-/// Reads the `headers` column. It never fails, because an unreadable row would hold up its whole shard. A value that is
-/// not a string becomes its JSON text.
+/// Reads the `headers` column. It never fails, because that would hold up the row's whole shard. A null value is
+/// omitted, and any other value that is not a string becomes its JSON text.
 pub(crate) fn headers(column: Option<&str>) -> BTreeMap<String, String> {
     let Some(column) = column else { return BTreeMap::new() };
     // The common case: every value is a string.
     if let Ok(texts) = serde_json::from_str(column) {
         return texts;
     }
-    let parsed: BTreeMap<String, Json> = serde_json::from_str(column).unwrap_or_default();
-    parsed
-        .into_iter()
-        .map(|(name, value)| match value {
-            Json::String(text) => (name, text),
-            other => (name, other.to_string()),
-        })
-        .collect()
+    let parsed: BTreeMap<String, &RawValue> = serde_json::from_str(column).unwrap_or_default();
+    let text = |raw: &RawValue| match serde_json::from_str(raw.get()) {
+        Ok(Json::Null) => None,
+        Ok(Json::String(text)) => Some(text),
+        Ok(value) if !has_float(&value) => Some(value.to_string()),
+        // Postgres's own text keeps every digit.
+        _ => Some(raw.get().to_owned()),
+    };
+    parsed.into_iter().filter_map(|(name, raw)| Some((name, text(raw)?))).collect()
+}
+
+fn has_float(value: &Json) -> bool {
+    match value {
+        Json::Array(items) => items.iter().any(has_float),
+        Json::Object(fields) => fields.values().any(has_float),
+        other => other.is_f64(),
+    }
 }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use serde_json::Value as Json;
+use serde_json::value::RawValue;
 use time::{Duration, OffsetDateTime, macros::datetime};
 use uuid::Uuid;
 
@@ -212,14 +212,13 @@ fn type_in(payload: &[u8]) -> String {
     #[derive(serde::Deserialize)]
     struct Typed {
         #[serde(rename = "type")]
-        name: Option<Json>,
+        name: Option<Box<RawValue>>,
     }
     // A derived reader takes an array for an object, too.
     let object = payload.first() == Some(&b'{');
     match object.then(|| serde_json::from_slice(payload).ok()).flatten().and_then(|typed: Typed| typed.name) {
-        None | Some(Json::Null) => "unknown".to_owned(),
-        Some(Json::String(name)) => name,
-        Some(other) => other.to_string(),
+        None => "unknown".to_owned(),
+        Some(name) => serde_json::from_str(name.get()).unwrap_or_else(|_| name.get().to_owned()),
     }
 }
 

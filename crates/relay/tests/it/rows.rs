@@ -88,7 +88,7 @@ async fn odd_rows_are_published_too() {
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
     let odd = [
-        r#"'a', '$topic', 'null', null, '{"n": 1, "list": [1], "none": null, "": ""}'"#,
+        r#"'a', '$topic', 'null', null, '{"n": 12345678901234567890.10, "list": [1, 2], "none": null, "": ""}'"#,
         r#"'ö "quoted"', '$topic', '"text"', '', '{}'"#,
         r#"'a', '$topic', '1e1000', 'x', '{"n": {"deep": true}}'"#,
         r#"'a', '$topic', '{"type": {"not": "a text"}}', null, '{}'"#,
@@ -107,7 +107,7 @@ async fn odd_rows_are_published_too() {
     assert_eq!(records.len(), odd.len());
     let first = records.iter().find(|record| record.header(header::OUTBOX_ID) == Some("1")).unwrap();
     let headers = ["n", "list", "none"].map(|name| first.header(name));
-    assert_eq!(headers, [Some("1"), Some("[1]"), Some("null")]);
+    assert_eq!(headers, [Some("12345678901234567890.10"), Some("[1,2]"), None]);
 }
 
 /// The table takes such a row from a bare INSERT; nothing is waited for.
