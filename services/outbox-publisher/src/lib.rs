@@ -11,4 +11,4 @@ mod publish;
 pub use cdc::setup_cdc;
 pub use doctor::doctor;
 pub use migrate::{MigrateOptions, await_schema, migrate, migrate_with};
-pub use publish::{Error, Options, publish};
+pub use publish::{Error, Options, publish, publish_all};

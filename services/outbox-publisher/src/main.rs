@@ -5,7 +5,7 @@ mod args;
 use anyhow::Context;
 use args::{Args, Command};
 use clap::Parser;
-use outbox_publisher::{Options, await_schema, doctor, migrate_with, publish, settings, setup_cdc};
+use outbox_publisher::{Options, await_schema, doctor, migrate_with, publish_all, settings, setup_cdc};
 
 // One thread: workers mostly wait, and hopping between threads costs more than a second one brings.
 #[tokio::main(flavor = "current_thread")]
@@ -17,7 +17,8 @@ async fn main() -> anyhow::Result<()> {
         anyhow::ensure!(problems == 0, "{problems} problem(s) found");
         return Ok(());
     }
-    let mut settings = settings::load(args.config.as_deref())?;
+    let mut all = settings::load_all(args.config.as_deref())?;
+    let settings = &mut all.base;
     settings.relay.batch_size = args.batch_size.unwrap_or(settings.relay.batch_size);
     let telemetry = telemetry::init("outbox-publisher")?;
     runtime::fault::arm_from_env()?;
@@ -27,12 +28,12 @@ async fn main() -> anyhow::Result<()> {
 
     let options = Options { exit_when_drained: args.exit_when_drained, print_records: args.print_records };
     let end = match args.command {
-        Some(Command::Migrate(options)) => migrate_with(settings, &options).await,
-        Some(Command::SetupCdc { check, remove }) => setup_cdc(settings, check, remove).await,
-        Some(Command::AwaitSchema) => await_schema(settings).await,
+        Some(Command::Migrate(options)) => migrate_with(all.base, &options).await,
+        Some(Command::SetupCdc { check, remove }) => setup_cdc(all.base, check, remove).await,
+        Some(Command::AwaitSchema) => await_schema(all.base).await,
         Some(Command::Healthcheck) => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
         Some(Command::Doctor { .. }) => Ok(()),
-        None => publish(settings, options, shutdown).await,
+        None => publish_all(all, options, shutdown).await,
     };
 
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;

@@ -7,7 +7,7 @@ use runtime::{Health, Supervisor, serve_admin};
 use secrecy::ExposeSecret;
 use tokio_util::sync::CancellationToken;
 
-use crate::settings::{Settings, SourceSettings};
+use crate::settings::{AllSettings, Settings, SourceSettings};
 
 /// What readiness waits for, beside each outbox.
 const BROKER: &str = "broker";
@@ -53,12 +53,25 @@ pub enum Error {
 /// # Errors
 /// Settings that make no sense, found before anything is connected; a task that failed.
 pub async fn publish(settings: Settings, options: Options, shutdown: CancellationToken) -> Result<(), Error> {
+    publish_all(settings.into(), options, shutdown).await
+}
+
+/// Like [`publish`], with every setting.
+///
+/// # Errors
+/// As [`publish`].
+pub async fn publish_all(
+    all: AllSettings,
+    options: Options,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
+    let AllSettings { base: settings, topic_partitions } = all;
     check(&settings)?;
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     let relays = shutdown.child_token();
     let mode = if options.exit_when_drained { Mode::UntilDrained } else { Mode::Forever };
-    let target = Target { kafka: settings.kafka.clone(), declared: declared(&settings) };
+    let target = Target { kafka: settings.kafka.clone(), declared: topic_partitions };
     let observer = options.print_records.then(|| Arc::new(print) as Observer);
     let mut running = Vec::new();
     for (name, source) in &settings.sources {
@@ -147,10 +160,6 @@ pub(crate) fn check(settings: &Settings) -> Result<(), Error> {
         Some((name, _)) => Err(Error::NoUrl(name.clone())),
         None => Ok(()),
     }
-}
-
-fn declared(settings: &Settings) -> std::collections::BTreeMap<String, usize> {
-    events::topic::ALL.iter().map(|topic| ((*topic).to_owned(), settings.kafka.partitions)).collect()
 }
 
 fn print(record: &Published<'_>) {

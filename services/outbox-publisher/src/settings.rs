@@ -43,6 +43,24 @@ impl Settings {
     }
 }
 
+/// [`Settings`] and the keys that were added after its fields were released.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AllSettings {
+    /// The keys of version 1.0.0.
+    pub base: Settings,
+    /// The partition count that each topic must have: the shop's topics, and those in `kafka.topic_partitions`.
+    pub topic_partitions: BTreeMap<String, usize>,
+}
+
+impl From<Settings> for AllSettings {
+    fn from(base: Settings) -> Self {
+        let topic_partitions =
+            events::topic::ALL.map(|topic| (topic.to_owned(), base.kafka.partitions)).into();
+        Self { base, topic_partitions }
+    }
+}
+
 /// One outbox.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -71,23 +89,55 @@ pub struct SourceSettings {
 /// # Errors
 /// All misspelt keys and misfit values at once.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    const DEFAULTS: &str = include_str!("../config/default.toml");
-    let configured: Settings = settings::load(DEFAULTS, file, std::env::vars())?;
-    let has_url = configured.sources.values().any(|source| !source.url.expose_secret().is_empty());
+    Ok(load_all(file)?.base)
+}
+
+/// Like [`load`], with every setting.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
+    let configured = read(file, std::env::vars())?;
+    let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());
     let Some(url) = std::env::var("DATABASE_URL").ok().filter(|_| !has_url) else { return Ok(configured) };
 
-    let invalid =
-        |name, why: &dyn std::fmt::Display| settings::Error::Invalid(vec![format!("`{name}`: {why}")]);
-    url.parse::<database::ConnectionString>().map_err(|why| invalid("DATABASE_URL", &why))?;
+    url.parse::<database::ConnectionString>().map_err(|why| invalid("DATABASE_URL", why))?;
     let source = (format!("BREW__SOURCES__{DEFAULT_SOURCE}__URL"), url);
-    let mut single: Settings = settings::load(DEFAULTS, file, std::env::vars().chain([source]))?;
+    let mut single = read(file, std::env::vars().chain([source]))?;
     if let Ok(brokers) = std::env::var("KAFKA_BROKERS")
-        && single.kafka.brokers == settings::load::<Settings>(DEFAULTS, None, [])?.kafka.brokers
+        && single.base.kafka.brokers == read(None, [])?.base.kafka.brokers
     {
-        single.kafka.brokers =
-            messaging::parse_brokers(&brokers).map_err(|why| invalid("KAFKA_BROKERS", &why))?;
+        single.base.kafka.brokers =
+            messaging::parse_brokers(&brokers).map_err(|why| invalid("KAFKA_BROKERS", why))?;
     }
     Ok(single)
+}
+
+fn read(
+    file: Option<&Path>,
+    env: impl IntoIterator<Item = (String, String)>,
+) -> Result<AllSettings, settings::Error> {
+    let mut values: serde_json::Value = settings::load(include_str!("../config/default.toml"), file, env)?;
+    let list = values["kafka"]
+        .as_object_mut()
+        .and_then(|kafka| kafka.remove("topic_partitions"))
+        .unwrap_or_default();
+    let mut all = AllSettings::from(serde_path_to_error::deserialize::<_, Settings>(values)?);
+    for entry in list.as_str().unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty())
+    {
+        let (topic, count) = entry.split_once('=').unwrap_or_default();
+        let count =
+            count.trim().parse().ok().filter(|count| *count > 0 && events::topic::is_name(topic.trim()));
+        let count = count.ok_or_else(|| {
+            invalid("kafka.topic_partitions", format_args!("{entry:?} must be TOPIC=PARTITIONS"))
+        })?;
+        all.topic_partitions.insert(topic.trim().to_owned(), count);
+    }
+    Ok(all)
+}
+
+fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
+    settings::Error::Invalid(vec![format!("`{name}`: {why}")])
 }
 
 #[cfg(test)]

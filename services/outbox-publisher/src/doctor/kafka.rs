@@ -6,9 +6,10 @@ use events::topic;
 use messaging::admin;
 
 use super::{Level::Problem, Report};
-use crate::settings::Settings;
+use crate::settings::AllSettings;
 
-pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report: &mut Report) {
+pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: &mut Report) {
+    let settings = &all.base;
     let (kafka, timeout) = (&settings.kafka, Duration::from_millis(settings.relay.connect_timeout_ms));
     let existing = match admin::topics(kafka, timeout).await {
         Ok(existing) => existing,
@@ -19,14 +20,12 @@ pub(super) async fn check(settings: &Settings, topics: &BTreeSet<String>, report
     report.ok(format_args!("connected to {}", kafka.brokers));
     for name in topics {
         let outbox = name.strip_prefix(&topic::progress(""));
-        let expected = outbox
-            .map(|_| topic::PROGRESS_PARTITIONS)
-            .or(topic::ALL.contains(&name.as_str()).then_some(kafka.partitions));
+        let expected = outbox.map(|_| topic::PROGRESS_PARTITIONS).or(all.topic_partitions.get(name).copied());
         match (existing.get(name), expected) {
             (Some(found), Some(expected)) if *found != expected => report.add(
                 Problem,
                 format_args!("topic {name} has {found} partitions instead of {expected}"),
-                "correct `kafka.partitions`, or create the topic again",
+                "correct `kafka.partitions` or `kafka.topic_partitions`, or create the topic again",
             ),
             // This asks the partitions' leaders, at the addresses that they advertise.
             (Some(_), _) => match admin::offsets(kafka, name, timeout).await {

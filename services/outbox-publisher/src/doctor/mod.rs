@@ -60,20 +60,21 @@ impl Report {
 /// those of recent rows. Prints the findings, and returns the number of problems.
 pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize {
     let mut report = Report { subject: "settings".to_owned(), ..Report::default() };
-    let loaded = settings::load(file).map_err(|error| error.to_string());
-    match loaded
-        .and_then(|settings| publish::check(&settings).map(|()| settings).map_err(|error| error.to_string()))
-    {
+    let loaded = settings::load_all(file).map_err(|error| error.to_string());
+    match loaded.and_then(|all| publish::check(&all.base).map(|()| all).map_err(|error| error.to_string())) {
         Err(why) => report.add(Level::Problem, why, "correct the settings file or the environment"),
-        Ok(settings) => {
+        Ok(all) => {
+            let settings = &all.base;
             report.ok("valid");
-            let mut topics = topics.iter().cloned().collect();
+            let declared =
+                all.topic_partitions.keys().filter(|name| !events::topic::ALL.contains(&name.as_str()));
+            let mut topics = topics.iter().chain(declared).cloned().collect();
             for (name, source) in &settings.sources {
                 report.subject = format!("sources.{name}");
-                postgres::check(&settings, source, &mut topics, &mut report).await;
+                postgres::check(settings, source, &mut topics, &mut report).await;
             }
             report.subject = "kafka".to_owned();
-            kafka::check(&settings, &topics, &mut report).await;
+            kafka::check(&all, &topics, &mut report).await;
         }
     }
     if json {

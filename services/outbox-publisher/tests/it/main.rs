@@ -11,6 +11,7 @@ mod hardened;
 mod install;
 mod lanes;
 mod others;
+mod partition_guard;
 mod progress;
 mod repair;
 mod replication_login;
