@@ -132,6 +132,7 @@ impl Broker {
         let run = |arguments: &[&str]| {
             let mut command = Command::new(java[0]);
             command
+                .current_dir(&first)
                 .args(&java[1..])
                 .args(arguments)
                 .arg(&properties)

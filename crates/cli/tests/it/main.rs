@@ -7,6 +7,7 @@ mod outbox;
 mod own_system;
 mod secrets;
 mod shutdown;
+mod state_folder;
 mod trace;
 
 use std::{collections::BTreeSet, path::PathBuf, process::Stdio, time::Duration};

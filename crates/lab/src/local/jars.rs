@@ -13,6 +13,9 @@ pub(crate) const VERSION: &str = "4.1.0";
 /// which Kafka's pom brings.
 const LOG4J_VERSION: &str = "2.24.3";
 
+/// Java decodes file names according to the locale.
+pub(super) const UTF8_PATHS: (&str, &str) = ("LC_ALL", "C.UTF-8");
+
 /// The folder with the jars; downloads them the first time.
 pub(crate) async fn get() -> anyhow::Result<PathBuf> {
     let java = tokio::process::Command::new("java").arg("-version").output().await;
@@ -41,15 +44,12 @@ async fn download(folder: &PathBuf) -> anyhow::Result<()> {
         std::fs::remove_dir_all(folder)?;
     }
     std::fs::create_dir_all(folder)?;
-    let pom = folder.join("pom.xml");
-    std::fs::write(&pom, pom_xml())?;
-    let mut target = std::ffi::OsString::from("-DoutputDirectory=");
-    target.push(folder);
+    std::fs::write(folder.join("pom.xml"), pom_xml())?;
     let output = tokio::process::Command::new("mvn")
-        .args(["--quiet", "--batch-mode", "--file"])
-        .arg(&pom)
-        .args(["dependency:copy-dependencies", "-DincludeScope=runtime"])
-        .arg(target)
+        .current_dir(folder)
+        .envs([UTF8_PATHS])
+        .args(["--quiet", "--batch-mode", "dependency:copy-dependencies"])
+        .args(["-DincludeScope=runtime", "-DoutputDirectory=."])
         .output()
         .await
         .context("failed to run Maven")?;

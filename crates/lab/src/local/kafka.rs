@@ -22,6 +22,8 @@ use super::{
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+const PROPERTIES: &str = "kafka.properties";
+
 /// Which kinds there are, best first.
 const KINDS: [&str; 3] = ["compose", "jars", "embedded"];
 
@@ -110,8 +112,8 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
     let jars = jars::get().await?;
     let folder = profile.folder();
     std::fs::create_dir_all(&folder)?;
-    let folder = folder.canonicalize()?;
-    let properties = folder.join("kafka.properties");
+    link_jars(&jars, &folder)?;
+    let properties = folder.join(PROPERTIES);
     let (former, controller) = match former_ports(&properties) {
         Some(ports) => ports,
         None => (free_port()?, free_port()?),
@@ -121,15 +123,15 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
         Err(_) => former,
     };
     let advertised = std::env::var("BREW_KAFKA_ADVERTISED").unwrap_or_else(|_| format!("127.0.0.1:{port}"));
-    std::fs::write(&properties, server_properties(port, controller, &advertised, &folder.join("kafka")))?;
+    std::fs::write(&properties, server_properties(port, controller, &advertised))?;
     std::fs::write(folder.join("kafka-log4j2.yaml"), LOG4J)?;
     if !folder.join("kafka/meta.properties").exists() {
-        format_storage(&jars, &folder, &properties)?;
+        format_storage(&folder)?;
     }
     let log = folder.join("kafka.log");
     let flags = if profile.measured { MEASURED } else { QUICK };
     note("kafka: starting Apache Kafka ...");
-    let process = Process::start(java(&jars, &folder, flags).arg("kafka.Kafka").arg(&properties), &log)?;
+    let process = Process::start(java(&folder, flags).args(["kafka.Kafka", PROPERTIES]), &log)?;
     let brokers = format!("127.0.0.1:{port}");
     wait(&brokers, &process, &log).await?;
     let what = format!("Apache Kafka {} (KRaft) from its jars", jars::VERSION);
@@ -149,10 +151,9 @@ async fn embedded(profile: &Profile) -> anyhow::Result<Kafka> {
     Ok(Kafka { brokers, what, how: KafkaKind::Process(process) })
 }
 
-fn format_storage(jars: &Path, folder: &Path, properties: &Path) -> anyhow::Result<()> {
-    let output = java(jars, folder, QUICK)
-        .args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c"])
-        .arg(properties)
+fn format_storage(folder: &Path) -> anyhow::Result<()> {
+    let output = java(folder, QUICK)
+        .args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", PROPERTIES])
         .stdin(Stdio::null())
         .output()
         .context("failed to run java")?;
@@ -162,12 +163,19 @@ fn format_storage(jars: &Path, folder: &Path, properties: &Path) -> anyhow::Resu
     Ok(())
 }
 
-fn java(jars: &Path, folder: &Path, flags: &[&str]) -> Command {
-    let mut logging = std::ffi::OsString::from("-Dlog4j2.configurationFile=");
-    logging.push(folder.join("kafka-log4j2.yaml"));
+fn link_jars(jars: &Path, folder: &Path) -> anyhow::Result<()> {
+    let link = folder.join("jars");
+    if link.is_symlink() {
+        std::fs::remove_file(&link)?;
+    }
+    Ok(std::os::unix::fs::symlink(jars, link)?)
+}
+
+/// Every path is relative to `folder`. Java reads properties as Latin-1, and splits paths at commas and colons.
+fn java(folder: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new("java");
-    command.args(flags).arg("-Djava.awt.headless=true");
-    command.arg(logging).arg("-cp").arg(jars.join("*"));
+    command.current_dir(folder).envs([jars::UTF8_PATHS]).args(flags).arg("-Djava.awt.headless=true");
+    command.args(["-Dlog4j2.configurationFile=kafka-log4j2.yaml", "-cp", "jars/*"]);
     command
 }
 
@@ -191,7 +199,7 @@ fn former_ports(properties: &Path) -> Option<(u16, u16)> {
     (free(port) && free(controller)).then_some((port, controller))
 }
 
-fn server_properties(port: u16, controller: u16, advertised: &str, data: &Path) -> String {
+fn server_properties(port: u16, controller: u16, advertised: &str) -> String {
     format!(
         "process.roles=broker,controller
 node.id=1
@@ -201,7 +209,7 @@ advertised.listeners=PLAINTEXT://{advertised}
 inter.broker.listener.name=PLAINTEXT
 controller.listener.names=CONTROLLER
 listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
-log.dirs={}
+log.dirs=kafka
 auto.create.topics.enable=false
 offsets.topic.replication.factor=1
 offsets.topic.num.partitions=5
@@ -211,8 +219,7 @@ transaction.state.log.num.partitions=5
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
-",
-        data.display()
+"
     )
 }
 
@@ -256,8 +263,7 @@ mod tests {
         let file = std::env::temp_dir().join(format!("brew-ports-{}", std::process::id()));
         assert_eq!(former_ports(&file), None);
         let (port, controller) = (free_port().unwrap(), free_port().unwrap());
-        std::fs::write(&file, server_properties(port, controller, "elsewhere:1", Path::new("/data")))
-            .unwrap();
+        std::fs::write(&file, server_properties(port, controller, "elsewhere:1")).unwrap();
         assert_eq!(former_ports(&file), Some((port, controller)));
         let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
         assert_eq!(former_ports(&file), None);

@@ -1,0 +1,32 @@
+//! `brew local` works in a state folder of any name.
+
+use tokio::process::Command;
+
+use crate::BREW;
+
+#[tokio::test]
+async fn kafka_restarts_in_a_folder_with_accents_spaces_and_separators() {
+    let parent = tempfile::tempdir().unwrap();
+    let state = parent.path().join("Téléchargements, a:b\\c #1");
+    std::fs::create_dir(&state).unwrap();
+    let jars = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.brew/kafka-4.1.0");
+    if !jars.join("complete").exists() {
+        eprintln!("not run: Kafka does not run from its jars here");
+        return;
+    }
+    assert!(Command::new("cp").arg("-r").args([&jars, &state]).status().await.unwrap().success());
+
+    let mut failures = Vec::new();
+    for step in ["up", "down", "up", "reset"] {
+        let mut brew = Command::new(BREW);
+        brew.args(["local", step, "--fast", "--profile", "odd-folder"])
+            .env("BREW_STATE", &state)
+            .env("BREW_KAFKA", "jars")
+            .env("LC_ALL", "C");
+        let output = brew.env_remove("DATABASE_URL").env_remove("KAFKA_BROKERS").output().await.unwrap();
+        failures.extend((!output.status.success()).then_some(output));
+    }
+    assert!(failures.is_empty(), "{failures:?}");
+    let entries = |folder| std::fs::read_dir(folder).unwrap().count();
+    assert_eq!((entries(parent.path()), entries(&state)), (1, 1), "only the jars are left");
+}
