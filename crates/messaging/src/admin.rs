@@ -219,6 +219,25 @@ pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -
     Ok(errors.any(|error| RDKafkaErrorCode::from(error) == RDKafkaErrorCode::TopicAuthorizationFailed))
 }
 
+/// Deletes the records of a partition below `offset`, as retention would. For tests.
+///
+/// # Errors
+/// The broker is unreachable or refuses.
+#[doc(hidden)]
+pub async fn delete_records(
+    options: &KafkaOptions,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+) -> Result<(), Error> {
+    let (admin, mut ends) = (admin_client(options)?, rdkafka::TopicPartitionList::new());
+    let delete = async {
+        ends.add_partition_offset(topic, partition, rdkafka::Offset::Offset(offset))?;
+        admin.delete_records(&ends, &AdminOptions::new()).await.map(drop)
+    };
+    delete.await.map_err(Error::kafka("failed to delete records"))
+}
+
 /// Explains why [`topics`] does not list `topic`.
 async fn unlisted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Error {
     match is_denied(options, topic, timeout).await {

@@ -36,7 +36,7 @@ pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReaso
 pub use reader::{Piece, RangeReader, fold, follow, read_all, read_from};
 pub use received::Received;
 pub use redrive::{Letter, dead_letters, redrive};
-pub use retention::{RetentionFuture, retention_asker, retentions};
+pub use retention::{RetentionFuture, is_compacted, retention_asker, retentions};
 
 /// What went wrong with Kafka.
 #[derive(Debug, thiserror::Error)]

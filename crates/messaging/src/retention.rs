@@ -18,6 +18,25 @@ pub async fn retentions(
     topics: &[String],
     timeout: Duration,
 ) -> Result<BTreeMap<String, Option<u64>>, Error> {
+    describe(options, topics, timeout, kept_ms).await
+}
+
+/// Whether the broker may remove records of `topic` when later ones have the same key.
+///
+/// # Errors
+/// As [`retentions`].
+pub async fn is_compacted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
+    let found = describe(options, &[topic.to_owned()], timeout, |topic| has_policy(topic, "compact")).await?;
+    Ok(found.into_values().any(|compacted| compacted))
+}
+
+/// Applies `read` to the configuration of each topic.
+async fn describe<T>(
+    options: &KafkaOptions,
+    topics: &[String],
+    timeout: Duration,
+    read: impl Fn(&ConfigResource) -> Result<T, String>,
+) -> Result<BTreeMap<String, T>, Error> {
     let asked: Vec<ResourceSpecifier<'_>> =
         topics.iter().map(|topic| ResourceSpecifier::Topic(topic)).collect();
     let how = AdminOptions::new().request_timeout(Some(timeout));
@@ -26,29 +45,34 @@ pub async fn retentions(
     // Ending a client blocks for a while.
     tokio::task::spawn_blocking(move || drop(admin)).await?;
     let found = found.map_err(Error::kafka("failed to fetch topic configurations"))?;
-    let mut kept = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for (topic, resource) in topics.iter().zip(found) {
         let problem = |problem: String| Error::Configuration { topic: topic.clone(), problem };
         let resource = resource.map_err(|code| problem(code.to_string()))?;
         if !matches!(&resource.specifier, OwnedResourceSpecifier::Topic(name) if name == topic) {
             return Err(problem("the broker returned the configuration of a different resource".to_owned()));
         }
-        kept.insert(topic.clone(), kept_ms(&resource).map_err(problem)?);
+        values.insert(topic.clone(), read(&resource).map_err(problem)?);
     }
-    Ok(kept)
+    Ok(values)
+}
+
+fn value<'a>(topic: &'a ConfigResource, name: &str) -> Result<&'a str, String> {
+    let entry = topic.get(name).and_then(|entry| entry.value.as_deref());
+    entry.ok_or_else(|| format!("the broker did not return `{name}`"))
+}
+
+fn has_policy(topic: &ConfigResource, wanted: &str) -> Result<bool, String> {
+    Ok(value(topic, "cleanup.policy")?.split(',').any(|policy| policy.trim() == wanted))
 }
 
 fn kept_ms(topic: &ConfigResource) -> Result<Option<u64>, String> {
-    let value = |name: &str| {
-        let entry = topic.get(name).and_then(|entry| entry.value.as_deref());
-        entry.ok_or_else(|| format!("the broker did not return `{name}`"))
-    };
-    // Without it records are only ever replaced by later ones of their key.
-    if !value("cleanup.policy")?.split(',').any(|policy| policy.trim() == "delete") {
+    // Without this policy, records are only ever replaced by later ones of their key.
+    if !has_policy(topic, "delete")? {
         return Ok(None);
     }
     let ms = |name: &str| {
-        let told = value(name)?;
+        let told = value(topic, name)?;
         told.parse::<i64>().map_err(|_| format!("`{name}` is `{told}`, which is not an integer"))
     };
     let (retention, segment) = (ms("retention.ms")?, ms("segment.ms")?);

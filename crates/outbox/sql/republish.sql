@@ -1,11 +1,13 @@
 -- Makes published rows pending again, and requeues them because they are below the watermark. Records the decision and
 -- returns their number. The caller holds every shard.
--- $1: topic, $2: aggregate, $3 and $4: the range of published_at; null matches any. $5: who, $6: why.
+-- $1: topic, $2: aggregate, $3 and $4: the range of published_at, $7: ids. Null matches any.
+-- $5: who, $6: why.
 with pending as (
     update outbox
        set published_at = null
      where published_at >= coalesce($3::timestamptz, '-infinity') and published_at < coalesce($4::timestamptz, 'infinity')
        and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)
+       and ($7::bigint[] is null or id = any ($7))
     returning shard, id, created_at),
 requeued as (
     insert into outbox_recalled (shard, id, created_at) select shard, id, created_at from pending on conflict do nothing),
@@ -15,6 +17,6 @@ announced as (
 recorded as (
     insert into outbox_decisions (action, aggregate_id, by_whom, why, detail)
     select 'republish', $2, $5, $6,
-           jsonb_strip_nulls(jsonb_build_object('rows', count(*), 'topic', $1, 'since', $3, 'until', $4))::text
+           jsonb_strip_nulls(jsonb_build_object('rows', count(*), 'topic', $1, 'since', $3, 'until', $4, 'ids', $7))::text
       from pending)
 select count(*) from pending

@@ -19,13 +19,16 @@ pub struct Selection {
     pub since: Option<SystemTime>,
     /// The rows published before this time.
     pub until: Option<SystemTime>,
+    /// The rows with these ids.
+    pub ids: Option<Vec<i64>>,
 }
 
 const COUNT: &str = "
     select count(*) from outbox
      where published_at >= coalesce($3::timestamptz, '-infinity')
        and published_at < coalesce($4::timestamptz, 'infinity')
-       and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)";
+       and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)
+       and ($5::bigint[] is null or id = any ($5))";
 
 /// Makes the selected rows pending again and returns their number. With `dry_run`, only counts them.
 ///
@@ -40,15 +43,16 @@ pub async fn republish(
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<i64, Error> {
-    let Selection { topic, aggregate_id, since, until } = selection;
+    let Selection { topic, aggregate_id, since, until, ids } = selection;
     if dry_run {
-        return Ok(client.query_one(COUNT, &[topic, aggregate_id, since, until]).await?.try_get(0)?);
+        return Ok(client.query_one(COUNT, &[topic, aggregate_id, since, until, ids]).await?.try_get(0)?);
     }
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '30s'; select from outbox_shard order by shard for update")
         .await?;
     let sql = include_str!("../sql/republish.sql");
-    let rows = tx.query_one(sql, &[topic, aggregate_id, since, until, &decider.who, &decider.why]).await?;
+    let rows =
+        tx.query_one(sql, &[topic, aggregate_id, since, until, &decider.who, &decider.why, ids]).await?;
     tx.commit().await?;
     Ok(rows.try_get(0)?)
 }

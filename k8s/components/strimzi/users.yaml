@@ -148,13 +148,13 @@ spec:
   authorization:
     type: simple
     acls:
-      # `brew dlq redrive` writes a dead letter back to its event topic.
+      # `brew dlq redrive` writes a dead letter back to its event topic. `brew outbox verify` reads cleanup.policy.
       - resource: {type: topic, name: brew.orders.v1, patternType: literal}
-        operations: [Read, Write]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.inventory.v1, patternType: literal}
-        operations: [Read, Write]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.payments.v1, patternType: literal}
-        operations: [Read, Write]
+        operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.inventory.v1.order-service.dlq, patternType: literal}
         operations: [Read]
       - resource: {type: topic, name: brew.payments.v1.order-service.dlq, patternType: literal}

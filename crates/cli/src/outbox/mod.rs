@@ -5,6 +5,7 @@ mod find;
 mod parked;
 mod republish;
 mod status;
+mod verify;
 
 use std::process::ExitCode;
 
@@ -44,8 +45,13 @@ pub(crate) enum Command {
     SkipHead(parked::Decision),
     /// Discard failed rows permanently and unblock their aggregates.
     Discard(parked::Decision),
-    /// Send published rows again, selected by topic, aggregate or time. Consumers skip the events they have applied.
+    /// Send published rows again, selected by id, topic, aggregate or time. Consumers skip the events they have
+    /// applied.
     Republish(republish::Args),
+    /// Check that every published row is in Kafka with the same key and value. Publishers can keep running.
+    ///
+    /// Exit codes: 0 if no event is missing, 1 if any is, 2 if the check failed or no row could be checked.
+    Verify(verify::Args),
     /// Follow an event from its row through Kafka to each consumer.
     Find(find::Args),
     /// Show a row's state, what blocks it, and what to do about it.
@@ -174,6 +180,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Discard(decision) => parked::decide(Action::Discard, decision).await,
         Command::Explain { which, outbox_id, json } => explain::run(&which, outbox_id, json).await,
         Command::Republish(args) => republish::run(args).await,
+        Command::Verify(args) => verify::run(args).await,
         Command::Find(args) => find::run(args).await,
         Command::Pause(why) => parked::pause(true, &why).await,
         Command::Resume(why) => parked::pause(false, &why).await,

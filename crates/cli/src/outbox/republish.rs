@@ -19,6 +19,9 @@ pub(crate) struct Args {
     /// Only rows of this aggregate, for example order-42.
     #[arg(long, group = "selection")]
     aggregate: Option<String>,
+    /// Only the rows with these ids, separated by commas.
+    #[arg(long, group = "selection", value_delimiter = ',')]
+    id: Option<Vec<i64>>,
     /// Only rows published at or after this time: 2026-03-01T12:00:00Z, or an age such as 2h.
     #[arg(long, group = "selection", value_parser = moment::parse)]
     since: Option<SystemTime>,
@@ -42,6 +45,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut selection = ::outbox::Selection::default();
     selection.topic = args.topic;
     selection.aggregate_id = args.aggregate;
+    selection.ids = args.id;
     selection.since = args.since;
     selection.until = args.until;
     let mut client = args.which.open().await?;

@@ -4,6 +4,7 @@
 
 mod bench;
 mod outbox;
+mod outbox_verify;
 mod own_system;
 mod secrets;
 mod shutdown;

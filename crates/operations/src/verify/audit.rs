@@ -2,18 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 
 use super::{
-    evidence::{Evidence, Grouping},
+    evidence::{Evidence, Fact, Grouping},
     invariants::{self, Finding},
     sources::Sources,
-    spool::Spool,
+    spool::{self, Spool},
 };
 use crate::{Result, shop::Servers};
-
-const QUEUED_FACTS: usize = 4096;
 
 /// What a pass has counted.
 #[derive(Default, Clone, PartialEq, Eq)]
@@ -38,41 +35,43 @@ impl Totals {
     }
 }
 
+/// The facts, grouped in both ways.
+struct Spools {
+    by_event: Spool<Fact>,
+    by_aggregate: Spool<Fact>,
+    facts: u64,
+}
+
+impl Spools {
+    fn add(&mut self, fact: &Fact) -> Result<()> {
+        self.facts += 1;
+        fact.event_id().map_or(Ok(()), |id| self.by_event.add(id, fact))?;
+        fact.aggregate().map_or(Ok(()), |id| self.by_aggregate.add(id, fact))
+    }
+}
+
 /// Shows a progress bar if standard error is a terminal.
 pub async fn audit(servers: &Servers) -> Result<(Totals, Vec<Finding>)> {
     let sources = Sources::open(servers).await?;
     let expected = sources.estimate().await?;
-    let (sender, mut facts) = mpsc::channel(QUEUED_FACTS);
-    let spooling = spawn_blocking(move || {
-        let (mut spool, bar, mut batch) = (Spool::new(expected)?, progress("reading", expected), Vec::new());
-        while facts.blocking_recv_many(&mut batch, QUEUED_FACTS) > 0 {
-            bar.inc(batch.len() as u64);
-            batch.drain(..).try_for_each(|fact| spool.add(&fact))?;
-        }
-        Result::<_>::Ok((spool, bar.position()))
-    });
-    let read = sources.read(sender).await;
-    // A failed spool also makes the reading fail, so its error comes first.
-    let (spool, facts) = spooling.await??;
-    read?;
+    let spools = Spools { by_event: Spool::new(expected)?, by_aggregate: Spool::new(expected)?, facts: 0 };
+    let (spools, ()) = spool::fill(spools, Spools::add, expected, |facts| sources.read(facts)).await?;
 
     spawn_blocking(move || {
-        let (mut totals, mut findings) = (Totals { facts, ..Totals::default() }, invariants::unchecked());
-        let bar = progress("checking", spool.bucket_count());
-        spool.for_each_bucket(|grouping, bucket| {
-            invariants::check_bucket(&mut findings, grouping, bucket);
-            if grouping == Grouping::ByAggregate {
-                totals.add(bucket);
-            }
-            bar.inc(1);
-        })?;
+        let mut totals = Totals { facts: spools.facts, ..Totals::default() };
+        let mut findings = invariants::unchecked();
+        for (grouping, spool) in
+            [(Grouping::ByEvent, spools.by_event), (Grouping::ByAggregate, spools.by_aggregate)]
+        {
+            spool.for_each_bucket(|bucket: Evidence| {
+                invariants::check_bucket(&mut findings, grouping, &bucket);
+                if grouping == Grouping::ByAggregate {
+                    totals.add(&bucket);
+                }
+                Ok(())
+            })?;
+        }
         Ok((totals, findings))
     })
     .await?
-}
-
-fn progress(step: &'static str, length: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{msg:9}{bar:40} {percent}%, {eta} left")
-        .unwrap_or_else(|_| ProgressStyle::default_bar());
-    ProgressBar::new(length).with_style(style).with_message(step).with_finish(ProgressFinish::AndClear)
 }

@@ -154,6 +154,12 @@ pub(super) enum Grouping {
     ByAggregate,
 }
 
+impl Extend<Fact> for Evidence {
+    fn extend<I: IntoIterator<Item = Fact>>(&mut self, facts: I) {
+        facts.into_iter().for_each(|fact| self.add(fact));
+    }
+}
+
 impl Evidence {
     pub(super) fn add(&mut self, fact: Fact) {
         match fact {

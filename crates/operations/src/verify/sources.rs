@@ -10,10 +10,10 @@ use tokio_postgres::Client;
 
 use super::{
     evidence::{CONSUMERS, Fact, Order, Record, Row, Stock},
-    spool::hash,
+    spool::{self, hash},
 };
 use crate::{
-    Error, Result,
+    Result,
     error::Context,
     shop::{self, Servers},
     topics,
@@ -193,10 +193,7 @@ async fn stream(
 ) -> Result<()> {
     let mut rows = pin!(client.query_raw(sql, std::iter::empty::<i32>()).await?);
     while let Some(row) = rows.try_next().await? {
-        facts
-            .send(fact(&row))
-            .await
-            .map_err(|_| Error::Unfinished("the temporary file was closed".to_owned()))?;
+        spool::send(facts, fact(&row)).await?;
     }
     Ok(())
 }

@@ -1,22 +1,26 @@
-//! Divides the facts into buckets that each fit into memory, as a hash join does.
+//! Divides facts into buckets that each fit into memory, as a hash join does.
 //!
-//! Every invariant compares only facts about one event or one aggregate, so the buckets can be checked one at a time.
-//! They share one temporary file. A small shop fits into the write buffers and needs no file.
+//! Every check compares only facts about one event or one aggregate, so the buckets can be checked one at a time.
+//! They share one temporary file. A small input fits into the write buffers and needs no file.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
     io::{Read, Seek, SeekFrom, Write},
+    marker::PhantomData,
     ops::Range,
 };
 
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde::{Serialize, de::DeserializeOwned};
 use tempfile::SpooledTempFile;
+use tokio::{sync::mpsc, task::spawn_blocking};
 
-use super::evidence::{Evidence, Fact, Grouping};
-use crate::{Result, error::Context};
+use crate::{Error, Result, error::Context};
 
 const FACTS_PER_BUCKET: u64 = 40_000;
-/// The size of all write buffers together.
-const BUFFER_BYTES: usize = 8 << 20;
+/// The size of a spool's write buffers together.
+const BUFFER_BYTES: usize = 4 << 20;
+const QUEUED_FACTS: usize = 4096;
 
 pub(super) fn hash(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
@@ -24,64 +28,92 @@ pub(super) fn hash(key: impl Hash) -> u64 {
 
 /// A bucket is a chain of chunks. Each chunk begins with the file range of the one before it, which is empty for the
 /// first. Only the newest chunk of each bucket is in memory.
-pub(super) struct Spool {
+pub(super) struct Spool<F> {
     file: SpooledTempFile,
-    by_event: Vec<Vec<u8>>,
-    by_aggregate: Vec<Vec<u8>>,
+    buckets: Vec<Vec<u8>>,
     chunk_bytes: usize,
+    facts: PhantomData<F>,
 }
 
-impl Spool {
+impl<F: Serialize + DeserializeOwned> Spool<F> {
     pub(super) fn new(expected_facts: u64) -> Result<Self> {
         let buckets = vec![
             postcard::to_stdvec(&Range::<u64>::default())?;
             (expected_facts / FACTS_PER_BUCKET + 1) as usize
         ];
-        Ok(Self {
-            file: SpooledTempFile::new(0),
-            chunk_bytes: BUFFER_BYTES / (2 * buckets.len()),
-            by_event: buckets.clone(),
-            by_aggregate: buckets,
-        })
+        let chunk_bytes = BUFFER_BYTES / buckets.len();
+        Ok(Self { file: SpooledTempFile::new(0), buckets, chunk_bytes, facts: PhantomData })
     }
 
-    pub(super) fn add(&mut self, fact: &Fact) -> Result<()> {
-        let count = self.by_event.len() as u64;
-        let by_event = fact.event_id().map(|id| &mut self.by_event[(hash(id) % count) as usize]);
-        let by_aggregate = fact.aggregate().map(|id| &mut self.by_aggregate[(hash(id) % count) as usize]);
-        for chunk in by_event.into_iter().chain(by_aggregate) {
-            postcard::to_io(fact, &mut *chunk)?;
-            if chunk.len() >= self.chunk_bytes {
-                let start = self.file.stream_position()?;
-                self.file
-                    .write_all(chunk)
-                    .context("cannot write a temporary file; set TMPDIR to a folder with room")?;
-                let written = start..start + chunk.len() as u64;
-                chunk.clear();
-                postcard::to_io(&written, chunk)?;
-            }
+    /// Facts with equal keys go to the same bucket.
+    pub(super) fn add(&mut self, key: impl Hash, fact: &F) -> Result<()> {
+        let bucket = hash(key) % self.buckets.len() as u64;
+        let chunk = &mut self.buckets[bucket as usize];
+        postcard::to_io(fact, &mut *chunk)?;
+        if chunk.len() >= self.chunk_bytes {
+            let start = self.file.stream_position()?;
+            self.file
+                .write_all(chunk)
+                .context("cannot write a temporary file; set TMPDIR to a folder with room")?;
+            let written = start..start + chunk.len() as u64;
+            chunk.clear();
+            postcard::to_io(&written, chunk)?;
         }
         Ok(())
     }
 
-    pub(super) fn bucket_count(&self) -> u64 {
-        2 * self.by_event.len() as u64
-    }
-
-    /// Loads each bucket in turn. Its facts keep the order in which they were added.
-    pub(super) fn for_each_bucket(mut self, mut visit: impl FnMut(Grouping, &Evidence)) -> Result<()> {
-        for (grouping, buckets) in
-            [(Grouping::ByEvent, self.by_event), (Grouping::ByAggregate, self.by_aggregate)]
-        {
-            for newest_chunk in buckets {
-                visit(grouping, &load(&mut self.file, newest_chunk)?);
-            }
+    /// Loads each bucket in turn, under a progress bar. Its facts keep the order in which they were added.
+    pub(super) fn for_each_bucket<B: Default + Extend<F>>(
+        mut self,
+        mut visit: impl FnMut(B) -> Result<()>,
+    ) -> Result<()> {
+        let bar = progress("checking", self.buckets.len() as u64);
+        for newest_chunk in self.buckets {
+            visit(load(&mut self.file, newest_chunk)?)?;
+            bar.inc(1);
         }
         Ok(())
     }
 }
 
-fn load(file: &mut SpooledTempFile, mut chunk: Vec<u8>) -> Result<Evidence> {
+/// Runs `read`, and passes the facts that it sends to `add`, on a thread that may block. Returns the filled `spools`,
+/// and the result of `read`.
+pub(super) async fn fill<F: Send + 'static, S: Send + 'static, T>(
+    mut spools: S,
+    add: fn(&mut S, &F) -> Result<()>,
+    expected_facts: u64,
+    read: impl AsyncFnOnce(mpsc::Sender<F>) -> Result<T>,
+) -> Result<(S, T)> {
+    let (sender, mut facts) = mpsc::channel(QUEUED_FACTS);
+    let spooling = spawn_blocking(move || {
+        let (bar, mut batch) = (progress("reading", expected_facts), Vec::new());
+        while facts.blocking_recv_many(&mut batch, QUEUED_FACTS) > 0 {
+            bar.inc(batch.len() as u64);
+            batch.drain(..).try_for_each(|fact| add(&mut spools, &fact))?;
+        }
+        Result::<_>::Ok(spools)
+    });
+    let read = read(sender).await;
+    // A failed spool also makes the reading fail, so its error comes first.
+    Ok((spooling.await??, read?))
+}
+
+/// Sends a fact to [`fill`].
+pub(super) async fn send<F>(facts: &mpsc::Sender<F>, fact: F) -> Result<()> {
+    facts.send(fact).await.map_err(|_| Error::Unfinished("the temporary file was closed".to_owned()))
+}
+
+/// The bar is shown only if standard error is a terminal.
+fn progress(step: &'static str, length: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg:9}{bar:40} {percent}%, {eta} left")
+        .unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::new(length).with_style(style).with_message(step).with_finish(ProgressFinish::AndClear)
+}
+
+fn load<F: DeserializeOwned, B: Default + Extend<F>>(
+    file: &mut SpooledTempFile,
+    mut chunk: Vec<u8>,
+) -> Result<B> {
     let mut newest_first = Vec::new();
     while !chunk.is_empty() {
         let (previous, facts) = postcard::take_from_bytes::<Range<u64>>(&chunk)?;
@@ -90,52 +122,40 @@ fn load(file: &mut SpooledTempFile, mut chunk: Vec<u8>) -> Result<Evidence> {
         file.seek(SeekFrom::Start(previous.start))?;
         file.read_exact(&mut chunk)?;
     }
-    let mut evidence = Evidence::default();
+    let mut bucket = B::default();
     while let Some(facts) = newest_first.pop() {
         let mut unread = facts.as_slice();
         while !unread.is_empty() {
             let (fact, rest) = postcard::take_from_bytes(unread)?;
-            evidence.add(fact);
+            bucket.extend([fact]);
             unread = rest;
         }
     }
-    Ok(evidence)
+    Ok(bucket)
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use uuid::Uuid;
-
-    use super::{super::evidence::Row, *};
+    use super::*;
 
     #[test]
     fn related_facts_come_back_from_the_file_together_and_in_order() {
         let mut spool = Spool { chunk_bytes: 200, ..Spool::new(6 * FACTS_PER_BUCKET).unwrap() };
         for id in 0..1000 {
-            let (aggregate, event_id) = (format!("order-{}", id % 100), Uuid::new_v4());
-            let [source, topic, event_type] = Default::default();
-            spool
-                .add(&Fact::Row(Row { source, id, aggregate, topic, event_id, event_type, published: true }))
-                .unwrap();
-            spool.add(&Fact::DeadLetter(event_id)).unwrap();
+            let aggregate = format!("order-{}", id % 100);
+            spool.add(aggregate.clone(), &(id, aggregate)).unwrap();
         }
         assert!(spool.file.is_rolled());
-        let (mut rows, mut aggregates) = (0, 0);
-        let visit = |grouping, bucket: &Evidence| {
-            assert!(bucket.rows.len() < 500 && bucket.rows.is_sorted_by_key(|row| row.id));
-            rows += bucket.rows.len();
-            match grouping {
-                Grouping::ByEvent => {
-                    assert_eq!(bucket.dead, bucket.rows.iter().map(|row| row.event_id).collect())
-                }
-                Grouping::ByAggregate => {
-                    aggregates += bucket.rows.iter().map(|row| &row.aggregate).collect::<BTreeSet<_>>().len()
-                }
-            }
+        let (mut facts, mut aggregates) = (0, 0);
+        let visit = |bucket: Vec<(i32, String)>| {
+            assert!(bucket.len() < 500 && bucket.is_sorted());
+            facts += bucket.len();
+            aggregates += bucket.iter().map(|(_, aggregate)| aggregate).collect::<BTreeSet<_>>().len();
+            Ok(())
         };
         spool.for_each_bucket(visit).unwrap();
-        assert_eq!((rows, aggregates), (2000, 100));
+        assert_eq!((facts, aggregates), (1000, 100));
     }
 }

@@ -1,0 +1,161 @@
+//! `brew outbox verify` on an outbox that is not the shop's.
+
+use std::time::Duration;
+
+use messaging::admin::{self, TopicSpec};
+use serde_json::{Value, json};
+use testkit::TestDatabase;
+use tokio_util::sync::CancellationToken;
+
+use crate::BREW;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+struct Outbox {
+    database: TestDatabase,
+    topic: String,
+}
+
+impl Outbox {
+    async fn new() -> Self {
+        let topic = testkit::topic(&testkit::kafka(), None).await;
+        Self { database: testkit::database(outbox::migrations("loans")).await, topic }
+    }
+
+    async fn append(&self, count: u32) {
+        let append = format!(
+            "select outbox_append('book-' || n % 5, '{}', jsonb_build_object('n', n))
+               from generate_series(1, {count}) n",
+            self.topic
+        );
+        self.database.execute(&append).await;
+    }
+
+    async fn drain(&self) {
+        testkit::drain(&self.database.url, &testkit::kafka()).await;
+    }
+
+    /// Appends rows that are marked and never sent.
+    async fn lose(&self, count: u32) {
+        self.append(count).await;
+        self.database.execute("update outbox set published_at = now() where published_at is null").await;
+    }
+
+    async fn brew(&self, arguments: &str) -> (Option<i32>, String) {
+        let env =
+            [("DATABASE_URL", self.database.url.as_str()), ("KAFKA_BROKERS", &testkit::kafka().brokers)];
+        let run = testkit::run_to_end(BREW, &arguments.split(' ').collect::<Vec<_>>(), &env).await;
+        (run.status.code(), String::from_utf8([run.stdout, run.stderr].concat()).unwrap())
+    }
+
+    /// The exit code, and the numbers of verified, missing, unchecked and inverted events.
+    async fn verify(&self, options: &str) -> (Option<i32>, Value) {
+        let (code, output) = self.brew(&format!("outbox verify --json{options}")).await;
+        let report: Value = serde_json::from_str(&output).expect(&output);
+        (code, json!([report["verified"], report["missing"], report["not_checked"], report["inversions"]]))
+    }
+}
+
+#[tokio::test]
+async fn lost_and_altered_events_are_listed_and_the_printed_command_sends_only_them() {
+    let outbox = Outbox::new().await;
+    let binary = format!(
+        "update outbox_control set binary_payloads = true;
+         select outbox_append_bytes('a', '{0}', bytes) from (values ('\\x00ff'::bytea), (''), (null)) v (bytes);
+         select outbox_append('a', '{0}', '\"not base64\"', null, '{{\"outbox-binary-content-type\": \"x\"}}')",
+        outbox.topic
+    );
+    outbox.database.execute(&binary).await;
+    outbox.append(96).await;
+    outbox.drain().await;
+    assert_eq!(outbox.verify("").await, (Some(0), json!([100, 0, 0, 0])));
+
+    outbox.lose(3).await;
+    outbox.append(10).await;
+    outbox.drain().await;
+    outbox.database.execute("update outbox set payload = '0' where id = 100").await;
+    assert_eq!(outbox.verify("").await, (Some(1), json!([109, 4, 0, 0])));
+    assert_eq!(outbox.verify(" --until 1h").await, (Some(0), json!([0, 0, 0, 0])));
+    assert_eq!(outbox.verify(" --topic other").await, (Some(0), json!([0, 0, 0, 0])));
+
+    let (_, report) = outbox.brew("outbox verify --since 1h").await;
+    let command = report.lines().find_map(|line| line.trim().strip_prefix("brewctl ")).expect(&report);
+    assert_eq!(outbox.brew(command).await, (Some(0), "republishing 4 row(s)\n".to_owned()));
+    outbox.drain().await;
+    assert_eq!(outbox.verify("").await, (Some(0), json!([113, 0, 0, 3])), "the lost events arrive late");
+}
+
+#[tokio::test]
+async fn a_healthy_outbox_passes_under_load() {
+    let (outbox, stop) = (Outbox::new().await, CancellationToken::new());
+    let (options, mode) = (testkit::relay_options(), relay::Mode::Forever);
+    let relay = testkit::start_relay(&outbox.database.url, &testkit::kafka(), options, mode, &stop);
+    let load = async {
+        loop {
+            outbox.append(50).await;
+        }
+    };
+    let checks = testkit::until("a thousand verified events", async || {
+        let (code, counts) = outbox.verify(" --since 1h").await;
+        assert_eq!((code, &counts), (Some(0), &json!([counts[0], 0, 0, 0])));
+        (counts[0].as_u64() > Some(1000)).then_some(())
+    });
+    tokio::select! {
+        () = checks => stop.cancel(),
+        () = load => {}
+    }
+    relay.await.unwrap();
+}
+
+#[tokio::test]
+async fn rows_marked_before_adoption_are_not_checked() {
+    let topic = testkit::topic(&testkit::kafka(), None).await;
+    let outbox = Outbox { database: testkit::database(Vec::new()).await, topic };
+    let old = format!(
+        "create table outbox (id bigserial primary key, aggregate_id text, topic text, payload jsonb,
+                              created_at timestamptz default now(), published_at timestamptz);
+         insert into outbox values (default, 'a', '{0}', '1', now(), now()), (default, 'a', '{0}', '2', now(), null)",
+        outbox.topic
+    );
+    outbox.database.execute(&old).await;
+    outbox::adopt::adopt(&outbox.database.client().await, "loans").await.unwrap();
+    assert_eq!(outbox.verify("").await, (Some(2), json!([0, 0, 1, 0])));
+    outbox.drain().await;
+    outbox.lose(1).await;
+    assert_eq!(outbox.verify("").await, (Some(1), json!([1, 1, 1, 0])));
+}
+
+#[tokio::test]
+async fn the_rows_of_a_deleted_topic_are_missing() {
+    let outbox = Outbox::new().await;
+    outbox.append(10).await;
+    outbox.drain().await;
+    admin::delete(&testkit::kafka(), &[&outbox.topic], TIMEOUT).await.unwrap();
+    let exists =
+        async || admin::topics(&testkit::kafka(), TIMEOUT).await.unwrap().contains_key(&outbox.topic);
+    testkit::until("the deletion", async || (!exists().await).then_some(())).await;
+    assert_eq!(outbox.verify("").await, (Some(1), json!([0, 10, 0, 0])));
+}
+
+#[tokio::test]
+async fn expired_records_are_not_checked_and_hide_no_later_loss() {
+    let mut outbox = Outbox::new().await;
+    outbox.topic += ".short";
+    let spec = TopicSpec {
+        name: outbox.topic.clone(),
+        partitions: 1,
+        replication: 1,
+        min_in_sync: 1,
+        retention_ms: 3_600_000,
+        extra_bytes: 0,
+        compacted: false,
+    };
+    admin::create(&testkit::kafka(), &[spec], TIMEOUT).await.unwrap();
+    outbox.append(10).await;
+    outbox.drain().await;
+    admin::delete_records(&testkit::kafka(), &outbox.topic, 0, 4).await.unwrap();
+    assert_eq!(outbox.verify("").await, (Some(0), json!([6, 0, 4, 0])));
+
+    outbox.lose(1).await;
+    assert_eq!(outbox.verify("").await, (Some(1), json!([6, 1, 4, 0])));
+}

@@ -1,0 +1,148 @@
+//! Matches the rows with their records.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::SystemTime,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    InvertedRow, MissingRow, Report,
+    retention::Partition,
+    sources::{Event, Fact, Record, Row},
+};
+use crate::{
+    Result,
+    verify::{
+        invariants::MAX_EXAMPLES,
+        spool::{Spool, hash},
+    },
+};
+
+/// The rows and records of some events.
+#[derive(Default)]
+struct Bucket {
+    rows: Vec<Row>,
+    /// The copies of each event, in offset order within a partition.
+    records: HashMap<Event, Vec<Record>>,
+}
+
+impl Extend<Fact> for Bucket {
+    fn extend<I: IntoIterator<Item = Fact>>(&mut self, facts: I) {
+        for fact in facts {
+            match fact {
+                Fact::Row(row) => self.rows.push(row),
+                Fact::Record(record) => self.records.entry(record.event).or_default().push(record),
+            }
+        }
+    }
+}
+
+/// The first copy of an event that Kafka still has. The fields are in sort order.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct FirstCopy {
+    /// The topic's position among all topics.
+    topic: usize,
+    partition: i32,
+    aggregate_hash: u64,
+    offset: i64,
+    id: i64,
+    created_at: SystemTime,
+}
+
+pub(super) fn compare(
+    facts: Spool<Fact>,
+    topics: BTreeMap<String, Vec<Partition>>,
+    rows: u64,
+) -> Result<Report> {
+    let (names, mut topics): (Vec<String>, Vec<Vec<Partition>>) = topics.into_iter().unzip();
+    let position = |row: &Row| names.partition_point(|name| *name < row.topic);
+    let (mut absent, mut first_copies) = (Spool::new(rows)?, Spool::new(rows)?);
+    let mut report = Report::default();
+
+    // 1. Find each row's records.
+    facts.for_each_bucket(|bucket: Bucket| {
+        for row in bucket.rows {
+            let Some(copies @ [first, ..]) = bucket.records.get(&row.event).map(Vec::as_slice) else {
+                absent.add(row.event, &row)?;
+                continue;
+            };
+            let (topic, aggregate_hash) = (position(&row), hash(&row.aggregate_id));
+            let (partition, offset, id, created_at) =
+                (first.partition, first.offset, row.event.1, row.created_at);
+            first_copies.add(
+                aggregate_hash,
+                &FirstCopy { topic, partition, aggregate_hash, offset, id, created_at },
+            )?;
+            let Some(same) = copies.iter().find(|copy| copy.content == row.content) else {
+                report.add_missing(row, true);
+                continue;
+            };
+            report.verified += 1;
+            if let Some(partition) = topics[topic].get_mut(same.partition as usize) {
+                partition.retains(row.published_at);
+            }
+        }
+        Ok(())
+    })?;
+
+    // 2. Judge the rows without a record, now that each partition's oldest record is known.
+    absent.for_each_bucket(|rows: Vec<Row>| {
+        for row in rows {
+            let partitions = &topics[position(&row)];
+            let own = || &partitions[messaging::partition_of(row.aggregate_id.as_bytes(), partitions.len())];
+            if row.before_adoption {
+                report.marked_before_adoption += 1;
+            } else if !partitions.is_empty() && own().may_have_removed(row.created_at) {
+                report.removed_by_kafka += 1;
+            } else {
+                report.add_missing(row, false);
+            }
+        }
+        Ok(())
+    })?;
+
+    // 3. Check the order. If Kafka may have removed a copy, the first one that remains proves nothing.
+    first_copies.for_each_bucket(|mut copies: Vec<FirstCopy>| {
+        copies.retain(|copy| {
+            let partition = topics[copy.topic].get(copy.partition as usize);
+            partition.is_some_and(|partition| !partition.may_have_removed(copy.created_at))
+        });
+        copies.sort_unstable();
+        let aggregate = |copy: &FirstCopy| (copy.topic, copy.partition, copy.aggregate_hash);
+        copies.chunk_by(|a, b| aggregate(a) == aggregate(b)).for_each(|events| report.add_inversions(events));
+        Ok(())
+    })?;
+
+    report.not_checked = report.removed_by_kafka + report.marked_before_adoption;
+    report.missing_rows.sort_by_key(|row| row.outbox_id);
+    report.inverted_rows.sort_by_key(|row| row.outbox_id);
+    Ok(report)
+}
+
+impl Report {
+    fn add_missing(&mut self, row: Row, differs: bool) {
+        let Row { event: (event_id, outbox_id), topic, aggregate_id, published_at: at, .. } = row;
+        self.missing += 1;
+        let (first, last) = self.missing_between.unwrap_or((at, at));
+        self.missing_between = Some((first.min(at), last.max(at)));
+        if self.missing_rows.len() < MAX_EXAMPLES {
+            self.missing_rows.push(MissingRow { outbox_id, event_id, topic, aggregate_id, differs });
+        }
+    }
+
+    /// `events` belong to one aggregate, and are in offset order.
+    fn add_inversions(&mut self, events: &[FirstCopy]) {
+        let mut highest = i64::MIN;
+        for event in events {
+            if event.id < highest {
+                self.inversions += 1;
+                if self.inverted_rows.len() < MAX_EXAMPLES {
+                    self.inverted_rows.push(InvertedRow { outbox_id: event.id, after: highest });
+                }
+            }
+            highest = highest.max(event.id);
+        }
+    }
+}

@@ -1,0 +1,20 @@
+-- The marked rows of topic $1, or of all topics, that were published from $2 until $3.
+-- `digest` is the SHA-256 of the value that the row's record must have.
+with adoption as (
+    select to_jsonb(control) ->> 'keep_through_id' as kept,
+           exists (select from outbox_decisions where action = 'prune-adopted') as released
+      from outbox_control control)
+select id, event_id, topic, aggregate_id, least(created_at, published_at) as created_at, published_at,
+       sha256(case
+           when headers ->> 'outbox-binary-content-type' is null then convert_to(payload::text, 'UTF8')
+           when payload = 'null' then ''
+           when payload::text ~ '^"[A-Za-z0-9+/]*={0,2}"$' and length(payload::text) % 4 = 2
+               then decode(payload #>> '{}', 'base64')
+           else convert_to(payload::text, 'UTF8')
+       end) as digest,
+       -- $4 is when the outbox was installed. The adopted table's old relay had stopped by then.
+       (published_at < $4 and (id <= (select kept::bigint from adoption) or (select released from adoption))) is true
+           as before_adoption
+  from outbox
+ where published_at >= coalesce($2::timestamptz, '-infinity') and published_at < coalesce($3::timestamptz, 'infinity')
+   and ($1::text is null or topic = $1)
