@@ -75,6 +75,7 @@ pub async fn recall_late(client: &mut Client, every: Duration) -> Result<u64, Er
         return Ok(0);
     }
     free(client).await?;
+    restore_blocks(client).await?;
     let (mut recalled, mut told) = (0, Instant::now());
     for row in client.query(PARTITIONS, &[]).await? {
         let (table, pages, sealed): (String, i64, bool) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
@@ -123,6 +124,29 @@ async fn free(client: &mut Client) -> Result<(), Error> {
     tx.batch_execute("lock table only outbox_default in access share mode").await?;
     let due = format!("update outbox_blocked b set retry_at = clock_timestamp() where {HEAD_IS_GONE}");
     tx.execute(&due, &[]).await?;
+    Ok(tx.commit().await?)
+}
+
+/// Gives held rows a block that is due, if theirs was deleted by hand. No claim would ever fetch them otherwise.
+async fn restore_blocks(client: &mut Client) -> Result<(), Error> {
+    const UNBLOCKED: &str = "
+        from outbox o where held and not exists (select from outbox_blocked b where b.aggregate_id = o.aggregate_id)";
+    let tx = database::session::begin(client).await?;
+    tx.batch_execute("set local lock_timeout = '10s'; set local enable_seqscan = off").await?;
+    let lock = format!(
+        "select shard from outbox_shard where shard in (select shard {UNBLOCKED}) order by shard for update"
+    );
+    let shards: Vec<i16> =
+        tx.query(&lock, &[]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
+    if !shards.is_empty() {
+        let block = format!(
+            "insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason, retry_at)
+             select distinct on (aggregate_id) aggregate_id, id, created_at, topic, 'its block was deleted', now()
+             {UNBLOCKED} and shard = any ($1) order by aggregate_id, id"
+        );
+        let aggregates = tx.execute(&block, &[&shards]).await?;
+        tracing::warn!(aggregates, "released held rows whose entries in outbox_blocked were deleted");
+    }
     Ok(tx.commit().await?)
 }
 

@@ -247,6 +247,18 @@ async fn an_aggregate_does_not_wait_for_a_parked_row_that_is_gone() {
 }
 
 #[tokio::test]
+async fn held_rows_are_sent_in_order_after_their_block_was_deleted_by_hand() {
+    let (database, mut session) = stopped(None).await;
+    database.execute("delete from outbox_blocked").await;
+    recall_late(&mut database.client().await, Duration::ZERO).await.unwrap();
+    let mut sent = Vec::new();
+    for _ in 0..4 {
+        sent.extend(turn(&mut session, None).await);
+    }
+    assert_eq!(sent, [2, 3]);
+}
+
+#[tokio::test]
 async fn a_paused_outbox_has_nothing_to_send() {
     let database = testkit::database(migrations("shop")).await;
     insert(&database, "a", "good", 2).await;
