@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 .PHONY: help build up down reset status db-init topic-create run-service db-count outbox-count outbox-pending \
         chaos-kill-publisher run-publisher run-consumer dup-count end-offsets shop storm load bench dual-write verify demo trace-demo stack-up stack-demo stack-down stack-test k8s-up k8s-demo k8s-scale k8s-netpol k8s-down alerts manifests test test-cli test-faults test-install dist package compat links lint-scripts writers pooler debezium failover fmt fmt-check lint tidy deny \
-        push k8s-roll fuzz test-console soak test-privileges
+        push k8s-roll fuzz test-console soak test-privileges test-postgres
 MAKEFLAGS += --no-print-directory
 
 CARGO ?= cargo
@@ -69,6 +69,10 @@ test-faults: ## Run the slow tests that kill, freeze and disconnect publishers a
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2
 
+test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 14 and 18 (needs micromamba)
+	@$(CARGO) build $(TESTED) --bins
+	@CARGO=$(CARGO) compat/postgres.sh $(TESTED)
+
 # Brew has no unsafe code, so these run without a sanitizer, on stable Rust.
 FUZZ_SECONDS ?= 600
 fuzz: fuzz-connection_string fuzz-envelope fuzz-pgoutput ## Fuzz each parser for FUZZ_SECONDS (needs cargo-fuzz)
@@ -78,7 +82,7 @@ fuzz-%: fuzz/Cargo.lock
 	@mkdir -p fuzz/corpus/$*
 	@$(CARGO) fuzz run --dev --sanitizer none $* fuzz/corpus/$* fuzz/seeds/$* -- -max_total_time=$(FUZZ_SECONDS)
 
-compat: build ## Check the library APIs, a rolling upgrade and a rollback against the first release
+compat: build ## Check the library APIs, a rolling upgrade and a rollback against version 1.0.0
 	@CARGO=$(CARGO) compat/semver.sh
 	@CARGO=$(CARGO) compat/rolling.sh
 
