@@ -71,20 +71,20 @@ test-faults: ## Run the slow tests that kill, freeze and disconnect publishers a
 
 test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 14 and 18 (needs micromamba)
 	@$(CARGO) build $(TESTED) --bins
-	@CARGO=$(CARGO) compat/postgres.sh $(TESTED)
+	@CARGO=$(CARGO) dev/compat/postgres.sh $(TESTED)
 
 # Brew has no unsafe code, so these run without a sanitizer, on stable Rust.
 FUZZ_SECONDS ?= 600
 fuzz: fuzz-connection_string fuzz-envelope fuzz-pgoutput ## Fuzz each parser for FUZZ_SECONDS (needs cargo-fuzz)
-fuzz/Cargo.lock: Cargo.lock
+dev/fuzz/Cargo.lock: Cargo.lock
 	@cp $< $@
-fuzz-%: fuzz/Cargo.lock
-	@mkdir -p fuzz/corpus/$*
-	@$(CARGO) fuzz run --dev --sanitizer none $* fuzz/corpus/$* fuzz/seeds/$* -- -max_total_time=$(FUZZ_SECONDS)
+fuzz-%: dev/fuzz/Cargo.lock
+	@mkdir -p dev/fuzz/corpus/$*
+	@$(CARGO) fuzz run --fuzz-dir dev/fuzz --dev --sanitizer none $* dev/fuzz/corpus/$* dev/fuzz/seeds/$* -- -max_total_time=$(FUZZ_SECONDS)
 
 compat: build ## Check the library APIs, a rolling upgrade and a rollback against version 1.0.0
-	@CARGO=$(CARGO) compat/semver.sh
-	@CARGO=$(CARGO) compat/rolling.sh
+	@CARGO=$(CARGO) dev/compat/semver.sh
+	@CARGO=$(CARGO) dev/compat/rolling.sh
 
 dist: ## Build a release archive with the programs and shell completions, in target/archives
 	@OPENSSL_NO_VENDOR=0 $(RELEASE) --locked && install/dist.sh $(TARGET)/release $(TARGET)/archives
@@ -134,23 +134,23 @@ failover: $(POSTGRES)/$(POSTGRES_VERSION)/ready ## Test a Postgres failover in C
 	@BREW_POSTGRES=system BREW_POSTGRES_BIN=$(abspath $(<D))/bin $(BREW) local run --profile failover --fast -- \
 	    $(CARGO) test $(TESTED) --test failover
 
-# Options of soak/run.py: SOAK="--duration 60m --min-faults 3"
+# Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
 SOAK ?=
 SOAK_BIN := $(TARGET)/soak/venv/bin
 KAFKA_JARS := $(or $(BREW_STATE),.brew)/kafka-4.1.0
-$(SOAK_BIN)/ready: soak/requirements.txt
+$(SOAK_BIN)/ready: dev/soak/requirements.txt
 	@python3 -m venv $(TARGET)/soak/venv && $(SOAK_BIN)/pip install --quiet -r $< && touch $@
 $(KAFKA_JARS)/complete:
 	@$(CARGO) build $(TESTED) --bins && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
 soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(SOAK_BIN)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (docs/soak.md)
 	@$(CARGO) build $(TESTED) --bins
-	@$(SOAK_BIN)/python -B soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
+	@$(SOAK_BIN)/python -B dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
 
 test-privileges: $(SOAK_BIN)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
 	@$(CARGO) build $(TESTED) --bins
-	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- python3 -B soak/test_roles.py
-	@KAFKA_JARS=$(KAFKA_JARS) $(SOAK_BIN)/python -B soak/test_acls.py
+	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- python3 -B dev/soak/test_roles.py
+	@KAFKA_JARS=$(KAFKA_JARS) $(SOAK_BIN)/python -B dev/soak/test_acls.py
 
 up: build ## Start Postgres and Kafka
 	@$(BREW) local up
@@ -256,7 +256,7 @@ fmt: ## Format the code
 	@$(CARGO) fmt --all
 
 fmt-check: ## Check the formatting
-	@$(CARGO) fmt --all --check && rustfmt --check --edition 2024 fuzz/*.rs
+	@$(CARGO) fmt --all --check && rustfmt --check --edition 2024 dev/fuzz/*.rs
 
 lint: ## Run Clippy with warnings as errors
 	@$(CARGO) clippy --workspace --all-targets -- -D warnings
@@ -267,16 +267,16 @@ $(LINTERS)/ready: .ci/requirements.txt
 	@python3 -m venv $(TARGET)/linters && $(LINTERS)/pip install --quiet -r $< && touch $@
 
 links: $(LINTERS)/ready ## Check the links and anchors in the Markdown files
-	@$(LINTERS)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs compat
+	@$(LINTERS)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev
 
 DEPLOY_CHECKS := deploy/check_compose.py k8s/check.py k8s/manifests.py k8s/production_rules.py
 lint-scripts: $(LINTERS)/ready $(SOAK_BIN)/ready ## Run the linters and type checkers on the scripts
-	@$(LINTERS)/shellcheck --external-sources .ci/run compat/*.sh install/*.sh deploy/*.sh k8s/*.sh
-	@$(LINTERS)/ruff check --no-cache soak $(DEPLOY_CHECKS) crates/brew-console
+	@$(LINTERS)/shellcheck --external-sources .ci/run dev/compat/*.sh install/*.sh deploy/*.sh k8s/*.sh
+	@$(LINTERS)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
-	@$(LINTERS)/mypy --strict --python-executable $(SOAK_BIN)/python --cache-dir $(TARGET)/mypy soak
+	@$(LINTERS)/mypy --strict --python-executable $(SOAK_BIN)/python --cache-dir $(TARGET)/mypy dev/soak
 	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
-	@$(LINTERS)/ruff check --no-cache compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy compat
+	@$(LINTERS)/ruff check --no-cache dev/compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat
 	@$(LINTERS)/ruff check --no-cache docs/writers/protobuf.py
 	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/writers/protobuf.py
 

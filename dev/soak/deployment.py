@@ -12,7 +12,7 @@ from network import HOST, free_port
 from postgres_cluster import SUPERUSER, PostgresCluster
 from processes import Command, Process, SoakError, Supervisor
 
-ROLES_FILE = Path(__file__).resolve().parents[1] / "deploy/postgres/production/roles.sql"
+ROLES_FILE = Path(__file__).resolve().parents[2] / "deploy/postgres/production/roles.sql"
 # A service's role has the same name as its database.
 DATABASES = {
     "order-service": "order_service",

@@ -17,7 +17,7 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package
     UserScramCredentialUpsertion,
 )
 
-USERS_FILE = Path(__file__).resolve().parents[1] / "k8s/components/strimzi/users.yaml"
+USERS_FILE = Path(__file__).resolve().parents[2] / "k8s/components/strimzi/users.yaml"
 PATTERN_TYPES = {"literal": ResourcePatternType.LITERAL, "prefix": ResourcePatternType.PREFIXED}
 
 

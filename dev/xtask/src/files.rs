@@ -18,7 +18,7 @@ const FORBIDDEN: [Forbidden; 13] = [
     Forbidden {
         text: "client.transaction()",
         inside: &["/src/"],
-        except: &["database/src/session.rs", "crates/lab/", "crash_lab.rs", "xtask/"],
+        except: &["database/src/session.rs", "dev/lab/", "crash_lab.rs", "xtask/"],
         why: "use `database::session::begin`, which does not inherit the database's defaults",
     },
     Forbidden {
@@ -29,20 +29,20 @@ const FORBIDDEN: [Forbidden; 13] = [
     },
     Forbidden {
         text: "sleep(",
-        inside: &["/tests/"],
+        inside: &["tests/"],
         except: &[],
         why: "poll for the condition with testkit::until instead of waiting for a time",
     },
     Forbidden {
         text: "#[ignore",
-        inside: &["/tests/", "/src/"],
+        inside: &["tests/", "/src/"],
         except: &["xtask/"],
         why: "a test that is not run is no test",
     },
     Forbidden {
         text: "anyhow",
-        inside: &["crates/", "services/"],
-        except: &["main.rs", "crates/cli/", "crates/lab/", "Cargo.toml"],
+        inside: &["crates/", "services/", "dev/testkit/"],
+        except: &["main.rs", "crates/cli/", "dev/lab/", "Cargo.toml"],
         why: "one typed error per crate; anyhow in binaries only",
     },
     Forbidden { text: "async fn", inside: &["/src/domain/"], except: &[], why: "domain is pure: no async" },
@@ -77,7 +77,7 @@ const FORBIDDEN: [Forbidden; 13] = [
 
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut files = Vec::new();
-    for folder in ["crates", "services", "xtask", "proto"] {
+    for folder in ["crates", "services", "dev/lab", "dev/system-tests", "dev/testkit", "dev/xtask", "proto"] {
         collect(&root.join(folder), &mut files)?;
     }
     let mut complaints = Vec::new();

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Fails if a library crate of the baseline has a breaking API change or no longer exists.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=compat/baseline.sh
-source compat/baseline.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=dev/compat/baseline.sh
+source dev/compat/baseline.sh
 
 if ! "$CARGO" semver-checks --version; then
     echo "Install cargo-semver-checks first: cargo install --locked cargo-semver-checks" >&2
@@ -15,7 +15,7 @@ fi
 document() {
     local items="--document-private-items --document-hidden-items"
     rm -rf "$2/doc"
-    RUSTDOC=$PWD/compat/rustdoc.sh RUSTDOCFLAGS="-Z unstable-options --output-format=json --cap-lints=allow $items" \
+    RUSTDOC=$PWD/dev/compat/rustdoc.sh RUSTDOCFLAGS="-Z unstable-options --output-format=json --cap-lints=allow $items" \
         cargo_in "$1" "$2" doc --locked --workspace --lib --no-deps
 }
 

@@ -1,4 +1,4 @@
-//! Checks the current binaries against fixtures that each release wrote. See `compat/README.md`.
+//! Checks the current binaries against fixtures that each release wrote. See `dev/compat/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod commands;
@@ -31,7 +31,7 @@ fn binary(name: &str) -> String {
 }
 
 fn fixture_path(release: &str, name: &str) -> String {
-    format!("{}/../../compat/fixtures/{release}/{name}", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../../dev/compat/fixtures/{release}/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn fixture(release: &str, name: &str) -> String {

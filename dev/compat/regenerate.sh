@@ -1,23 +1,23 @@
 #!/usr/bin/env bash
 # Rewrites the baseline's fixtures with its binaries. Needs the server and client programs of Postgres 15.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=compat/baseline.sh
-source compat/baseline.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=dev/compat/baseline.sh
+source dev/compat/baseline.sh
 
 export_baseline
 build_baseline
 python3 -m venv "$WORK/venv"
 "$WORK/venv/bin/pip" install --quiet 'confluent-kafka==2.*'
 
-fixtures=compat/fixtures/$BASELINE
+fixtures=dev/compat/fixtures/$BASELINE
 mkdir -p "$fixtures"/{databases,outboxes,settings}
 cp "$BASELINE_SOURCE/crates/brew-outbox/examples/library.rs" "$fixtures/"
 for service in "$BASELINE_SOURCE"/services/*; do
     cp "$service/config/default.toml" "$fixtures/settings/$(basename "$service").toml"
 done
-python3 compat/record_commands.py "$BASELINE_BIN" >"$fixtures/commands.txt"
+python3 dev/compat/record_commands.py "$BASELINE_BIN" >"$fixtures/commands.txt"
 for script in record_shop record_outboxes; do
     BREW_POSTGRES=system "$BASELINE_BIN/brew" local run --profile compat-fixtures --fast -- \
-        "$WORK/venv/bin/python" "compat/$script.py" "$BASELINE_BIN" "$WORK/logs/fixtures" "$fixtures"
+        "$WORK/venv/bin/python" "dev/compat/$script.py" "$BASELINE_BIN" "$WORK/logs/fixtures" "$fixtures"
 done

@@ -167,9 +167,9 @@ async fn a_backup_with_the_first_releases_schema_is_restored_under_a_running_ser
     shop.customers.load(5, SECOND).await;
     let backup = back_up(&shop, ORDERS).await;
     let downgrade = concat!(
-        include_str!("../../../../services/order-service/migrations/0005_create_pipeline_probe.down.sql"),
-        include_str!("../../../../services/order-service/migrations/0004_never_reuse_numbers.down.sql"),
-        include_str!("../../../recovery/migrations/0001_create_restore_check.down.sql"),
+        include_str!("../../../services/order-service/migrations/0005_create_pipeline_probe.down.sql"),
+        include_str!("../../../services/order-service/migrations/0004_never_reuse_numbers.down.sql"),
+        include_str!("../../../crates/recovery/migrations/0001_create_restore_check.down.sql"),
         "delete from seaql_migrations where version ~ '^(recovery|order_service_000[45])';
          update orders set created_at = now() - interval '1 day', answer_due_at = now() - interval '1 day'"
     );

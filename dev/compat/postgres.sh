@@ -2,7 +2,7 @@
 # Runs the outbox, relay, inbox and publisher suites on the oldest and the newest supported Postgres, and checks that
 # Postgres 13 is refused. micromamba installs the servers from conda-forge. The arguments go to `cargo test`.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 TARGET=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 
 # Usage: on_postgres VERSION COMMAND...
@@ -35,7 +35,7 @@ if [[ ${1:-} == is-refused ]]; then
     is_refused
     exit
 fi
-on_postgres 13 compat/postgres.sh is-refused
+on_postgres 13 dev/compat/postgres.sh is-refused
 
 # Selecting packages with -p would build the dependencies again, with other features. This runner skips the others.
 # shellcheck disable=SC2016

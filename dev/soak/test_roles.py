@@ -1,6 +1,6 @@
 """Checks the database roles of docs/security.md on a real Postgres server.
 
-    BREW_BIN=target/debug brew local run --profile roles --fast -- python3 soak/test_roles.py
+    BREW_BIN=target/debug brew local run --profile roles --fast -- python3 dev/soak/test_roles.py
 
 BREW_TEST_POSTGRES is a superuser's URL, and BREW_TEST_KAFKA lists the brokers. The tests create and drop the shop's
 roles and databases, so they refuse a server that already has any of them.
@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Event
 from urllib.parse import urlsplit
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 SCRIPTS = ROOT / "deploy/postgres"
 PASSWORD = secrets.token_hex(16)
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs rolling.py on a temporary Postgres and Kafka. Build the current binaries first.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-# shellcheck source=compat/baseline.sh
-source compat/baseline.sh
+cd "$(dirname "$0")/../.."
+# shellcheck source=dev/compat/baseline.sh
+source dev/compat/baseline.sh
 
 current=${BREW_CURRENT_BIN:-$TARGET/debug}
 build_baseline
 "$current/brew" local run --profile compat --fast -- \
-    python3 compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"
+    python3 dev/compat/rolling.py "$BASELINE_BIN" "$current" "$WORK/logs/rolling"

@@ -69,7 +69,7 @@ fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTree
 #[tokio::test]
 async fn standalone_commands_keep_their_json_fields() {
     let database = testkit::database(outbox::migrations("compat")).await;
-    let jaeger = serve_http(include_str!("../../../../compat/jaeger_response.json")).await;
+    let jaeger = serve_http(include_str!("../../compat/jaeger_response.json")).await;
     let mut brew = Brew::new();
     brew.env.insert("BREW_OUTBOX_URL", database.url);
     brew.env.insert("JAEGER_URL", format!("http://{jaeger}"));
