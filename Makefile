@@ -102,10 +102,10 @@ pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
 
 # A Python with psycopg; the wheel brings libpq along.
 WRITERS := $(TARGET)/writers
-writers: ## Test the psql, Python and Go writers from docs/writers.md
+writers: ## Test the psql, Python and Go writers from docs/outbox/writers.md
 	@test -x $(WRITERS)/bin/python || python3 -m venv $(WRITERS)
 	@$(WRITERS)/bin/pip install --quiet 'psycopg[binary]==3.2.*' 'confluent-kafka==2.*' 'protobuf==6.*'
-	@go build -C docs/writers/go -o $(abspath $(WRITERS))/append .
+	@go build -C docs/outbox/writers/go -o $(abspath $(WRITERS))/append .
 	@$(CARGO) build $(TESTED) --bins
 	@PYTHON=$(abspath $(WRITERS))/bin/python GO_WRITER=$(abspath $(WRITERS))/append \
 	    $(BREW) local run --profile writers --fast -- $(CARGO) test $(TESTED) --test writers
@@ -115,7 +115,7 @@ DEBEZIUM := $(TARGET)/debezium
 $(DEBEZIUM)/ready: deploy/debezium/pom.xml
 	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(DEBEZIUM)) && touch $@
-debezium: $(DEBEZIUM)/ready ## Test Debezium on a Brew outbox (docs/debezium.md)
+debezium: $(DEBEZIUM)/ready ## Test Debezium on a Brew outbox (docs/outbox/debezium.md)
 	@$(CARGO) build $(TESTED) --bins
 	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) $(BREW) local run --profile debezium --fast -- \
 	    $(CARGO) test $(TESTED) --test debezium
@@ -142,7 +142,7 @@ $(SOAK_BIN)/ready: dev/soak/requirements.txt
 	@python3 -m venv $(TARGET)/soak/venv && $(SOAK_BIN)/pip install --quiet -r $< && touch $@
 $(KAFKA_JARS)/complete:
 	@$(CARGO) build $(TESTED) --bins && BREW_KAFKA=jars $(BREW) local run --profile jars --fast -- true
-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(SOAK_BIN)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (docs/soak.md)
+soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(SOAK_BIN)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (dev/soak/README.md)
 	@$(CARGO) build $(TESTED) --bins
 	@$(SOAK_BIN)/python -B dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
@@ -226,7 +226,7 @@ k8s-scale: ## Scale publishers to REPLICAS and back under load, restart and kill
 k8s-roll: ## Restart every service under load, and fail if a client call fails
 	@bash k8s/k8s.sh roll
 
-k8s-netpol: $(MANIFESTS)/ready ## Test the network policies in the cluster (docs/kubernetes.md)
+k8s-netpol: $(MANIFESTS)/ready ## Test the network policies in the cluster (docs/operations/kubernetes.md)
 	@$(MANIFESTS)/python k8s/netpol_test.py
 
 k8s-down: ## Delete the namespace and everything in it
@@ -243,7 +243,7 @@ load: ## Place RATE orders per second for DURATION, then verify (release build; 
 
 # Options of `brew bench`: BENCH="--repeats 5 --backlog 10000000 --held-snapshot"
 BENCH ?=
-bench: ## Measure throughput, latency and resource use (release build; docs/performance.md)
+bench: ## Measure throughput, latency and resource use (release build; docs/outbox/performance.md)
 	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)
 
 dual-write: build ## Show how a crash breaks dual writes, and how the outbox survives it
@@ -277,8 +277,8 @@ lint-scripts: $(LINTERS)/ready $(SOAK_BIN)/ready ## Run the linters and type che
 	@$(LINTERS)/mypy --strict --python-executable $(SOAK_BIN)/python --cache-dir $(TARGET)/mypy dev/soak
 	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(LINTERS)/ruff check --no-cache dev/compat && $(LINTERS)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat
-	@$(LINTERS)/ruff check --no-cache docs/writers/protobuf.py
-	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/writers/protobuf.py
+	@$(LINTERS)/ruff check --no-cache docs/outbox/writers/protobuf.py
+	@$(LINTERS)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/outbox/writers/protobuf.py
 
 tidy: ## Check the dependencies between crates and the source file rules
 	@$(CARGO) run --quiet --package xtask -- tidy

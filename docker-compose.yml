@@ -7,7 +7,7 @@
 #   --profile '*' down -v                leaves nothing
 #
 # Ports, passwords and the images' tag are in .env. postgres, kafka and jaeger are also what `make up` and
-# `make trace-demo` start, one at a time, with ports of their own. docs/compose.md has the rest.
+# `make trace-demo` start, one at a time, with ports of their own. docs/shop/compose.md has the rest.
 name: brew
 
 x-orders-db: &orders-db postgres://order_service:${BREW_ORDER_SERVICE_PASSWORD}@postgres:5432/order_service

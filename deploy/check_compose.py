@@ -89,7 +89,7 @@ def proxies(services: Yaml) -> Iterator[str]:
 
 
 def documented_ports() -> Iterator[str]:
-    for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]:
+    for path in [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]:
         if re.search(r"BREW_\w+_PORT=\d+ +(\w+=\S+ +)*(docker compose|make stack)", path.read_text()):
             yield f"{path.relative_to(ROOT)}: a port that is set for one command does not persist; set it in .env"
 

@@ -178,8 +178,8 @@ def edges(objects: list[Yaml], direction: str, peer_key: str) -> set[Edge]:
 
 
 def in_the_docs() -> set[Edge]:
-    """The rows `| a, b | c | 1, 2 |` under the heading in docs/kubernetes.md."""
-    text = (ROOT / "docs" / "kubernetes.md").read_text()
+    """The rows `| a, b | c | 1, 2 |` under the heading in docs/operations/kubernetes.md."""
+    text = (ROOT / "docs/operations/kubernetes.md").read_text()
     part = text.split("## Network policies", 1)[1].split("\n## ", 1)[0]
     rows = re.findall(r"^\| ([a-z, -]+) \| ([a-z-]+) \| ([0-9, ]+) \|$", part, re.MULTILINE)
     return {(a.strip(), to, int(port)) for froms, to, ports in rows for a in froms.split(",") for port in ports.split(",")}
@@ -192,7 +192,7 @@ def network(objects: list[Yaml]) -> Iterator[str]:
         yield f"edge {edge}: {'no policy lets it in' if edge in out else 'no policy lets it out'}"
     docs = in_the_docs()
     for edge in sorted(out ^ docs):
-        yield f"edge {edge}: {'not in docs/kubernetes.md' if edge in out else 'in docs/kubernetes.md only'}"
+        yield f"edge {edge}: {'not in docs/operations/kubernetes.md' if edge in out else 'in docs/operations/kubernetes.md only'}"
 
 
 # The rules must find each of these in the local overlay.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tries every pair of a pod and a port in the cluster, with real connections: those in the table of docs/kubernetes.md must
+"""Tries every pair of a pod and a port in the cluster, with real connections: those in the table of docs/operations/kubernetes.md must
 come about, and no other (`make k8s-netpol`, after `make k8s-up`).
 
 In the place of each workload stands a pod with its labels and a shell; one more has labels that no policy knows.

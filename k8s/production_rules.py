@@ -101,8 +101,8 @@ def kafka_cluster(objects: list[Yaml]) -> Iterator[str]:
             yield "Kafka: ACLs need `authorization` and the User Operator"
         if "rack" in kafka:
             yield "Kafka: the template must not set `rack`, which leaves brokers Pending on nodes without zone labels"
-        if f"Strimzi {STRIMZI_FOR_KAFKA.get(kafka['version'])}" not in (ROOT / "docs" / "kubernetes.md").read_text():
-            yield f"Kafka {kafka['version']}: name its Strimzi release in STRIMZI_FOR_KAFKA and docs/kubernetes.md"
+        if f"Strimzi {STRIMZI_FOR_KAFKA.get(kafka['version'])}" not in (ROOT / "docs/operations/kubernetes.md").read_text():
+            yield f"Kafka {kafka['version']}: name its Strimzi release in STRIMZI_FOR_KAFKA and docs/operations/kubernetes.md"
         defined = {user["metadata"]["name"] for user in of_kind(objects, "KafkaUser")}
         used = {KAFKA_USERS[client.workload] for client in containers(objects) if client.workload in KAFKA_USERS}
         for name in sorted(defined ^ used):

@@ -63,7 +63,7 @@ tests:
           - exp_labels: {severity: page, instance: a}
             exp_annotations:
               summary: a is not ready
-              runbook: docs/runbook.md#serviceisnotready
+              runbook: docs/operations/runbook.md#serviceisnotready
   - name: all orders are cancelled
     interval: 1m
     input_series:
@@ -78,7 +78,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: 100% of recently finished orders were cancelled
-              runbook: docs/runbook.md#ordersarecancelled
+              runbook: docs/operations/runbook.md#ordersarecancelled
   - name: the last publisher stops
     interval: 1m
     input_series:
@@ -92,7 +92,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: No publisher has reported outbox metrics for five minutes
-              runbook: docs/runbook.md#nobodypublishes
+              runbook: docs/operations/runbook.md#nobodypublishes
   - name: two replicas report the same stalled outbox
     interval: 1m
     input_series:
@@ -108,7 +108,7 @@ tests:
           - exp_labels: {severity: page, source: orders}
             exp_annotations:
               summary: The oldest event in the orders outbox has been pending for 5m 0s
-              runbook: docs/runbook.md#outboxdoesnotflow
+              runbook: docs/operations/runbook.md#outboxdoesnotflow
   - name: publishing fails
     interval: 1m
     input_series:
@@ -122,7 +122,7 @@ tests:
           - exp_labels: {severity: ticket, source: orders, reason: deadline}
             exp_annotations:
               summary: 'Publishing from the orders outbox has been failing for ten minutes: deadline'
-              runbook: docs/runbook.md#publishingfails
+              runbook: docs/operations/runbook.md#publishingfails
   - name: rows are parked
     interval: 1m
     input_series:
@@ -136,7 +136,7 @@ tests:
           - exp_labels: {severity: ticket, source: payments}
             exp_annotations:
               summary: The payments outbox has 3 parked row(s) that cannot be published
-              runbook: docs/runbook.md#rowsareparked
+              runbook: docs/operations/runbook.md#rowsareparked
   - name: a replication slot retains WAL
     interval: 1m
     input_series:
@@ -150,7 +150,7 @@ tests:
           - exp_labels: {severity: page, source: orders}
             exp_annotations:
               summary: A replication slot in the orders database retains 10GiB of WAL
-              runbook: docs/runbook.md#slotkeepslog
+              runbook: docs/operations/runbook.md#slotkeepslog
   - name: consumer lag is summed across replicas
     interval: 1m
     input_series:
@@ -166,7 +166,7 @@ tests:
           - exp_labels: {severity: ticket, group: inventory-service, topic: brew.orders.v1}
             exp_annotations:
               summary: inventory-service is 11000 records behind in brew.orders.v1
-              runbook: docs/runbook.md#consumerisbehind
+              runbook: docs/operations/runbook.md#consumerisbehind
   - name: a consumer keeps retrying
     interval: 1m
     input_series:
@@ -180,7 +180,7 @@ tests:
           - exp_labels: {severity: ticket, group: payment-service, reason: database}
             exp_annotations:
               summary: 'payment-service has been retrying failed batches for ten minutes: database'
-              runbook: docs/runbook.md#consumertriesagain
+              runbook: docs/operations/runbook.md#consumertriesagain
   - name: the first dead letter of a process
     interval: 1m
     input_series:
@@ -194,7 +194,7 @@ tests:
           - exp_labels: {severity: ticket, group: order-service}
             exp_annotations:
               summary: order-service has dead-lettered records in the last 15 minutes
-              runbook: docs/runbook.md#deadletters
+              runbook: docs/operations/runbook.md#deadletters
       - {eval_time: 25m, alertname: DeadLetters, exp_alerts: []}
   - name: an order is stuck
     interval: 1m
@@ -209,7 +209,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: An order has been open for 9m 0s
-              runbook: docs/runbook.md#ordersarestuck
+              runbook: docs/operations/runbook.md#ordersarestuck
   - name: the payment provider returns an unexpected response
     interval: 1m
     input_series:
@@ -223,7 +223,7 @@ tests:
           - exp_labels: {severity: ticket}
             exp_annotations:
               summary: 1 payment provider call(s) got an unexpected response and need an operator
-              runbook: docs/runbook.md#callsaresetaside
+              runbook: docs/operations/runbook.md#callsaresetaside
       - {eval_time: 30m, alertname: CallsAreSetAside, exp_alerts: []}
   - name: a refund that the provider never answers
     interval: 1m
@@ -238,7 +238,7 @@ tests:
           - exp_labels: {severity: ticket}
             exp_annotations:
               summary: The payment provider has not answered a call for 1h 7m 0s
-              runbook: docs/runbook.md#callsarenotanswered
+              runbook: docs/operations/runbook.md#callsarenotanswered
   - name: one call in ten fails
     interval: 1m
     input_series:
@@ -254,7 +254,7 @@ tests:
           - exp_labels: {severity: page, rpc_method: Place}
             exp_annotations:
               summary: 10% of gRPC calls to Place are failing
-              runbook: docs/runbook.md#callsfail
+              runbook: docs/operations/runbook.md#callsfail
   - name: a service is down
     interval: 1m
     input_series:
@@ -268,7 +268,7 @@ tests:
           - exp_labels: {severity: page, instance: 'order-service:9464', job: brew}
             exp_annotations:
               summary: order-service:9464 is down or cannot be scraped
-              runbook: docs/runbook.md#serviceisaway
+              runbook: docs/operations/runbook.md#serviceisaway
   - name: RecordsFailForTopic fires after its delay
     interval: 1m
     input_series:
@@ -282,7 +282,7 @@ tests:
           - exp_labels: {severity: ticket, source: orders, topic: audit, reason: unauthorized}
             exp_annotations:
               summary: 'Records from the orders outbox to audit are failing: unauthorized'
-              runbook: docs/runbook.md#recordsfailfortopic
+              runbook: docs/operations/runbook.md#recordsfailfortopic
   - name: NotifyQueueIsFilling fires after its delay
     interval: 1m
     input_series:
@@ -296,7 +296,7 @@ tests:
           - exp_labels: {severity: ticket, source: orders}
             exp_annotations:
               summary: 'The NOTIFY queue on the server of the orders outbox is filling up'
-              runbook: docs/runbook.md#notifyqueueisfilling
+              runbook: docs/operations/runbook.md#notifyqueueisfilling
   - name: RestoreCheckIsPending fires after its delay
     interval: 1m
     input_series:
@@ -310,7 +310,7 @@ tests:
           - exp_labels: {severity: page, group: order-service}
             exp_annotations:
               summary: 'order-service is not consuming until it has compared its database with Kafka'
-              runbook: docs/runbook.md#restorecheckispending
+              runbook: docs/operations/runbook.md#restorecheckispending
   - name: DatabaseWasRestored fires after its delay
     interval: 1m
     input_series:
@@ -324,7 +324,7 @@ tests:
           - exp_labels: {severity: ticket, group: order-service}
             exp_annotations:
               summary: 'The database of order-service lost committed data; run brew reconcile'
-              runbook: docs/runbook.md#databasewasrestored
+              runbook: docs/operations/runbook.md#databasewasrestored
   - name: OrderTimeoutsAreSuspended fires after its delay
     interval: 1m
     input_series:
@@ -338,4 +338,4 @@ tests:
           - exp_labels: {severity: ticket}
             exp_annotations:
               summary: 'Events are not passing through all services, so order timeouts are suspended'
-              runbook: docs/runbook.md#ordertimeoutsaresuspended
+              runbook: docs/operations/runbook.md#ordertimeoutsaresuspended

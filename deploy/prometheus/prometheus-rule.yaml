@@ -17,7 +17,7 @@ spec:
             severity: page
           annotations:
             summary: 'The oldest event in the {{ $labels.source }} outbox has been pending for {{ $value | humanizeDuration }}'
-            runbook: docs/runbook.md#outboxdoesnotflow
+            runbook: docs/operations/runbook.md#outboxdoesnotflow
         - alert: NobodyPublishes
           # Publishers export the outbox metrics. Without a publisher, no other alert in this group can fire.
           expr: absent(brew_outbox_oldest_pending_age_seconds)
@@ -26,7 +26,7 @@ spec:
             severity: page
           annotations:
             summary: 'No publisher has reported outbox metrics for five minutes'
-            runbook: docs/runbook.md#nobodypublishes
+            runbook: docs/operations/runbook.md#nobodypublishes
         - alert: PublishingFails
           expr: sum by (source, reason) (rate(brew_relay_failures_total[5m])) > 0
           for: 10m
@@ -34,7 +34,7 @@ spec:
             severity: ticket
           annotations:
             summary: 'Publishing from the {{ $labels.source }} outbox has been failing for ten minutes: {{ $labels.reason }}'
-            runbook: docs/runbook.md#publishingfails
+            runbook: docs/operations/runbook.md#publishingfails
         - alert: RowsAreParked
           expr: max by (source) (brew_outbox_parked_rows) > 0
           for: 1m
@@ -42,7 +42,7 @@ spec:
             severity: ticket
           annotations:
             summary: 'The {{ $labels.source }} outbox has {{ $value }} parked row(s) that cannot be published'
-            runbook: docs/runbook.md#rowsareparked
+            runbook: docs/operations/runbook.md#rowsareparked
         - alert: SlotKeepsLog
           expr: max by (source) (brew_outbox_slot_lag_bytes) > 1e9
           for: 5m
@@ -50,7 +50,7 @@ spec:
             severity: page
           annotations:
             summary: 'A replication slot in the {{ $labels.source }} database retains {{ $value | humanize1024 }}B of WAL'
-            runbook: docs/runbook.md#slotkeepslog
+            runbook: docs/operations/runbook.md#slotkeepslog
     - name: consumers
       rules:
         - alert: ConsumerIsBehind
@@ -60,7 +60,7 @@ spec:
             severity: ticket
           annotations:
             summary: '{{ $labels.group }} is {{ $value }} records behind in {{ $labels.topic }}'
-            runbook: docs/runbook.md#consumerisbehind
+            runbook: docs/operations/runbook.md#consumerisbehind
         - alert: ConsumerTriesAgain
           expr: sum by (group, reason) (rate(brew_consumer_retries_total[5m])) > 0
           for: 10m
@@ -68,14 +68,14 @@ spec:
             severity: ticket
           annotations:
             summary: '{{ $labels.group }} has been retrying failed batches for ten minutes: {{ $labels.reason }}'
-            runbook: docs/runbook.md#consumertriesagain
+            runbook: docs/operations/runbook.md#consumertriesagain
         - alert: DeadLetters
           expr: sum by (group) (increase(brew_consumer_dead_letters_total[15m])) > 0
           labels:
             severity: ticket
           annotations:
             summary: '{{ $labels.group }} has dead-lettered records in the last 15 minutes'
-            runbook: docs/runbook.md#deadletters
+            runbook: docs/operations/runbook.md#deadletters
     - name: shop
       rules:
         - alert: OrdersAreStuck
@@ -85,7 +85,7 @@ spec:
             severity: page
           annotations:
             summary: 'An order has been open for {{ $value | humanizeDuration }}'
-            runbook: docs/runbook.md#ordersarestuck
+            runbook: docs/operations/runbook.md#ordersarestuck
         - alert: OrdersAreCancelled
           expr: |
             sum(rate(brew_order_moves_total{status="cancelled"}[5m]))
@@ -95,7 +95,7 @@ spec:
             severity: page
           annotations:
             summary: '{{ $value | humanizePercentage }} of recently finished orders were cancelled'
-            runbook: docs/runbook.md#ordersarecancelled
+            runbook: docs/operations/runbook.md#ordersarecancelled
         - alert: CallsAreSetAside
           # The series does not exist before the first such call, so increase() would miss that call.
           expr: |
@@ -105,7 +105,7 @@ spec:
             severity: ticket
           annotations:
             summary: '{{ $value }} payment provider call(s) got an unexpected response and need an operator'
-            runbook: docs/runbook.md#callsaresetaside
+            runbook: docs/operations/runbook.md#callsaresetaside
         - alert: CallsAreNotAnswered
           expr: max(brew_gateway_oldest_call_age_seconds) > 3600
           for: 5m
@@ -113,7 +113,7 @@ spec:
             severity: ticket
           annotations:
             summary: 'The payment provider has not answered a call for {{ $value | humanizeDuration }}'
-            runbook: docs/runbook.md#callsarenotanswered
+            runbook: docs/operations/runbook.md#callsarenotanswered
         - alert: CallsFail
           expr: |
             sum by (rpc_method) (rate(rpc_server_call_duration_seconds_count{rpc_response_status_code=~"CANCELLED|UNKNOWN|DEADLINE_EXCEEDED|INTERNAL|UNAVAILABLE|DATA_LOSS"}[5m]))
@@ -123,7 +123,7 @@ spec:
             severity: page
           annotations:
             summary: '{{ $value | humanizePercentage }} of gRPC calls to {{ $labels.rpc_method }} are failing'
-            runbook: docs/runbook.md#callsfail
+            runbook: docs/operations/runbook.md#callsfail
         - alert: ServiceIsNotReady
           # During a database outage the other metrics stop changing, so the other alerts fire late.
           expr: brew_ready == 0
@@ -132,7 +132,7 @@ spec:
             severity: page
           annotations:
             summary: '{{ $labels.instance }} is not ready'
-            runbook: docs/runbook.md#serviceisnotready
+            runbook: docs/operations/runbook.md#serviceisnotready
         - alert: ServiceIsAway
           expr: up{job="brew"} == 0
           for: 2m
@@ -140,7 +140,7 @@ spec:
             severity: page
           annotations:
             summary: '{{ $labels.instance }} is down or cannot be scraped'
-            runbook: docs/runbook.md#serviceisaway
+            runbook: docs/operations/runbook.md#serviceisaway
     - name: stalls
       rules:
         - alert: RecordsFailForTopic
@@ -150,7 +150,7 @@ spec:
             severity: ticket
           annotations:
             summary: 'Records from the {{ $labels.source }} outbox to {{ $labels.topic }} are failing: {{ $labels.reason }}'
-            runbook: docs/runbook.md#recordsfailfortopic
+            runbook: docs/operations/runbook.md#recordsfailfortopic
         - alert: NotifyQueueIsFilling
           expr: max by (source) (brew_notify_queue_usage_ratio) > 0.1
           for: 5m
@@ -158,7 +158,7 @@ spec:
             severity: ticket
           annotations:
             summary: 'The NOTIFY queue on the server of the {{ $labels.source }} outbox is filling up'
-            runbook: docs/runbook.md#notifyqueueisfilling
+            runbook: docs/operations/runbook.md#notifyqueueisfilling
         - alert: RestoreCheckIsPending
           expr: max by (group) (brew_restore_check_pending) > 0
           for: 5m
@@ -166,7 +166,7 @@ spec:
             severity: page
           annotations:
             summary: '{{ $labels.group }} is not consuming until it has compared its database with Kafka'
-            runbook: docs/runbook.md#restorecheckispending
+            runbook: docs/operations/runbook.md#restorecheckispending
         - alert: DatabaseWasRestored
           expr: max by (group) (brew_restore_findings) > 0
           for: 3m
@@ -174,7 +174,7 @@ spec:
             severity: ticket
           annotations:
             summary: 'The database of {{ $labels.group }} lost committed data; run brew reconcile'
-            runbook: docs/runbook.md#databasewasrestored
+            runbook: docs/operations/runbook.md#databasewasrestored
         - alert: OrderTimeoutsAreSuspended
           expr: max(brew_pipeline_stall_seconds) > 60
           for: 5m
@@ -182,4 +182,4 @@ spec:
             severity: ticket
           annotations:
             summary: 'Events are not passing through all services, so order timeouts are suspended'
-            runbook: docs/runbook.md#ordertimeoutsaresuspended
+            runbook: docs/operations/runbook.md#ordertimeoutsaresuspended

@@ -26,7 +26,7 @@ class Options:
 
 
 def parse_options() -> Options:
-    parser = argparse.ArgumentParser(description="Run the shop under load and faults (docs/soak.md).")
+    parser = argparse.ArgumentParser(description="Run the shop under load and faults (dev/soak/README.md).")
     add = parser.add_argument
     add("--duration", type=_seconds, default="10m", help="such as 90s or 1h (default: %(default)s)")
     add("--seed", type=int, default=random.getrandbits(32), help="repeats a schedule (default: random)")

@@ -1,4 +1,4 @@
-"""Runs the soak test. docs/soak.md describes it."""
+"""Runs the soak test. dev/soak/README.md describes it."""
 
 import resource
 import shutil

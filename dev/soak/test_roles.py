@@ -1,4 +1,4 @@
-"""Checks the database roles of docs/security.md on a real Postgres server.
+"""Checks the database roles of docs/operations/security.md on a real Postgres server.
 
     BREW_BIN=target/debug brew local run --profile roles --fast -- python3 dev/soak/test_roles.py
 

@@ -18,7 +18,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Serve the web console and the HTTP API, for the shop or for your own outbox (docs/console.md).
+    /// Serve the web console and the HTTP API, for the shop or for your own outbox (docs/operations/console.md).
     Console(console::Args),
     /// Place, show, watch, list and cancel orders.
     Order(order::OrderArgs),
@@ -45,7 +45,7 @@ enum Command {
     /// Manage a local Postgres and Kafka, with or without Docker.
     #[command(subcommand)]
     Local(local::Command),
-    /// Run one step of the lab (docs/lab.md). Run `brew local up` first.
+    /// Run one step of the lab (docs/shop/lab.md). Run `brew local up` first.
     #[command(subcommand)]
     Lab(steps::Command),
     /// Place orders, crash a publisher, and check that each event takes effect exactly once.
@@ -59,7 +59,7 @@ enum Command {
     Shop(shop::Args),
     /// Place orders at a fixed rate and report the latency.
     Load(load::Args),
-    /// Measure throughput, latency and resource use (docs/performance.md).
+    /// Measure throughput, latency and resource use (docs/outbox/performance.md).
     Bench(bench::Args),
     /// Place many concurrent orders, optionally with crashes and payment faults, then run `verify`.
     Storm(shop::StormArgs),

@@ -11,7 +11,7 @@ use crate::outbox::Which;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
-#[command(after_help = "The BREW__AUTH__ and BREW__TLS__ variables turn on JWT and TLS (docs/security.md).")]
+#[command(after_help = "The BREW__AUTH__ and BREW__TLS__ variables turn on JWT and TLS (docs/operations/security.md).")]
 pub(crate) struct Args {
     #[command(flatten)]
     which: Which,

@@ -52,7 +52,7 @@ fn topic_name(name: &str) -> Result<String, &'static str> {
 }
 
 /// Exit codes: 0 all are there as they should be; else 1: the broker is away or refuses, or a topic has another number
-/// of partitions, which is not changed (docs/runbook.md says how).
+/// of partitions, which is not changed (docs/operations/runbook.md says how).
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let kafka =
         if args.target.config.is_some() { args.target.kafka(false)? } else { kafka_options(&args.brokers)? };

@@ -1,5 +1,5 @@
 -- Gives the outbox tables to the role in `brew.outbox_role`, and DML rights to the role in `brew.service_role`.
--- The role that runs the migrations runs this after them. docs/security.md lists the resulting privileges.
+-- The role that runs the migrations runs this after them. docs/operations/security.md lists the resulting privileges.
 --
 -- Only a change of owner blocks readers and writers, so a repeated run blocks neither. If a table stays locked, the
 -- block fails with lock_not_available, changes nothing and can be retried.
@@ -57,7 +57,7 @@ begin
     end loop;
 
     -- 2. Close the outbox to PUBLIC and to roles that receive default privileges. Default privileges never name a
-    -- column, so the grant of `select (id)` in docs/writers.md identifies a writer that an operator has named.
+    -- column, so the grant of `select (id)` in docs/outbox/writers.md identifies a writer that an operator has named.
     writers := array(
         select acl.grantee
           from pg_attribute, aclexplode(attacl) acl

@@ -85,7 +85,7 @@ async fn requeue_late_rows(source: &str, session: &SessionOptions) {
                 tracing::warn!(
                     source,
                     late,
-                    "requeued pending rows found below the watermark: see docs/writers.md"
+                    "requeued pending rows found below the watermark: see docs/outbox/writers.md"
                 );
             }
             Err(error) => {

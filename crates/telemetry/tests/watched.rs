@@ -1,4 +1,4 @@
-//! What is written down about metrics: in docs/telemetry.md, on the dashboard, in the alerts.
+//! What is written down about metrics: in docs/operations/telemetry.md, on the dashboard, in the alerts.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
 use std::{collections::BTreeSet, path::Path};
@@ -56,16 +56,16 @@ fn metric(name: &str) -> Option<&'static Metric> {
 
 #[test]
 fn every_metric_stands_in_the_docs_with_its_kind_and_labels() {
-    let docs = read("docs/telemetry.md");
+    let docs = read("docs/operations/telemetry.md");
     for Metric { name, kind, help, labels } in all() {
         let labels = labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
         let labels = if labels.is_empty() { "–" } else { &labels };
         let line = format!("| `{name}` | {} | {labels} | {help} |\n", format!("{kind:?}").to_lowercase());
-        assert!(docs.contains(&line), "docs/telemetry.md is missing this row:\n{line}");
+        assert!(docs.contains(&line), "docs/operations/telemetry.md is missing this row:\n{line}");
     }
     let listed =
         docs.lines().filter(|line| line.starts_with("| `brew_") || line.starts_with("| `rpc_")).count();
-    assert_eq!(listed, all().count(), "docs/telemetry.md lists an unknown metric");
+    assert_eq!(listed, all().count(), "docs/operations/telemetry.md lists an unknown metric");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn the_dashboard_asks_for_metrics_that_there_are_and_for_all_of_them() {
 #[test]
 fn every_alert_asks_for_metrics_that_there_are_fires_in_a_test_and_is_in_the_runbook() {
     let (rules, tests) = (read("deploy/prometheus/alerts.yml"), read("deploy/prometheus/alerts_test.yml"));
-    let runbook = read("docs/runbook.md");
+    let runbook = read("docs/operations/runbook.md");
     let rules: Value = serde_norway::from_str(&rules).unwrap();
     let tests: Value = serde_norway::from_str(&tests).unwrap();
     let tests = tests["tests"].as_array().unwrap();
@@ -99,7 +99,7 @@ fn every_alert_asks_for_metrics_that_there_are_fires_in_a_test_and_is_in_the_run
         let name = rule["alert"].as_str().unwrap();
         judge(rule["expr"].as_str().unwrap());
         assert!(runbook.contains(&format!("\n### {name}\n")), "the runbook has no {name}");
-        let place = format!("docs/runbook.md#{}", name.to_lowercase());
+        let place = format!("docs/operations/runbook.md#{}", name.to_lowercase());
         assert_eq!(rule["annotations"]["runbook"], place.as_str());
         let of_rule = |test: &&Value| test["alertname"] == name;
         let all = tests.iter().flat_map(|test| test["alert_rule_test"].as_array().unwrap());

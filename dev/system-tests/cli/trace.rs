@@ -207,7 +207,7 @@ fn judge(order_id: &str, spans: &[Value]) {
     }
 }
 
-/// Fails unless docs/telemetry.md has the span.
+/// Fails unless docs/operations/telemetry.md has the span.
 fn in_the_docs(span: &Value) {
     let tags = span["tags"].as_object().unwrap();
     // What the library and Jaeger add.

@@ -1,4 +1,4 @@
-//! The writers of `docs/writers.md`, and some that are wrong, judged by `brew outbox selftest`: `make writers`. Needs
+//! The writers of `docs/outbox/writers.md`, and some that are wrong, judged by `brew outbox selftest`: `make writers`. Needs
 //! psql, a Python with psycopg (`PYTHON`), and the Go writer (`GO_WRITER`).
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
@@ -36,13 +36,13 @@ async fn passes(writer: &[&str]) {
 
 #[tokio::test]
 async fn psql_keeps_the_contract() {
-    passes(&["sh", "docs/writers/append.sh"]).await;
+    passes(&["sh", "docs/outbox/writers/append.sh"]).await;
 }
 
 #[tokio::test]
 async fn python_keeps_the_contract() {
     let python = std::env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    passes(&[&python, "docs/writers/append.py"]).await;
+    passes(&[&python, "docs/outbox/writers/append.py"]).await;
 }
 
 #[tokio::test]
@@ -114,6 +114,6 @@ async fn python_reads_protobuf_byte_for_byte_and_a_tombstone_as_null() {
     let _publisher =
         testkit::Service::start(brew.with_file_name("outbox-publisher").to_str().unwrap(), &[], &settings);
     let python = std::env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    let read = testkit::run_to_end(&python, &["../../docs/writers/protobuf.py", &topic], &settings).await;
+    let read = testkit::run_to_end(&python, &["../../docs/outbox/writers/protobuf.py", &topic], &settings).await;
     assert!(read.status.success(), "{read:?}");
 }

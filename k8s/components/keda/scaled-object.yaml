@@ -10,7 +10,7 @@ spec:
   # Two, so that one is there while the other is replaced.
   minReplicaCount: 2
   # Replicas divide a backlog among themselves. Each holds up to four Postgres connections per outbox, and at times seven
-  # (docs/configuration.md).
+  # (docs/operations/configuration.md).
   maxReplicaCount: 6
   pollingInterval: 15
   # Prometheus is away: three are enough for most days.

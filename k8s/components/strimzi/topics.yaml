@@ -1,5 +1,5 @@
 # As `brew topics` would make them. The number of partitions stays as it is: it says which order goes where, and services are not
-# ready when it is another than theirs (docs/runbook.md has the way to more).
+# ready when it is another than theirs (docs/operations/runbook.md has the way to more).
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaTopic
 metadata:

@@ -1,4 +1,4 @@
-# A pod to run `brew` in, which docs/runbook.md wants: what is parked, dead letters, pauses. It reaches the databases and Kafka, so
+# A pod to run `brew` in, which docs/operations/runbook.md wants: what is parked, dead letters, pauses. It reaches the databases and Kafka, so
 # whoever may `exec` into it may do everything; scale it to zero while nobody needs it.
 #
 # It needs the Secret brew-tools-database, with the `uri` of a role that is a member of every service role and outbox role.

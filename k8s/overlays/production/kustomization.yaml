@@ -1,5 +1,5 @@
 # A template for a cluster that runs CloudNativePG, Strimzi, KEDA and the Prometheus operator. Copy it, and replace every value
-# marked YOURS, here and in the components. It contains no Secrets; docs/kubernetes.md lists the ones to create.
+# marked YOURS, here and in the components. It contains no Secrets; docs/operations/kubernetes.md lists the ones to create.
 #
 # To use your own Postgres or Kafka, leave out its component and add a network policy that allows egress to it.
 apiVersion: kustomize.config.k8s.io/v1beta1

@@ -135,5 +135,5 @@ fn appending_adds_at_most_15_crates_to_the_driver() {
 fn the_guide_shows_the_example() {
     let example = include_str!("../../examples/library.rs");
     assert!(example.lines().count() <= 50);
-    assert!(include_str!("../../../../docs/rust.md").contains(example));
+    assert!(include_str!("../../../../docs/outbox/rust.md").contains(example));
 }

@@ -98,7 +98,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         why: parked::Why,
     },
-    /// Check an outbox, and a program that writes to it, against the contract (docs/writers.md).
+    /// Check an outbox, and a program that writes to it, against the contract (docs/outbox/writers.md).
     ///
     /// Use a test database with no publisher running. To test a writer, the command adds a temporary trigger to the
     /// outbox and deletes the writer's rows afterwards.

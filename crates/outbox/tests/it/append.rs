@@ -133,7 +133,7 @@ async fn outbox_append_makes_a_later_writer_of_the_aggregate_wait() {
     assert!(waiting.await.unwrap() > id);
 }
 
-/// The rights that docs/writers.md names.
+/// The rights that docs/outbox/writers.md names.
 #[tokio::test]
 async fn a_writer_needs_few_rights() {
     let database = testkit::database(migrations("shop")).await;

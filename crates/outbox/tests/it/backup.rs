@@ -6,9 +6,9 @@ const ROWS: &str = "select sum(hashtext(outbox::text)) from outbox";
 /// The number of migrations in version 1.0.0.
 const RELEASED: usize = 19;
 
-/// The shell block of `docs/recovery.md` that restores over the same database.
+/// The shell block of `docs/operations/recovery.md` that restores over the same database.
 fn documented_restore() -> &'static str {
-    let blocks = include_str!("../../../../docs/recovery.md").split("```");
+    let blocks = include_str!("../../../../docs/operations/recovery.md").split("```");
     blocks.filter_map(|block| block.strip_prefix("sh")).find(|block| block.contains("--clean")).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! The recipes in docs/writers.md, and the slips that drivers make.
+//! The recipes in docs/outbox/writers.md, and the slips that drivers make.
 
 use futures::{StreamExt, stream};
 use outbox::migrations;
@@ -83,7 +83,7 @@ async fn a_bulk_append_and_a_single_append_wait_for_each_other() {
 async fn a_retry_appends_once_whether_the_first_attempt_commits_or_not() {
     let database = testkit::database(migrations("shop")).await;
     let (first, retry) = (database.client().await, database.client().await);
-    first.batch_execute(include_str!("../../../../docs/writers/append_once.sql")).await.unwrap();
+    first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();
     for end in ["commit", "rollback"] {
         let append = format!("select append_once('{end}', '{end}', 't', '{{}}')");
         first.batch_execute(&format!("begin; {append}")).await.unwrap();

@@ -1,5 +1,5 @@
 //! What the outbox, its relay and a consumer cost and reach, in one run with the ceilings of the machine.
-//! docs/performance.md describes the method and its limits.
+//! docs/outbox/performance.md describes the method and its limits.
 
 mod backlog;
 mod ceilings;

@@ -234,7 +234,7 @@ async fn nothing_but_work_for_somebody_begins_a_trace() {
     }
 }
 
-/// Fails unless docs/telemetry.md has the span.
+/// Fails unless docs/operations/telemetry.md has the span.
 fn in_the_docs(span: &SpanData) {
     let attributes = attributes(span);
     let operation = attributes.get("messaging.operation.name").map(String::as_str);

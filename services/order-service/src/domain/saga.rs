@@ -1,4 +1,4 @@
-//! The state graph of an order (`docs/states.md`): what stock and payment have answered, in whatever order, and
+//! The state graph of an order (`docs/shop/states.md`): what stock and payment have answered, in whatever order, and
 //! what that makes of the order. Late, repeated and reordered answers are normal input.
 
 use events::{

@@ -1,4 +1,4 @@
-//! Debezium reads an outbox of Brew's, as docs/debezium.md says, beside Brew's own publisher: `make debezium`. Needs
+//! Debezium reads an outbox of Brew's, as docs/outbox/debezium.md says, beside Brew's own publisher: `make debezium`. Needs
 //! Java and the jars of deploy/debezium/pom.xml in the folder that `DEBEZIUM_JARS` names.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 

@@ -66,7 +66,7 @@ impl Hardened {
 
 #[tokio::test]
 async fn a_writer_with_the_documented_grants_is_published_in_every_mode() {
-    let mut blocks = include_str!("../../../../docs/writers.md").split("```");
+    let mut blocks = include_str!("../../../../docs/outbox/writers.md").split("```");
     let grants =
         blocks.find_map(|block| block.strip_prefix("sql").filter(|sql| sql.contains("grant"))).unwrap();
     for (delivery, mode) in

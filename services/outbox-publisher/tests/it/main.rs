@@ -101,7 +101,7 @@ async fn killed_at_random_again_and_again_it_loses_nothing() {
     assert_eq!(history.out_of_order(), [""; 0]);
 }
 
-/// The rights that docs/configuration.md names for a publisher that does not keep the partitions, also where a row is
+/// The rights that docs/operations/configuration.md names for a publisher that does not keep the partitions, also where a row is
 /// parked and others wait behind it.
 #[tokio::test]
 async fn a_role_of_few_rights_publishes_and_parks() {
