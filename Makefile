@@ -23,7 +23,7 @@ help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## /{printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## Build everything
-	@$(CARGO) build --workspace --bins
+	@$(CARGO) build --workspace --bins && ln -sf brew $(BREW)ctl
 
 demo: build ## Crash a publisher and check that no event is lost (uses temporary servers)
 	@$(BREW) demo
@@ -46,7 +46,7 @@ manifests: $(MANIFESTS)/ready ## Validate the Dockerfile, docker-compose.yml and
 	@$(MANIFESTS)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml
 	@$(MANIFESTS)/python deploy/check_compose.py && $(MANIFESTS)/python k8s/check.py
 
-# With bugs that can be switched on, for the tests of `brew verify`; no other build has them.
+# With bugs that can be switched on, for the tests of `brewctl verify`; no other build has them.
 TESTED := --workspace --features runtime/seeded-bugs
 
 test: ## Run the main test suite on a temporary Postgres and Kafka
@@ -232,7 +232,7 @@ k8s-netpol: $(MANIFESTS)/ready ## Test the network policies in the cluster (docs
 k8s-down: ## Delete the namespace and everything in it
 	@bash k8s/k8s.sh down
 
-shop: build ## Run all services until Ctrl-C, for use with `brew order`, `brew stock` and `brew load`
+shop: build ## Run all services until Ctrl-C, for use with `brewctl order`, `brewctl stock` and `brewctl load`
 	@$(BREW) shop
 
 storm: ## Place ORDERS orders with KILLS crashes and MISBEHAVE % faulty payment calls, then verify
@@ -241,7 +241,7 @@ storm: ## Place ORDERS orders with KILLS crashes and MISBEHAVE % faulty payment 
 load: ## Place RATE orders per second for DURATION, then verify (release build; run `make up` first)
 	@$(RELEASE) && $(TARGET)/release/brew load --shop --pgbench --rate $(RATE) --duration $(DURATION)
 
-# Options of `brew bench`: BENCH="--repeats 5 --backlog 10000000 --held-snapshot"
+# Options of `brewctl bench`: BENCH="--repeats 5 --backlog 10000000 --held-snapshot"
 BENCH ?=
 bench: ## Measure throughput, latency and resource use (release build; docs/outbox/performance.md)
 	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)

@@ -263,7 +263,7 @@ services:
       - --max_replication_slots=100
       - --max_wal_senders=100
       - --shared_preload_libraries=pg_stat_statements
-      # `brew local up --fast` turns these off for tests, and raises the memory limits of Postgres and Kafka.
+      # `brewctl local up --fast` turns these off for tests, and raises the memory limits of Postgres and Kafka.
       - --fsync=${BREW_POSTGRES_DURABLE:-on}
       - --full_page_writes=${BREW_POSTGRES_DURABLE:-on}
       - --synchronous_commit=${BREW_POSTGRES_DURABLE:-on}
@@ -441,7 +441,7 @@ services:
   brew:
     <<: *cli
     profiles: [tools]
-    # The temporary file of `brew verify` would count as memory on a tmpfs.
+    # The temporary file of `brewctl verify` would count as memory on a tmpfs.
     tmpfs: []
     volumes: [/tmp]
     environment: *cli-env

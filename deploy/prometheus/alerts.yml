@@ -168,7 +168,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: 'The database of {{ $labels.group }} lost committed data; run brew reconcile'
+          summary: 'The database of {{ $labels.group }} lost committed data; run brewctl reconcile'
           runbook: docs/operations/runbook.md#databasewasrestored
       - alert: OrderTimeoutsAreSuspended
         expr: max(brew_pipeline_stall_seconds) > 60

@@ -323,7 +323,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, group: order-service}
             exp_annotations:
-              summary: 'The database of order-service lost committed data; run brew reconcile'
+              summary: 'The database of order-service lost committed data; run brewctl reconcile'
               runbook: docs/operations/runbook.md#databasewasrestored
   - name: OrderTimeoutsAreSuspended fires after its delay
     interval: 1m

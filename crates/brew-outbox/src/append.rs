@@ -32,7 +32,7 @@ impl Event {
         })
     }
 
-    /// An event in any format. An operator must first run `brew outbox enable-binary`.
+    /// An event in any format. An operator must first run `brewctl outbox enable-binary`.
     pub fn bytes(topic: &str, aggregate_id: &str, payload: Vec<u8>, content_type: &str) -> Self {
         Self {
             payload: Some(payload),

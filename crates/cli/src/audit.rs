@@ -1,4 +1,4 @@
-//! `brew audit`.
+//! `brewctl audit`.
 
 use std::process::ExitCode;
 

@@ -45,7 +45,7 @@ enum Command {
     /// Manage a local Postgres and Kafka, with or without Docker.
     #[command(subcommand)]
     Local(local::Command),
-    /// Run one step of the lab (docs/shop/lab.md). Run `brew local up` first.
+    /// Run one step of the lab (docs/shop/lab.md). Run `brewctl local up` first.
     #[command(subcommand)]
     Lab(steps::Command),
     /// Place orders, crash a publisher, and check that each event takes effect exactly once.
@@ -71,7 +71,7 @@ enum Command {
     Reconcile(reconcile::Args),
     /// Print a shell completion script.
     ///
-    /// Example: brew completions bash > /etc/bash_completion.d/brew
+    /// Example: brewctl completions bash > /etc/bash_completion.d/brew
     Completions {
         /// The shell to generate the script for.
         shell: Shell,

@@ -1,4 +1,4 @@
-//! `brew console`.
+//! `brewctl console`.
 
 use std::{net::SocketAddr, process::ExitCode, time::Duration};
 

@@ -33,7 +33,7 @@ pub(crate) struct OrderArgs {
 enum Command {
     /// Place an order and print its id. A traced order also gets a link to its trace.
     ///
-    /// Example: brew order place latte=2 croissant=1
+    /// Example: brewctl order place latte=2 croissant=1
     Place {
         /// Items to order, as SKU=QUANTITY. The quantity defaults to 1.
         #[arg(required = true)]

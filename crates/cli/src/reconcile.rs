@@ -1,4 +1,4 @@
-//! `brew reconcile`.
+//! `brewctl reconcile`.
 
 use std::{
     process::ExitCode,

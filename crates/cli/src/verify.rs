@@ -1,4 +1,4 @@
-//! `brew verify`.
+//! `brewctl verify`.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Repeat the check for up to this long until all invariants hold. Use it while orders are in progress.
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// Also check that every order in this journal of `brew storm` is stored.
+    /// Also check that every order in this journal of `brewctl storm` is stored.
     #[arg(long)]
     acknowledged: Option<PathBuf>,
     /// Print JSON, for scripts.

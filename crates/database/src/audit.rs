@@ -1,4 +1,4 @@
-//! The audit trail of changes that operators make through a service's API. `brew audit` reads it.
+//! The audit trail of changes that operators make through a service's API. `brewctl audit` reads it.
 
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement};
 

@@ -146,7 +146,7 @@ impl Queue {
         match partitions.iter().map(|range| range.end - range.start).sum() {
             ..=10_000_i64 => Self::read(subscription, kafka).await,
             records => Err(Error::Invalid(format!(
-                "{topic} has {records} records, too many to read here; use `brew dlq`"
+                "{topic} has {records} records, too many to read here; use `brewctl dlq`"
             ))),
         }
     }

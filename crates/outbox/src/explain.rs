@@ -108,7 +108,7 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
 }
 
 impl Explanation {
-    /// One thing to do, in words for `brew outbox`; `which`: the option that names this outbox there, or nothing.
+    /// One thing to do, in words for `brewctl outbox`; `which`: the option that names this outbox there, or nothing.
     #[must_use]
     pub fn advice(&self, which: &str) -> String {
         let id = self.outbox_id;
@@ -120,13 +120,13 @@ impl Explanation {
             }
             ("parked", _, _) => {
                 format!(
-                    "fix the cause, then run `brew outbox redrive{which} {id}`; or discard the row with \
-                     `brew outbox discard{which} {id} --why ...`"
+                    "fix the cause, then run `brewctl outbox redrive{which} {id}`; or discard the row with \
+                     `brewctl outbox discard{which} {id} --why ...`"
                 )
             }
-            (_, _, Some(_)) => format!("`brew outbox resume{which}`"),
+            (_, _, Some(_)) => format!("`brewctl outbox resume{which}`"),
             (_, Some(head), _) => {
-                format!("an earlier row blocks this one; run `brew outbox explain{which} {head}`")
+                format!("an earlier row blocks this one; run `brewctl outbox explain{which} {head}`")
             }
             ("retrying", _, _) if self.next_try_in_ms.is_some() => {
                 let why = self.last_error.as_deref().unwrap_or("no error was recorded");

@@ -101,7 +101,7 @@ pub enum Error {
     #[error("no certificate in {}, the sslrootcert of the URL", .0.display())]
     NoCertificate(std::path::PathBuf),
     /// Nothing is to be decided about this row: it can be sent, is sent, or is not there.
-    #[error("row {0} is not parked or waiting for a retry (`brew outbox parked` lists the rows that are)")]
+    #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
     NotParked(i64),
     /// The event is too large for the outbox.
     #[error("payload of {bytes} bytes is over the limit of {limit}")]

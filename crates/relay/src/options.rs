@@ -76,7 +76,7 @@ pub enum Delivery {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WantedMode {
-    /// No: it follows what was said last (`brew outbox mode`).
+    /// No: it follows what was said last (`brewctl outbox mode`).
     #[default]
     AsSet,
     /// By looking at the table.

@@ -1,4 +1,4 @@
-//! A deliberately wrong publisher, which proves that `brew verify` notices. Only test builds can arm it.
+//! A deliberately wrong publisher, which proves that `brewctl verify` notices. Only test builds can arm it.
 
 use messaging::{Ack, Producer, SendOutcome};
 use outbox::{Claim, PendingRow, SHARDS, Session};

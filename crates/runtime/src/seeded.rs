@@ -1,4 +1,4 @@
-//! Bugs that are put in on purpose, one for each thing that `brew verify` is to find. They exist only in builds with
+//! Bugs that are put in on purpose, one for each thing that `brewctl verify` is to find. They exist only in builds with
 //! the feature `seeded-bugs`, which tests switch on; any other build refuses to start when one is asked for.
 
 /// Names the bug that this process is to have.

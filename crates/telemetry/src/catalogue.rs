@@ -207,7 +207,7 @@ pub const RESTORE_CHECK: Metric = gauge(
 /// Restore findings.
 pub const RESTORE_FINDINGS: Metric = gauge(
     "brew_restore_findings",
-    "Findings of a database restore that `brew reconcile` has not acknowledged.",
+    "Findings of a database restore that `brewctl reconcile` has not acknowledged.",
     &["group"],
 );
 /// Pipeline stall.

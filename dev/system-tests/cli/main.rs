@@ -112,7 +112,7 @@ async fn a_shop_that_is_there_is_left_alone(lab: &Lab) {
     lab.brew("local reset").await;
 }
 
-/// The arguments are those of `brew storm`; it fails when an invariant is broken.
+/// The arguments are those of `brewctl storm`; it fails when an invariant is broken.
 async fn storm(lab: &Lab, arguments: &str) -> String {
     lab.brew("local up").await;
     let said = lab.brew(&format!("storm {arguments}")).await;

@@ -1,4 +1,4 @@
-//! `brew outbox verify` on an outbox that is not the shop's.
+//! `brewctl outbox verify` on an outbox that is not the shop's.
 
 use std::time::Duration;
 

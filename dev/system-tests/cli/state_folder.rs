@@ -1,4 +1,4 @@
-//! `brew local` works in a state folder of any name.
+//! `brewctl local` works in a state folder of any name.
 
 use tokio::process::Command;
 

@@ -74,7 +74,7 @@ async fn upgrade(brew: &mut Brew, release: &str) {
 
     let retry = brew.json("order place latte=2 croissant --key compatibility-key-2").await;
     assert_eq!(retry["order_id"], "order-2", "the baseline's idempotency key returns the same order");
-    // One of these commands is `brew load`, which places two new orders and waits for them.
+    // One of these commands is `brewctl load`, which places two new orders and waits for them.
     json_fields::check(brew, release, "running").await;
     assert_eq!(column(ORDERS, "select status from orders where id > 12").await, ["completed"; 2]);
     assert_eq!(brew.json("dlq list").await, json!([]));
@@ -127,7 +127,7 @@ async fn assert_final_states() {
 }
 
 /// Starts the five services and points `brew` at them. Pruning is off, because the fixtures' rows outlive any retention
-/// period and `brew verify` needs them.
+/// period and `brewctl verify` needs them.
 async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
     let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
     brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));

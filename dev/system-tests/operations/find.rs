@@ -1,4 +1,4 @@
-//! `brew outbox find` and `brew audit`.
+//! `brewctl outbox find` and `brewctl audit`.
 
 use serde_json::{Value, json};
 use testkit::until;

@@ -1,4 +1,4 @@
-//! The soak test's final check: `brew storm --journal` and `brew verify --acknowledged`.
+//! The soak test's final check: `brewctl storm --journal` and `brewctl verify --acknowledged`.
 
 use serde_json::Value;
 

@@ -29,7 +29,7 @@ async fn restore(shop: &Shop, service: &str, backup: &str) {
     admin.batch_execute(&format!("alter database {backup} rename to {name}")).await.unwrap();
 }
 
-/// The report of `brew reconcile` for one service.
+/// The report of `brewctl reconcile` for one service.
 async fn reconcile(shop: &Shop, service: &str, flags: &str) -> Value {
     let reports: Vec<Value> =
         serde_json::from_str(&shop.brew(&format!("reconcile --json {flags}")).await).unwrap();

@@ -111,7 +111,7 @@ impl Shop {
         self.processes.insert(name, Service::start(program.to_str().unwrap(), &[], &settings));
     }
 
-    /// Starts `brew console` on this shop, and returns the process and its address.
+    /// Starts `brewctl console` on this shop, and returns the process and its address.
     pub async fn console(&self, flags: &[&str], overrides: &[(&str, &str)]) -> (Service, String) {
         let (address, orders) = (free_address(), format!("http://{}", self.addresses[ORDERS]));
         let settings = [
@@ -179,7 +179,7 @@ impl Shop {
         self.await_count(ORDERS, "orders where status in ('pending', 'confirmed')", 0).await;
     }
 
-    /// Asserts that exactly `orders` orders exist, that all complete, and that `brew verify` passes.
+    /// Asserts that exactly `orders` orders exist, that all complete, and that `brewctl verify` passes.
     pub async fn assert_all_complete(&self, orders: i64) {
         self.await_final_orders().await;
         assert_eq!(self.count(ORDERS, "orders where status = 'cancelled'").await, 0, "cancelled orders");

@@ -1,4 +1,4 @@
-//! The writers of `docs/outbox/writers.md`, and some that are wrong, judged by `brew outbox selftest`: `make writers`. Needs
+//! The writers of `docs/outbox/writers.md`, and some that are wrong, judged by `brewctl outbox selftest`: `make writers`. Needs
 //! psql, a Python with psycopg (`PYTHON`), and the Go writer (`GO_WRITER`).
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 

@@ -22,7 +22,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts one by `brew local up`.
+    /// Starts one by `brewctl local up`.
     ///
     /// # Panics
     /// When it does not start, or where Kafka is not run from its jars.

@@ -1,4 +1,4 @@
-//! Servers of one test's own, brought up by `brew local up`.
+//! Servers of one test's own, brought up by `brewctl local up`.
 
 use std::path::PathBuf;
 
@@ -27,7 +27,7 @@ pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]
     Ok(serde_json::from_slice(&std::fs::read(folder(profile).join("state.json")).unwrap()).unwrap())
 }
 
-/// Of a process that `brew local` has noted.
+/// Of a process that `brewctl local` has noted.
 pub(crate) fn pid(process: &Json) -> Pid {
     let pid = process["pid"].as_i64().expect("a process of ours");
     Pid::from_raw(i32::try_from(pid).unwrap())

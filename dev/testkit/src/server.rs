@@ -57,7 +57,7 @@ impl Node {
 }
 
 impl Server {
-    /// Starts one by `brew local up`.
+    /// Starts one by `brewctl local up`.
     ///
     /// # Panics
     /// When it does not start.
@@ -65,7 +65,7 @@ impl Server {
         Self::if_any().await.expect("PostgreSQL's server package is installed")
     }
 
-    /// Starts one by `brew local up`, if the system has Postgres' programs; else says so.
+    /// Starts one by `brewctl local up`, if the system has Postgres' programs; else says so.
     ///
     /// # Panics
     /// When it does not start.

@@ -1,4 +1,4 @@
-# As `brew topics` would make them. The number of partitions stays as it is: it says which order goes where, and services are not
+# As `brewctl topics` would make them. The number of partitions stays as it is: it says which order goes where, and services are not
 # ready when it is another than theirs (docs/operations/runbook.md has the way to more).
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaTopic

@@ -132,7 +132,7 @@ spec:
   authorization:
     type: simple
     acls:
-      # `brew topics` creates missing topics. It never changes or deletes one.
+      # `brewctl topics` creates missing topics. It never changes or deletes one.
       - resource: {type: topic, name: brew., patternType: prefix}
         operations: [Create, Describe]
 ---
@@ -148,7 +148,7 @@ spec:
   authorization:
     type: simple
     acls:
-      # `brew dlq redrive` writes a dead letter back to its event topic. `brew outbox verify` reads cleanup.policy.
+      # `brewctl dlq redrive` writes a dead letter back to its event topic. `brewctl outbox verify` reads cleanup.policy.
       - resource: {type: topic, name: brew.orders.v1, patternType: literal}
         operations: [Read, Write, DescribeConfigs]
       - resource: {type: topic, name: brew.inventory.v1, patternType: literal}

@@ -1,6 +1,6 @@
 # A pod to run `brew` in, since nothing of the cluster is reached from outside:
 #
-#   kubectl --namespace brew exec deployment/brew-tools -- brew order place latte=2
+#   kubectl --namespace brew exec deployment/brew-tools -- brewctl order place latte=2
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -50,7 +50,7 @@ spec:
             - configMapRef:
                 name: brew-config
           env:
-            # A role that may read and change the tables of all services: `brew outbox`, `brew dlq`.
+            # A role that may read and change the tables of all services: `brewctl outbox`, `brewctl dlq`.
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef:
@@ -77,7 +77,7 @@ spec:
               ephemeral-storage: 16Mi
             limits:
               memory: 256Mi
-              # `brew verify` writes about 3 GB of temporary data per million orders.
+              # `brewctl verify` writes about 3 GB of temporary data per million orders.
               ephemeral-storage: 4Gi
           volumeMounts:
             - name: tmp

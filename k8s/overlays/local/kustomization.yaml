@@ -54,7 +54,7 @@ secretGenerator:
       - orders-uri=postgres://outbox_publisher:outbox-publisher@brew-postgres:5432/order_service
       - inventory-uri=postgres://outbox_publisher:outbox-publisher@brew-postgres:5432/inventory_service
       - payments-uri=postgres://outbox_publisher:outbox-publisher@brew-postgres:5432/payment_service
-  # The superuser: `brew verify` looks at every database, the provider's, too.
+  # The superuser: `brewctl verify` looks at every database, the provider's, too.
   - name: brew-tools-database
     literals:
       - uri=postgres://brew:brew@brew-postgres:5432/postgres

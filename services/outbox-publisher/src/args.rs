@@ -48,7 +48,7 @@ pub(crate) enum Command {
     /// Prepare every source database for CDC mode, then exit.
     ///
     /// Creates the publication, and checks wal_level and the REPLICATION attribute. A publisher creates the
-    /// replication slot later, when it starts streaming the WAL (`brew outbox mode cdc`).
+    /// replication slot later, when it starts streaming the WAL (`brewctl outbox mode cdc`).
     ///
     /// Run this command with the publisher's database URL. The session's role must own the outbox tables, and the
     /// login role must have the REPLICATION attribute.

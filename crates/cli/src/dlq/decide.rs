@@ -46,7 +46,7 @@ impl Decision {
         let letters = || selected.iter().flat_map(|(letters, _)| letters);
         for at in &self.at {
             if !letters().any(|letter| position(&letter.received.place()) == *at) {
-                bail!("no unresolved dead letter at {at}; see `brew dlq list`");
+                bail!("no unresolved dead letter at {at}; see `brewctl dlq list`");
             }
         }
         if letters().next().is_none() {

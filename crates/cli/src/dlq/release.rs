@@ -1,4 +1,4 @@
-//! `brew dlq release`.
+//! `brewctl dlq release`.
 
 use std::process::ExitCode;
 
@@ -40,7 +40,7 @@ pub(super) async fn run(Args { which, key, dry_run, because }: Args) -> anyhow::
         }
         released += expired.len();
     }
-    anyhow::ensure!(released > 0, "{key} waits for no expired dead letter; see `brew dlq list`");
-    note(format_args!("to apply its remaining dead letters, run `brew dlq redrive --key {key}`"));
+    anyhow::ensure!(released > 0, "{key} waits for no expired dead letter; see `brewctl dlq list`");
+    note(format_args!("to apply its remaining dead letters, run `brewctl dlq redrive --key {key}`"));
     Ok(ExitCode::SUCCESS)
 }

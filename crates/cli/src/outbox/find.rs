@@ -1,4 +1,4 @@
-//! `brew outbox find`.
+//! `brewctl outbox find`.
 
 use std::process::ExitCode;
 

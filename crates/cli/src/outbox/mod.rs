@@ -80,7 +80,7 @@ pub(crate) enum Command {
     /// Change the outbox's name. Two outboxes with exactly-once delivery must not share a name on one Kafka cluster.
     ///
     /// Stop publishers that use exactly-once delivery first. Afterwards, create the new progress topic with
-    /// `brew topics --outbox NAME`. Existing rows keep the old name in their `outbox-source` header.
+    /// `brewctl topics --outbox NAME`. Existing rows keep the old name in their `outbox-source` header.
     Rename {
         /// Up to 63 lowercase letters, digits and hyphens, starting with a letter.
         name: String,
@@ -103,7 +103,7 @@ pub(crate) enum Command {
     /// Use a test database with no publisher running. To test a writer, the command adds a temporary trigger to the
     /// outbox and deletes the writer's rows afterwards.
     #[command(
-        after_help = "Example: brew outbox selftest --url postgres://127.0.0.1/shop -- python3 my_writer.py"
+        after_help = "Example: brewctl outbox selftest --url postgres://127.0.0.1/shop -- python3 my_writer.py"
     )]
     Selftest(selftest::Args),
 }

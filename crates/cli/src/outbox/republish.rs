@@ -1,4 +1,4 @@
-//! `brew outbox republish`.
+//! `brewctl outbox republish`.
 
 use std::{process::ExitCode, time::SystemTime};
 

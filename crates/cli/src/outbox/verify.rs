@@ -1,4 +1,4 @@
-//! `brew outbox verify`.
+//! `brewctl outbox verify`.
 
 use std::{
     process::ExitCode,

@@ -136,7 +136,7 @@ async fn set_aside(session: &Session, key: RowKey, reason: &str, pass_parked: bo
     // If the aggregate id is unreadable, so are all its rows. Each is parked, and no block is needed.
     let blocks = aggregate.is_some() && !pass_parked;
     statements.park.execute(client, &[&key.id, &key.created_at, &reason, &blocks]).await?;
-    tracing::error!(outbox_id = key.id, reason, "row parked: see `brew outbox parked`");
+    tracing::error!(outbox_id = key.id, reason, "row parked: see `brewctl outbox parked`");
     Ok(())
 }
 

@@ -270,7 +270,7 @@ async fn a_paused_outbox_has_nothing_to_send() {
     let why = explain(&mut client, 1).await.unwrap().unwrap();
     assert_eq!(
         (why.paused.as_deref(), why.advice("--of shop").as_str()),
-        (Some("ada: tried it"), "`brew outbox resume --of shop`")
+        (Some("ada: tried it"), "`brewctl outbox resume --of shop`")
     );
     assert!(pause(&mut client, false, ADA).await.unwrap());
     assert_eq!(turn(&mut session, None).await, [1, 2]);

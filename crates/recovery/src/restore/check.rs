@@ -239,7 +239,7 @@ impl<R: Rebuild> Check<'_, R> {
         tx.commit().await?;
         if data_lost {
             tracing::error!(
-                "the database had lost committed data and was rebuilt from Kafka; run `brew reconcile`"
+                "the database had lost committed data and was rebuilt from Kafka; run `brewctl reconcile`"
             );
         } else {
             tracing::info!("the database agrees with Kafka");

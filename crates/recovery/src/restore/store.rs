@@ -59,7 +59,7 @@ pub fn is_fenced(error: &DbErr) -> bool {
     matches!(error, DbErr::Custom(message) if message == FENCED)
 }
 
-/// Records something that could not be recovered, for `brew reconcile`.
+/// Records something that could not be recovered, for `brewctl reconcile`.
 ///
 /// # Errors
 /// The database's.

@@ -162,7 +162,7 @@ fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate
             aggregate_id = row.aggregate_id,
             reason,
             aggregate_waits,
-            "row parked: see `brew outbox parked`"
+            "row parked: see `brewctl outbox parked`"
         );
     }
 }

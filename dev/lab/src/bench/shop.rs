@@ -52,7 +52,7 @@ pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Opti
     let state = &ground.state;
     if !state.is_local() {
         note(
-            "  skipped on servers from DATABASE_URL or KAFKA_BROKERS, which may hold a real shop; use `brew load`",
+            "  skipped on servers from DATABASE_URL or KAFKA_BROKERS, which may hold a real shop; use `brewctl load`",
         );
         return Ok(None);
     }

@@ -53,7 +53,7 @@ async fn trace_one(
     began: Instant,
     story: &mut Story,
 ) -> anyhow::Result<()> {
-    note(format_args!("  brew trace {} --check", ordered.order_id));
+    note(format_args!("  brewctl trace {} --check", ordered.order_id));
     let good = trace::show_checked(&ordered.order_id, jaeger, SPANS, began.elapsed()).await?;
     let seen = if good { "one trace, one root" } else { "missing or malformed trace" };
     let did = format!("check the trace of {}", ordered.order_id);

@@ -1,4 +1,4 @@
-//! `brew load`: places orders at a fixed rate, and measures how fast they are accepted and completed.
+//! `brewctl load`: places orders at a fixed rate, and measures how fast they are accepted and completed.
 
 mod completion;
 mod pgbench;
@@ -65,7 +65,7 @@ pub struct Args {
     stored_orders: Option<u32>,
     /// Do not wait for the orders to finish, and skip `verify`.
     ///
-    /// This is implied unless `brew local up` has run or DATABASE_URL and KAFKA_BROKERS are set.
+    /// This is implied unless `brewctl local up` has run or DATABASE_URL and KAFKA_BROKERS are set.
     #[arg(long)]
     no_verify: bool,
     /// Print JSON, for scripts.
@@ -91,7 +91,7 @@ pub(crate) struct Run {
     usage: Option<Usage>,
 }
 
-/// Exits with 1 if an order failed, and otherwise as `brew verify` does.
+/// Exits with 1 if an order failed, and otherwise as `brewctl verify` does.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state =
         if args.shop { Some(shop::ground(&args.profile).await?) } else { State::found(&args.profile)? };

@@ -1,7 +1,7 @@
 //! Fills a running shop with completed orders, to measure it at size.
 //!
 //! Each order gets all its business rows, but only its `order.created` event. The publishers send that event, and the
-//! consumers skip it as a duplicate, so `brew verify` still passes.
+//! consumers skip it as a duplicate, so `brewctl verify` still passes.
 
 use std::time::{Duration, Instant};
 

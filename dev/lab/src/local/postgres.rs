@@ -29,7 +29,7 @@ use super::{
 };
 
 const USER: &str = "brew";
-/// `brew load` counts statements with it.
+/// `brewctl load` counts statements with it.
 const PRELOAD: &str = "shared_preload_libraries=pg_stat_statements";
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Postgres> {

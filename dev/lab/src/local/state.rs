@@ -186,7 +186,7 @@ impl State {
     }
 
     pub(crate) fn jaeger(&self) -> anyhow::Result<&Jaeger> {
-        self.jaeger.as_ref().context("Jaeger is not running; run `brew local up --jaeger`")
+        self.jaeger.as_ref().context("Jaeger is not running; run `brewctl local up --jaeger`")
     }
 
     /// Whether `brew` has started both Postgres and Kafka.

@@ -1,4 +1,4 @@
-//! `brew storm --order-service`: steady orders for a running shop whose faults come from elsewhere.
+//! `brewctl storm --order-service`: steady orders for a running shop whose faults come from elsewhere.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -25,7 +25,7 @@ pub(super) struct Steady {
     /// How long to place orders, with --order-service. SIGTERM ends that time early.
     #[arg(long, default_value = "10m", requires = "order_service", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// Append each acknowledged order to this file, for `brew verify --acknowledged`.
+    /// Append each acknowledged order to this file, for `brewctl verify --acknowledged`.
     #[arg(long, requires = "order_service")]
     journal: Option<PathBuf>,
     #[command(flatten)]

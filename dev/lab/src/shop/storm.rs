@@ -67,7 +67,7 @@ pub struct Args {
     steady: Steady,
 }
 
-/// Exit codes as of `brew verify`.
+/// Exit codes as of `brewctl verify`.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
     let customers = |server, patience| Customers {

@@ -38,13 +38,13 @@ async fn on_own_infrastructure(profile: &Profile, state: State, args: DemoArgs) 
     let url = state.jaeger()?.url.clone();
     shop::ground(profile).await?;
     let shop = shop::open(&state, 0).await?;
-    note(format_args!("brew order place {}", args.lines.join(" ")));
+    note(format_args!("brewctl order place {}", args.lines.join(" ")));
     let place = [vec!["place".to_owned()], args.lines].concat();
     let order_id = order(&state, &shop.orders, &place).await?;
-    note(format_args!("brew order watch {order_id}"));
+    note(format_args!("brewctl order watch {order_id}"));
     let changes = order(&state, &shop.orders, &["watch".to_owned(), order_id.clone()]).await?;
     changes.lines().for_each(line);
-    note(format_args!("brew trace {order_id} --check"));
+    note(format_args!("brewctl trace {order_id} --check"));
     // The customer has the last word, but two services still have to hear it, and spans leave a process every 5 s: the
     // shop stays open until all is there.
     let wait = Duration::from_secs(30);
@@ -54,7 +54,7 @@ async fn on_own_infrastructure(profile: &Profile, state: State, args: DemoArgs) 
     told
 }
 
-/// What `brew order` prints, run as a person runs it.
+/// What `brewctl order` prints, run as a person runs it.
 async fn order(state: &State, address: &str, arguments: &[String]) -> anyhow::Result<String> {
     let output = Command::new(std::env::current_exe()?)
         .arg("order")
@@ -66,9 +66,9 @@ async fn order(state: &State, address: &str, arguments: &[String]) -> anyhow::Re
         .kill_on_drop(true)
         .output()
         .await
-        .context("failed to run `brew order`")?;
+        .context("failed to run `brewctl order`")?;
     if !output.status.success() {
-        bail!("`brew order` exited with {}", output.status);
+        bail!("`brewctl order` exited with {}", output.status);
     }
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }
