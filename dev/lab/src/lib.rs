@@ -6,16 +6,13 @@
 pub mod bench;
 pub mod demo;
 pub mod dual_write;
-pub mod findings;
-pub mod interrupt;
 pub mod load;
 pub mod local;
-pub mod login;
-pub mod output;
 #[cfg_attr(target_os = "linux", path = "resources/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "resources/unsupported.rs")]
 mod resources;
-pub mod selftest;
 pub mod shop;
 pub mod steps;
 pub mod trace;
+
+pub use cli_common::{findings, interrupt, login, output, selftest};

@@ -25,7 +25,7 @@ pub(crate) async fn get() -> anyhow::Result<PathBuf> {
     if major < 17 {
         bail!("found Java {major}, but Kafka 4 needs Java 17 or later");
     }
-    let root = state::root();
+    let root = cli_common::profile::state_root();
     std::fs::create_dir_all(&root)?;
     let folder = root.canonicalize()?.join(format!("kafka-{VERSION}"));
     if folder.join("complete").exists() {

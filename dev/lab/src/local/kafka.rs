@@ -246,14 +246,6 @@ async fn delete_topics(brokers: &str) -> anyhow::Result<()> {
     Ok(admin::delete(&kafka_options(brokers)?, &names, TIMEOUT).await?)
 }
 
-/// The brokers, with the login from the `BREW__KAFKA__CLIENT__` variables.
-pub fn kafka_options(brokers: &str) -> anyhow::Result<KafkaOptions> {
-    let login = settings::variables(std::env::vars())?.into_iter().filter_map(|(name, value)| {
-        Some((name.strip_prefix("BREW__KAFKA__CLIENT__")?.to_lowercase(), value.into()))
-    });
-    Ok(KafkaOptions { client: login.collect(), ..KafkaOptions::new(brokers) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,9 +20,9 @@ use crate::{
     output::{line, note},
 };
 
-pub use kafka::kafka_options;
+pub use cli_common::profile::{Profile, kafka_options};
 pub(crate) use process::free_port;
-pub use state::{Profile, State};
+pub use state::State;
 
 #[derive(Subcommand)]
 pub enum Command {

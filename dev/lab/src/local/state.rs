@@ -3,50 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use clap::Args;
-use operations::shop::{DATABASES, Servers};
+use cli_common::profile::{Addresses, Profile};
+use operations::shop::Servers;
 use serde::{Deserialize, Serialize};
 
 use super::process::Process;
-
-/// Which set of Postgres and Kafka: sets run side by side and know nothing of each other.
-#[derive(Args, Clone)]
-pub struct Profile {
-    /// Name of the local environment. Each profile has its own Postgres and Kafka.
-    #[arg(long, default_value = "lab")]
-    pub(crate) profile: String,
-    /// Turn off fsync and other durability settings, for tests.
-    #[arg(long, hide = true)]
-    pub(crate) fast: bool,
-    /// Also start Jaeger in Docker, or use the one at JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT.
-    #[arg(long, hide = true)]
-    pub(crate) jaeger: bool,
-    /// For benchmarks: more memory, full JIT compilation in Kafka, and no scheduled checkpoints.
-    #[arg(skip)]
-    pub(crate) measured: bool,
-}
-
-impl Profile {
-    pub(crate) fn named(name: &str) -> Self {
-        Self { profile: name.to_owned(), fast: false, jaeger: false, measured: false }
-    }
-
-    /// The one folder with this set's state.
-    pub(crate) fn folder(&self) -> PathBuf {
-        root().join(&self.profile)
-    }
-}
 
 /// The environment's name for where spans go.
 pub(super) const OTLP: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 const GIVEN: &str = "not ours";
 const IN_DOCKER: &str = "in Docker";
-
-/// The folder with all local state, beside the workspace's manifest.
-pub(crate) fn root() -> PathBuf {
-    std::env::var_os("BREW_STATE").map_or_else(|| PathBuf::from(".brew"), PathBuf::from)
-}
 
 /// What was started, or given, and how.
 #[derive(Default, Serialize, Deserialize)]
@@ -113,21 +80,12 @@ impl Jaeger {
 
 impl State {
     pub(crate) fn load(profile: &Profile) -> anyhow::Result<Option<Self>> {
-        let file = profile.folder().join("state.json");
-        if !file.exists() {
-            return Ok(None);
-        }
-        let text = std::fs::read(&file).with_context(|| format!("failed to read {}", file.display()))?;
-        let state =
-            serde_json::from_slice(&text).with_context(|| format!("failed to read {}", file.display()))?;
-        Ok(Some(state))
+        profile.read_state()
     }
 
     /// What runs, for verbs that need it.
     pub fn running(profile: &Profile) -> anyhow::Result<Self> {
-        Self::found(profile)?.context(
-            "Postgres and Kafka are not running; run `make up`, or set DATABASE_URL and KAFKA_BROKERS",
-        )
+        Self::found(profile)?.context(Addresses::NOT_RUNNING)
     }
 
     /// What the environment names, else what runs here: who names a system means that one, whatever was tried in this
@@ -139,9 +97,9 @@ impl State {
     }
 
     fn given() -> Option<Self> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let Addresses { postgres, brokers, .. } = Addresses::from_environment()?;
+        let (url, brokers) = postgres.zip(brokers)?;
         let what = |name| format!("given by {name}");
-        let (url, brokers) = (variable("DATABASE_URL")?, variable("KAFKA_BROKERS")?);
         Some(Self {
             postgres: Some(Postgres { url, what: what("DATABASE_URL"), how: PostgresKind::Given }),
             kafka: Some(Kafka { brokers, what: what("KAFKA_BROKERS"), how: KafkaKind::Given }),
@@ -166,14 +124,8 @@ impl State {
     /// The shop's servers. If they come from the environment, `BREW_<DATABASE>_DATABASE_URL` can place a database
     /// elsewhere.
     pub fn servers(&self) -> anyhow::Result<Servers> {
-        let variable = |database: &'static str| {
-            Some((database, std::env::var(format!("BREW_{}_DATABASE_URL", database.to_uppercase())).ok()?))
-        };
-        Ok(Servers {
-            postgres: self.postgres_url()?.to_owned(),
-            overrides: DATABASES.into_iter().filter(|_| self.from_environment).filter_map(variable).collect(),
-            kafka: super::kafka_options(self.brokers()?)?,
-        })
+        let (postgres, brokers) = (Some(self.postgres_url()?.to_owned()), Some(self.brokers()?.to_owned()));
+        Addresses { postgres, brokers, from_environment: self.from_environment }.into_servers()
     }
 
     /// Connects to one of the shop's databases.
