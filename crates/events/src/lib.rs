@@ -1,18 +1,22 @@
-//! What crosses between services: typed payloads, the envelope around them, and every name that two
-//! services must spell alike. Knows no database and no broker.
+//! The types and names that the writers and the consumers of events share. This crate uses neither Postgres nor Kafka.
+//!
+//! - Every event has an [`Envelope`], which travels in the record [headers](header). This part does not depend on the
+//!   shop.
+//! - [`shop`] has the coffee shop's typed payloads, ids and topics. They are also exported from the crate root.
 
 mod envelope;
-pub mod header;
-mod ids;
-mod payload;
-mod place;
-pub mod topic;
+pub mod shop;
 
-pub use envelope::{DecodeError, Envelope};
-pub use ids::{EventId, IdError, OrderId, OutboxId, Sku};
-pub use payload::{
-    CancelReason, Event, OrderCancelled, OrderCompleted, OrderConfirmed, OrderCreated, OrderLine,
-    PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined, PaymentRefunded,
-    PaymentVoided, RejectedLine, ReservedLine, StockCommitted, StockRejected, StockReleased, StockReserved,
+pub use envelope::{DecodeError, Envelope, EventId, OutboxId, Place, PlaceError, header};
+pub use shop::{
+    CancelReason, Event, IdError, OrderCancelled, OrderCompleted, OrderConfirmed, OrderCreated, OrderId,
+    OrderLine, PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined, PaymentRefunded,
+    PaymentVoided, RejectedLine, ReservedLine, Sku, StockCommitted, StockRejected, StockReleased,
+    StockReserved,
 };
-pub use place::{Place, PlaceError};
+
+/// Topic names: the names that Brew derives for any application, and the [shop's](crate::shop::topic).
+pub mod topic {
+    pub use crate::envelope::topic::{PROGRESS_PARTITIONS, dead_letter, is_name, progress};
+    pub use crate::shop::topic::{ALL, INVENTORY, ORDERS, PAYMENTS};
+}

@@ -1,24 +1,24 @@
-//! Events of orders, from order-service.
+//! The events that order-service publishes.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{OrderId, Sku};
+use super::{OrderId, Sku};
 
-/// `order.created`
+/// The payload of `order.created`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderCreated {
     /// The new order.
     pub order_id: OrderId,
-    /// The order's version after this event; 1.
+    /// The order's version after this event, which is always 1.
     pub version: i64,
-    /// What was ordered, each sku once.
+    /// The order's lines. Each SKU appears once.
     pub lines: Vec<OrderLine>,
-    /// Sum over the lines, minor units.
+    /// The total of all lines, in minor units.
     pub total_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     #[serde(deserialize_with = "super::currency")]
     pub currency: String,
-    /// What the provider calls the customer's means of payment; never the card's own number.
+    /// The provider's token for the customer's payment method. It is never a card number.
     #[serde(default)]
     pub payment_token: String,
 }
@@ -26,36 +26,36 @@ pub struct OrderCreated {
 /// One line of an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderLine {
-    /// What.
+    /// The product.
     pub sku: Sku,
-    /// How many; at least 1.
+    /// The number of units, at least 1.
     pub quantity: i32,
-    /// Price of one, minor units.
+    /// The price of one unit, in minor units.
     pub unit_price_minor: i64,
 }
 
-/// `order.confirmed`
+/// The payload of `order.confirmed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderConfirmed {
-    /// Which order.
+    /// The order's id.
     pub order_id: OrderId,
     /// The order's version after this event.
     pub version: i64,
-    /// What is to be captured, minor units.
+    /// The amount to capture, in minor units.
     pub total_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     #[serde(deserialize_with = "super::currency")]
     pub currency: String,
 }
 
-/// `order.cancelled`
+/// The payload of `order.cancelled`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderCancelled {
-    /// Which order.
+    /// The order's id.
     pub order_id: OrderId,
     /// The order's version after this event.
     pub version: i64,
-    /// Why.
+    /// The reason for the cancellation.
     pub reason: CancelReason,
 }
 
@@ -63,20 +63,20 @@ pub struct OrderCancelled {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CancelReason {
-    /// At least one line could not be met.
+    /// There was not enough stock for at least one line.
     OutOfStock,
-    /// The provider will not hold the amount.
+    /// The payment provider declined the authorization.
     PaymentDeclined,
-    /// The amount that was held could not be had.
+    /// The authorized amount could not be captured.
     CaptureFailed,
-    /// Stock or payment gave no answer in time.
+    /// The stock result or the payment result did not arrive in time.
     TimedOut,
-    /// The customer wished so.
+    /// The customer cancelled the order.
     Requested,
 }
 
 impl CancelReason {
-    /// As it stands in payloads and databases.
+    /// The name that payloads and database rows use for this reason.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -88,7 +88,7 @@ impl CancelReason {
         }
     }
 
-    /// The reason of that name.
+    /// Parses a name that [`Self::as_str`] returns.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::OutOfStock, Self::PaymentDeclined, Self::CaptureFailed, Self::TimedOut, Self::Requested]
@@ -97,10 +97,10 @@ impl CancelReason {
     }
 }
 
-/// `order.completed`
+/// The payload of `order.completed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderCompleted {
-    /// Which order.
+    /// The order's id.
     pub order_id: OrderId,
     /// The order's version after this event.
     pub version: i64,

@@ -1,67 +1,67 @@
-//! Events of stock, from inventory-service.
+//! The events that inventory-service publishes.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{OrderId, Sku};
+use super::{OrderId, Sku};
 
-/// `stock.reserved`
+/// The payload of `stock.reserved`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StockReserved {
-    /// For which order.
+    /// The order that the reservation belongs to.
     pub order_id: OrderId,
     /// The version of the reservation after this event.
     pub version: i64,
-    /// What was set aside.
+    /// The reserved lines.
     pub lines: Vec<ReservedLine>,
 }
 
-/// One line that was set aside.
+/// An order line whose stock was reserved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReservedLine {
-    /// What.
+    /// The product.
     pub sku: Sku,
-    /// How many.
+    /// The number of reserved units.
     pub quantity: i32,
 }
 
-/// `stock.rejected`
+/// The payload of `stock.rejected`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StockRejected {
-    /// For which order.
+    /// The order that the reservation belongs to.
     pub order_id: OrderId,
     /// The version of the reservation after this event.
     pub version: i64,
-    /// The lines that could not be met.
+    /// The lines for which there was not enough stock.
     pub short: Vec<RejectedLine>,
 }
 
-/// One line that could not be met.
+/// An order line for which there was not enough stock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectedLine {
-    /// What.
+    /// The product.
     pub sku: Sku,
-    /// How many were asked for.
+    /// The number of units ordered.
     pub wanted: i32,
-    /// How many there were.
+    /// The number of units that were available.
     pub available: i64,
 }
 
-/// `stock.committed`
+/// The payload of `stock.committed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StockCommitted {
-    /// For which order.
+    /// The order that the reservation belongs to.
     pub order_id: OrderId,
     /// The version of the reservation after this event.
     pub version: i64,
 }
 
-/// `stock.released`
+/// The payload of `stock.released`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StockReleased {
-    /// For which order.
+    /// The order that the reservation belongs to.
     pub order_id: OrderId,
     /// The version of the reservation after this event.
     pub version: i64,
-    /// What is back; empty if nothing had been set aside.
+    /// The released lines. The list is empty if no stock was reserved.
     pub lines: Vec<ReservedLine>,
 }

@@ -1,78 +1,78 @@
-//! Events of payments, from payment-service.
+//! The events that payment-service publishes.
 
 use serde::{Deserialize, Serialize};
 
-use crate::OrderId;
+use super::OrderId;
 
-/// `payment.authorized`
+/// The payload of `payment.authorized`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentAuthorized {
-    /// For which order.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The version of the payment after this event.
     pub version: i64,
-    /// What is held, minor units.
+    /// The authorized amount, in minor units.
     pub amount_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     #[serde(deserialize_with = "super::currency")]
     pub currency: String,
 }
 
-/// `payment.declined`
+/// The payload of `payment.declined`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentDeclined {
-    /// For which order.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The version of the payment after this event.
     pub version: i64,
-    /// The provider's word.
+    /// The reason that the payment provider gave.
     pub reason: String,
 }
 
-/// `payment.captured`
+/// The payload of `payment.captured`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentCaptured {
-    /// For which order.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The version of the payment after this event.
     pub version: i64,
-    /// What is ours, minor units.
+    /// The captured amount, in minor units.
     pub amount_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     #[serde(deserialize_with = "super::currency")]
     pub currency: String,
 }
 
-/// `payment.capture_failed`
+/// The payload of `payment.capture_failed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentCaptureFailed {
-    /// For which order.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The version of the payment after this event.
     pub version: i64,
-    /// The provider's word.
+    /// The reason that the payment provider gave.
     pub reason: String,
 }
 
-/// `payment.voided`
+/// The payload of `payment.voided`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentVoided {
-    /// For which order.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The version of the payment after this event.
     pub version: i64,
 }
 
-/// `payment.refunded`
+/// The payload of `payment.refunded`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaymentRefunded {
-    /// For which order.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
     /// The version of the payment after this event.
     pub version: i64,
-    /// What went back, minor units.
+    /// The refunded amount, in minor units.
     pub amount_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     #[serde(deserialize_with = "super::currency")]
     pub currency: String,
 }

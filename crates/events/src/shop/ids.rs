@@ -1,11 +1,10 @@
-//! Identifiers, each a type of its own, so that none is taken for another.
+//! The ids of orders and products.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
-/// A text that is no identifier of the wanted kind.
+/// The error for a string that is not a valid id.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{text}` is not {wanted}")]
 pub struct IdError {
@@ -13,7 +12,7 @@ pub struct IdError {
     wanted: &'static str,
 }
 
-/// An order; written `order-42`, which is also its aggregate id and record key.
+/// An order's id. Its text form, such as `order-42`, is also the aggregate id and the record key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct OrderId(pub i64);
@@ -33,7 +32,7 @@ impl From<OrderId> for String {
 impl FromStr for OrderId {
     type Err = IdError;
 
-    /// Takes exactly what `Display` writes: no sign, no leading zero, no space.
+    /// Accepts only the form that `Display` writes, without a sign, leading zeros or spaces.
     fn from_str(text: &str) -> Result<Self, IdError> {
         text.strip_prefix("order-")
             .and_then(|digits| digits.parse::<i64>().ok())
@@ -55,27 +54,7 @@ impl TryFrom<String> for OrderId {
     }
 }
 
-/// An outbox row's id: unique within one outbox and one life of it, no further.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OutboxId(pub i64);
-
-impl fmt::Display for OutboxId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// An event's UUID: unique everywhere, the same for every copy of the event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct EventId(pub Uuid);
-
-impl fmt::Display for EventId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// A thing on the menu, for example `espresso`.
+/// A product's id (stock keeping unit), such as `espresso`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Sku(pub String);
@@ -91,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_id_reads_only_what_it_writes() {
+    fn order_id_parses_only_its_canonical_form() {
         assert_eq!("order-42".parse(), Ok(OrderId(42)));
         for bad in ["42", "order-", "order-0", "order--1", "order-042", "order-+4", "Order-4", "order-4 "] {
             assert!(bad.parse::<OrderId>().is_err(), "{bad}");

@@ -1,68 +1,73 @@
-//! What the events say. Amounts are in the currency's minor unit; no event carries personal data.
+//! The coffee shop's events, ids and topics.
+//!
+//! Amounts are in the currency's minor unit, such as cents. No event contains personal data.
 
+mod ids;
 mod order;
 mod payment;
 mod stock;
+pub mod topic;
 
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
-use crate::OrderId;
+use crate::{DecodeError, Envelope};
 
+pub use ids::{IdError, OrderId, Sku};
 pub use order::{CancelReason, OrderCancelled, OrderCompleted, OrderConfirmed, OrderCreated, OrderLine};
 pub use payment::{
     PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined, PaymentRefunded, PaymentVoided,
 };
 pub use stock::{RejectedLine, ReservedLine, StockCommitted, StockRejected, StockReleased, StockReserved};
 
-/// Any event of Brew. In JSON the field `type` tells which one it is.
+/// Any event of the shop. In JSON, the `type` field selects the variant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 pub enum Event {
     /// An order was accepted.
     #[serde(rename = "order.created")]
     OrderCreated(OrderCreated),
-    /// Stock and payment have both said yes.
+    /// The stock is reserved and the payment is authorized.
     #[serde(rename = "order.confirmed")]
     OrderConfirmed(OrderConfirmed),
-    /// The order will not be made; whatever was done for it is to be undone.
+    /// The order was cancelled. Its stock reservation and its payment must be undone.
     #[serde(rename = "order.cancelled")]
     OrderCancelled(OrderCancelled),
-    /// The money is captured and the stock committed.
+    /// The payment is captured and the stock is committed.
     #[serde(rename = "order.completed")]
     OrderCompleted(OrderCompleted),
-    /// All lines of an order were set aside.
+    /// Stock was reserved for every line of the order.
     #[serde(rename = "stock.reserved")]
     StockReserved(StockReserved),
-    /// Nothing was set aside, since at least one line could not be.
+    /// No stock was reserved, because at least one line could not be filled.
     #[serde(rename = "stock.rejected")]
     StockRejected(StockRejected),
-    /// What was set aside has left the shelf for good.
+    /// The reserved stock was permanently removed from the inventory.
     #[serde(rename = "stock.committed")]
     StockCommitted(StockCommitted),
-    /// What was set aside, if anything, is back on the shelf.
+    /// The reserved stock, if there was any, is available again.
     #[serde(rename = "stock.released")]
     StockReleased(StockReleased),
-    /// The provider holds the amount for us.
+    /// The payment provider authorized the amount.
     #[serde(rename = "payment.authorized")]
     PaymentAuthorized(PaymentAuthorized),
-    /// The provider will not hold the amount.
+    /// The payment provider declined the authorization.
     #[serde(rename = "payment.declined")]
     PaymentDeclined(PaymentDeclined),
-    /// The amount is ours.
+    /// The authorized amount was captured.
     #[serde(rename = "payment.captured")]
     PaymentCaptured(PaymentCaptured),
-    /// The amount that was held cannot be had, for good.
+    /// The capture of the authorized amount failed permanently.
     #[serde(rename = "payment.capture_failed")]
     PaymentCaptureFailed(PaymentCaptureFailed),
-    /// The provider holds the amount no longer.
+    /// The authorization was voided.
     #[serde(rename = "payment.voided")]
     PaymentVoided(PaymentVoided),
-    /// The amount went back.
+    /// The captured amount was refunded.
     #[serde(rename = "payment.refunded")]
     PaymentRefunded(PaymentRefunded),
 }
 
-/// Every type, as in the `event-type` header.
+/// The `event-type` header values of all variants of [`Event`].
 const TYPES: [&str; 14] = [
     "order.created",
     "order.confirmed",
@@ -102,13 +107,13 @@ impl Event {
         }
     }
 
-    /// Whether a payload of this type can be read at all.
+    /// Whether `event_type` is one of the shop's event types.
     #[must_use]
     pub fn knows(event_type: &str) -> bool {
         TYPES.contains(&event_type)
     }
 
-    /// The order that the event is about: its aggregate.
+    /// The order that the event describes, which is the event's aggregate.
     #[must_use]
     pub fn order_id(&self) -> OrderId {
         match self {
@@ -130,7 +135,41 @@ impl Event {
     }
 }
 
-/// Reads a currency's code, which must be one of ISO 4217: money in an unknown currency is no money.
+impl Envelope {
+    /// Decodes the payload of this envelope's record as one of the shop's events.
+    ///
+    /// # Errors
+    /// Returns an error if the event type is unknown, if the payload does not match that type, or if the payload
+    /// names another aggregate.
+    pub fn decode(&self, payload: &[u8]) -> Result<Event, DecodeError> {
+        let not_an_object = match payload.trim_ascii_start() {
+            [b'"', b'{' | b'[', ..] => {
+                Some("it is a string that contains JSON, so it was probably encoded twice")
+            }
+            [b'{', ..] => None,
+            _ => Some("it is not a JSON object"),
+        };
+        if let Some(cause) = not_an_object {
+            return Err(DecodeError::Payload(serde::de::Error::custom(cause)));
+        }
+        if !Event::knows(&self.event_type) {
+            return Err(DecodeError::UnknownEventType(self.event_type.clone()));
+        }
+        let event: Event = serde_json::from_slice(payload)?;
+        if event.event_type() != self.event_type {
+            return Err(DecodeError::TypeMismatch {
+                header: self.event_type.clone(),
+                payload: event.event_type(),
+            });
+        }
+        if event.order_id().to_string() != self.aggregate_id {
+            return Err(DecodeError::AggregateMismatch);
+        }
+        Ok(event)
+    }
+}
+
+/// Deserializes a currency code, and rejects a code that is not in ISO 4217.
 fn currency<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let code = String::deserialize(deserializer)?;
     match iso_currency::Currency::from_code(&code) {
@@ -142,9 +181,42 @@ fn currency<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Err
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{EventId, OutboxId};
+
+    fn envelope_of(event_type: &str) -> Envelope {
+        Envelope {
+            outbox_id: OutboxId(12),
+            source: "order-service".to_owned(),
+            event_id: EventId(uuid::Uuid::nil()),
+            event_type: event_type.to_owned(),
+            aggregate_id: "order-7".to_owned(),
+            trace: [].into(),
+        }
+    }
 
     #[test]
-    fn the_type_field_and_the_header_value_agree() {
+    fn payload_must_match_type_and_aggregate() {
+        let envelope = envelope_of("stock.reserved");
+        let good = br#"{"type":"stock.reserved","order_id":"order-7","version":1,"lines":[]}"#;
+        assert!(envelope.decode(good).is_ok());
+        let other = br#"{"type":"stock.reserved","order_id":"order-8","version":1,"lines":[]}"#;
+        assert!(matches!(envelope.decode(other), Err(DecodeError::AggregateMismatch)));
+        let mismatch = br#"{"type":"stock.rejected","order_id":"order-7","version":1,"short":[]}"#;
+        assert!(matches!(envelope.decode(mismatch), Err(DecodeError::TypeMismatch { .. })));
+        assert!(matches!(envelope.decode(b"{"), Err(DecodeError::Payload(_))));
+        let unknown = envelope_of("stock.vanished");
+        assert!(matches!(unknown.decode(good), Err(DecodeError::UnknownEventType(_))));
+    }
+
+    #[test]
+    fn deeply_nested_payload_is_rejected() {
+        let payload = format!(r#"{{"type": "stock.reserved", "x": {}"#, "[".repeat(100_000));
+        let error = envelope_of("stock.reserved").decode(payload.as_bytes()).unwrap_err();
+        assert!(format!("{error:?}").contains("recursion limit"), "{error:?}");
+    }
+
+    #[test]
+    fn type_field_equals_the_header_value() {
         let order_id = OrderId(7);
         let (version, amount_minor, currency) = (1, 100, "EUR".to_owned());
         let events = [
@@ -168,9 +240,8 @@ mod tests {
         assert!(!Event::knows("order.vanished"));
     }
 
-    /// Money that makes no sense makes no event.
     #[test]
-    fn unknown_currencies_and_overflowing_amounts_are_refused() {
+    fn unknown_currencies_and_overflowing_amounts_are_rejected() {
         let good = r#"{"type":"payment.captured","order_id":"order-7","version":1,"amount_minor":1,"currency":"EUR"}"#;
         assert!(serde_json::from_str::<Event>(good).is_ok());
         for code in ["", "eur", "EURO", "QQQ", "€"] {
@@ -183,13 +254,13 @@ mod tests {
         }
     }
 
-    /// A record of an older publisher has no payment token.
+    /// An event from an older version of order-service has no payment token.
     #[test]
-    fn fields_that_came_later_have_a_default() {
+    fn added_fields_have_defaults_and_unknown_fields_are_ignored() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],
                       "total_minor":1,"currency":"EUR"}"#;
         let Event::OrderCreated(event) = serde_json::from_str(old).unwrap() else {
-            panic!("another event");
+            panic!("expected order.created");
         };
         assert_eq!(event.payment_token, "");
         let newer = old.replace("\"version\":1", "\"version\":1,\"loyalty\":true");

@@ -1,19 +1,19 @@
-//! Where a record stands.
+//! A record's position in Kafka.
 
 use std::{fmt, str::FromStr};
 
-/// Where a record stands; written `topic/partition/offset`.
+/// A record's position in Kafka. Its text form is `topic/partition/offset`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// Which topic.
+    /// The record's topic.
     pub topic: String,
-    /// Which of its partitions.
+    /// The partition of the topic.
     pub partition: i32,
-    /// Where in it.
+    /// The offset in the partition.
     pub offset: i64,
 }
 
-/// A text that is no place.
+/// The error for a string that is not of the form `topic/partition/offset`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{0}` is not a record position like `topic/0/42`")]
 pub struct PlaceError(String);
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_reads_what_it_writes() {
+    fn place_round_trips_through_its_text_form() {
         let place = Place { topic: "brew.orders.v1".to_owned(), partition: 3, offset: 17 };
         assert_eq!(place.to_string().parse(), Ok(place));
         for bad in ["", "3/17", "/3/17", "orders/x/17", "orders/3/"] {

@@ -1,0 +1,23 @@
+//! Kafka's rule for topic names, and the names of the dead-letter and progress topics.
+
+/// Whether `name` is a valid Kafka topic name: 1 to 249 ASCII alphanumerics, dots, underscores and hyphens.
+#[must_use]
+pub fn is_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && !matches!(name, "." | "..")
+}
+
+/// The dead-letter topic for the records of `topic` that `consumer` cannot decode or apply.
+#[must_use]
+pub fn dead_letter(topic: &str, consumer: &str) -> String {
+    format!("{topic}.{consumer}.dlq")
+}
+
+/// The topic in which the exactly-once publishers of the outbox `source` record the rows that they have sent.
+#[must_use]
+pub fn progress(source: &str) -> String {
+    format!("brew.progress.{source}")
+}
+
+/// The number of partitions of a [`progress`] topic. Each lane (a fixed group of an outbox's shards) has one.
+pub const PROGRESS_PARTITIONS: usize = 4;
