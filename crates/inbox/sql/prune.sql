@@ -1,4 +1,5 @@
--- By place in the table: what is locked here is neither deleted nor moved by anybody else.
+-- Deletes up to $3 of consumer $1's oldest rows that were processed more than $2 milliseconds ago.
+-- Selecting by ctid is safe, because no other transaction can delete or move a row that the subquery has locked.
 delete from processed_outbox_ids
  where ctid = any (array(
            select o.ctid

@@ -1,8 +1,23 @@
-//! The inbox: each event takes effect once per consumer, however often it is delivered. Knows no broker.
+//! The inbox applies each event once per consumer, however often Kafka delivers it. This crate does not use Kafka.
+//!
+//! A consumer handles a batch in one Postgres transaction:
+//!
+//! 1. [`accept`] inserts the events' ids into `processed_outbox_ids` and reports which events are new.
+//! 2. The consumer applies the new events and commits. It commits its Kafka offsets afterwards.
+//!
+//! A **dead letter** is a record that the consumer could not apply and copied to a dead-letter topic. An operator can
+//! **redrive** it, which publishes the record to its topic again, or discard it. A record's **original position** is
+//! the position at which it was first published, before any redrive.
+//!
+//! A consumer can let a dead letter **block** its aggregate, by calling [`record_dead_letter`]. The aggregate's later
+//! records are then dead-lettered too, until the first record is applied or discarded.
+//!
+//! [`run_pruner`] deletes the ids of events that can no longer be redelivered.
 
-mod operate;
+mod blocked;
+mod compat;
+mod decisions;
 mod prune;
-mod waits;
 
 use std::collections::BTreeSet;
 
@@ -13,72 +28,77 @@ use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement}
 use tracing::Instrument;
 use uuid::Uuid;
 
-pub use operate::{Action, LetterAt, decide, decided, release, waited_for, waiting};
-pub use prune::{Options, check, keep_pruned, prune};
-pub use waits::{Head, note_dead_letter};
+pub use blocked::{Blocker, record_dead_letter};
+pub use compat::*;
+pub use decisions::{
+    Action, DeadLetter, blocked_aggregates, blocking_positions, decided_dead_letters, record_decision,
+    release,
+};
+pub use prune::{Options, check_retention, prune, run_pruner};
 
-/// What went wrong with the inbox.
+/// An error from the inbox.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The insert failed; the caller's transaction is of no more use.
+    /// Inserting the event ids failed. The caller must roll back its transaction.
     #[error("failed to insert into the inbox")]
     Accept(#[source] DbErr),
-    /// What waits could not be noted or looked up.
+    /// Reading or writing the blocked aggregates failed.
     #[error("failed to record dead letters in the inbox")]
     Waits(#[source] DbErr),
-    /// Old ids could not be deleted.
+    /// Deleting old inbox rows failed.
     #[error("failed to prune the inbox")]
     Prune(#[source] DbErr),
-    /// An operator's question or decision failed.
+    /// An operator's query or decision about dead letters failed.
     #[error("dead-letter query failed")]
     Operate(#[from] tokio_postgres::Error),
-    /// Ids would be forgotten while their events can still come again.
+    /// The inbox's retention is too short: rows would be pruned while their events can still be redelivered.
     #[error(
         "`inbox.retention_ms` is {retention_ms}; it must exceed the sum of `retention.ms` and `segment.ms` \
          of topic `{topic}` ({kept}) and `inbox.longest_replay_ms` ({longest_replay_ms})"
     )]
     Forgets {
-        /// `inbox.retention_ms`.
+        /// The value of `inbox.retention_ms`.
         retention_ms: u64,
-        /// Whose records can come again.
+        /// The topic that retains its records for too long.
         topic: String,
-        /// Its `retention.ms` and `segment.ms` together.
+        /// The sum of the topic's `retention.ms` and `segment.ms`.
         kept: String,
-        /// `inbox.longest_replay_ms`.
+        /// The value of `inbox.longest_replay_ms`.
         longest_replay_ms: u64,
     },
 }
 
-/// An event as it came.
+/// An event that the consumer has received.
 #[derive(Debug, Clone, Copy)]
 pub struct Arrival<'a> {
-    /// Which event.
+    /// The event's envelope.
     pub envelope: &'a Envelope,
-    /// Where its record first stood; none: it never waits behind a dead letter.
+    /// The record's original position. With `None`, no dead letter blocks the event.
     pub first_place: Option<&'a Place>,
 }
 
 impl<'a> Arrival<'a> {
-    /// An event whose record first stood at `first_place`; `waits`: behind dead letters of its aggregate.
+    /// Describes an event whose original position is `first_place`. If `can_be_blocked` is true, an earlier dead letter
+    /// of the same aggregate blocks the event.
     #[must_use]
-    pub fn new(envelope: &'a Envelope, first_place: &'a Place, waits: bool) -> Self {
-        Self { envelope, first_place: waits.then_some(first_place) }
+    pub fn new(envelope: &'a Envelope, first_place: &'a Place, can_be_blocked: bool) -> Self {
+        Self { envelope, first_place: can_be_blocked.then_some(first_place) }
     }
 }
 
-/// What becomes of an event that came.
+/// The result of [`accept`] for one event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Accepted {
-    /// It is to take effect, in the same transaction.
+    /// The event is new. The caller must apply it in the same transaction.
     New,
-    /// It took effect before.
+    /// The event is a duplicate. The caller must skip it.
     Known,
-    /// It must not take effect yet.
-    Waits(Head),
+    /// An earlier dead letter blocks the event. The caller must dead-letter it too.
+    Waits(Blocker),
 }
 
 impl Accepted {
-    /// Whether the event takes effect now; none if it waits.
+    /// Whether the event is new or a duplicate. Returns `None` if it is blocked.
     #[must_use]
     pub fn is_new(&self) -> Option<bool> {
         match self {
@@ -88,16 +108,16 @@ impl Accepted {
         }
     }
 
-    /// Why the event waits, if it does.
+    /// The dead-letter reason for a blocked event, or `None` if the event is not blocked.
     #[must_use]
-    pub fn waits(&self) -> Option<String> {
-        let Self::Waits(head) = self else { return None };
-        let outbox_id = head.outbox_id.map_or("unknown".to_owned(), |id| id.to_string());
-        Some(format!("waits behind outbox-id {outbox_id}, {}", head.place))
+    pub fn blocked_reason(&self) -> Option<String> {
+        let Self::Waits(blocker) = self else { return None };
+        let outbox_id = blocker.outbox_id.map_or("unknown".to_owned(), |id| id.to_string());
+        Some(format!("waits behind outbox-id {outbox_id}, {}", blocker.place))
     }
 }
 
-/// Every migration of the inbox.
+/// The inbox's migrations, in order.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
     // A schema-only dump has the tables and no migration history, so these migrations must be repeatable.
@@ -131,61 +151,57 @@ pub fn migrations() -> Vec<Migration> {
     .into()
 }
 
-/// Notes `batch` as processed by `consumer` and returns, position by position, what becomes of the event. Of copies
-/// within the batch the first is new. Make the business change for the new ones in the same transaction. Those that
-/// wait behind a dead letter of their aggregate are noted as waiting, and not as processed: make dead letters of them
-/// before their offsets are committed.
+/// Records the events of `batch` as processed by `consumer`, and returns one result per event, in the same order.
 ///
-/// Two consumers that meet on one event wait for each other: the second sees the first's outcome. Ids are inserted
-/// sorted, so that two batches never wait for each other in a circle.
+/// Apply the new events in the same transaction. If the batch contains an event twice, only the first is new.
+/// A blocked event is recorded as a dead letter instead of as processed. Dead-letter it before you commit its offset.
+///
+/// If two transactions accept the same event, the second waits for the first and sees its outcome. The ids are inserted
+/// in sorted order, so two batches cannot deadlock.
 ///
 /// # Errors
-/// The database's; the transaction can then only be rolled back.
+/// Returns an error if a statement fails. The transaction must then be rolled back.
 pub async fn accept(
     tx: &DatabaseTransaction,
     consumer: &str,
     batch: &[Arrival<'_>],
 ) -> Result<Vec<Accepted>, Error> {
-    let heads = waits::hold_back(tx, consumer, batch).await.map_err(Error::Waits)?;
-    let ready = batch.iter().zip(&heads).filter(|(_, head)| head.is_none());
-    let ready: Vec<&Envelope> = ready.map(|(one, _)| one.envelope).collect();
-    let mut new = insert(tx, consumer, &ready).await.map_err(Error::Accept)?;
-    let become_of = |(one, head): (&Arrival<'_>, Option<Head>)| match head {
-        Some(head) => Accepted::Waits(head),
-        None => {
-            let (id, source, event) = key(one.envelope);
-            if new.remove(&(id, source.to_owned(), event)) { Accepted::New } else { Accepted::Known }
-        }
+    let blockers = blocked::find_blockers(tx, consumer, batch).await.map_err(Error::Waits)?;
+    let unblocked = batch.iter().zip(&blockers).filter(|(_, blocker)| blocker.is_none());
+    let keys: BTreeSet<EventKey> = unblocked.map(|(arrival, _)| event_key(arrival.envelope)).collect();
+    let mut inserted = insert(tx, consumer, keys).await.map_err(Error::Accept)?;
+    let outcome = |(arrival, blocker): (&Arrival<'_>, Option<Blocker>)| match blocker {
+        Some(blocker) => Accepted::Waits(blocker),
+        // Removing the key makes a second copy in this batch a duplicate.
+        None if inserted.remove(&event_key(arrival.envelope)) => Accepted::New,
+        None => Accepted::Known,
     };
-    Ok(batch.iter().zip(heads).map(become_of).collect())
+    Ok(batch.iter().zip(blockers).map(outcome).collect())
 }
 
-/// Those of `batch` that were not there.
+/// Inserts `keys` in sorted order, and returns the keys that were not in the inbox before.
 async fn insert(
     tx: &DatabaseTransaction,
     consumer: &str,
-    batch: &[&Envelope],
-) -> Result<BTreeSet<(i64, String, Uuid)>, DbErr> {
-    let mut keys: Vec<Key> = batch.iter().map(|envelope| key(envelope)).collect();
-    keys.sort_unstable();
-    keys.dedup();
-    let ids: Vec<i64> = keys.iter().map(|key| key.0).collect();
-    let sources: Vec<String> = keys.iter().map(|key| key.1.to_owned()).collect();
-    let events: Vec<Uuid> = keys.iter().map(|key| key.2).collect();
-    let values: [sea_orm::Value; 4] = [ids.into(), sources.into(), events.into(), consumer.into()];
+    keys: BTreeSet<EventKey>,
+) -> Result<BTreeSet<EventKey>, DbErr> {
+    let (outbox_ids, sources, event_ids): (Vec<i64>, Vec<String>, Vec<Uuid>) = keys.into_iter().collect();
+    let values: [sea_orm::Value; 4] = [outbox_ids.into(), sources.into(), event_ids.into(), consumer.into()];
     let statement =
         Statement::from_sql_and_values(DbBackend::Postgres, include_str!("../sql/accept.sql"), values);
 
-    let mut new: BTreeSet<(i64, String, Uuid)> = BTreeSet::new();
-    let insert = telemetry::spans::statement("INSERT", "processed_outbox_ids");
-    for row in tx.query_all_raw(statement).instrument(insert).await? {
-        new.insert((row.try_get_by_index(0)?, row.try_get_by_index(1)?, row.try_get_by_index(2)?));
-    }
-    Ok(new)
+    let span = telemetry::spans::statement("INSERT", "processed_outbox_ids");
+    let rows = tx.query_all_raw(statement).instrument(span).await?;
+    rows.iter()
+        .map(|row| {
+            Ok((row.try_get("", "outbox_id")?, row.try_get("", "source")?, row.try_get("", "event_id")?))
+        })
+        .collect()
 }
 
-type Key<'a> = (i64, &'a str, Uuid);
+/// An event's identity in the inbox: its outbox id, source and event id.
+type EventKey = (i64, String, Uuid);
 
-fn key(envelope: &Envelope) -> Key<'_> {
-    (envelope.outbox_id.0, &envelope.source, envelope.event_id.0)
+fn event_key(envelope: &Envelope) -> EventKey {
+    (envelope.outbox_id.0, envelope.source.clone(), envelope.event_id.0)
 }

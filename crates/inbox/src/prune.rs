@@ -1,4 +1,7 @@
-//! What was applied long ago is forgotten, never before the topics and the longest replay have forgotten it.
+//! Deletes old inbox rows.
+//!
+//! A row must outlive every copy of its event, or a late duplicate would be applied again. The **retention check**
+//! therefore requires the inbox's retention to exceed each topic's retention plus the longest replay.
 
 use std::{collections::BTreeMap, future::Future, num::NonZeroU64, time::Duration};
 
@@ -8,57 +11,59 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 
-/// How soon a broker that could not be asked is asked again, and the longest wait for the first turn.
-const SOON: Duration = Duration::from_secs(10);
+/// The longest wait before the first pruning run, and before a retry when the topics' retention could not be read.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long the inbox remembers.
+/// The inbox's retention and pruning settings.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// How long an event that was applied is remembered; 0: for ever.
+    /// How long the inbox retains the row of an applied event. 0 disables pruning.
     pub retention_ms: u64,
-    /// How long after it left its topic an event may still come again, by a replay or a redrive.
+    /// How long after Kafka has deleted an event a replay or a redrive may still deliver it.
     pub longest_replay_ms: u64,
-    /// How often old ones are looked for.
+    /// The interval between pruning runs.
     pub prune_every_ms: NonZeroU64,
-    /// At most so many are deleted in one transaction.
+    /// The maximum number of rows to delete in one transaction.
     pub prune_chunk_rows: u32,
 }
 
 impl Options {
-    /// Holds the law against how many milliseconds each topic keeps its records (none: for ever): an event is
-    /// remembered longer than its topic has it and the longest replay takes together. Else a copy that comes late
-    /// would take effect again.
+    /// Checks that the inbox's retention exceeds each topic's retention plus the longest replay. Otherwise, a late
+    /// duplicate would be applied again. `topics` has each topic's retention in milliseconds, or `None` if it is
+    /// unlimited.
     ///
     /// # Errors
-    /// [`Error::Forgets`] for the first topic that breaks it.
+    /// Returns [`Error::Forgets`] for the first topic that fails the check.
     pub fn check(&self, topics: &BTreeMap<String, Option<u64>>) -> Result<(), Error> {
-        let remembers = |kept_ms: Option<u64>| {
-            let needed_ms = kept_ms.map(|ms| ms.saturating_add(self.longest_replay_ms));
+        let outlives = |topic_ms: Option<u64>| {
+            let needed_ms = topic_ms.map(|ms| ms.saturating_add(self.longest_replay_ms));
             self.retention_ms == 0 || needed_ms.is_some_and(|ms| self.retention_ms > ms)
         };
-        match topics.iter().find(|(_, kept_ms)| !remembers(**kept_ms)) {
+        match topics.iter().find(|(_, topic_ms)| !outlives(**topic_ms)) {
             None => Ok(()),
-            Some((topic, kept_ms)) => Err(Error::Forgets {
+            Some((topic, topic_ms)) => Err(Error::Forgets {
                 retention_ms: self.retention_ms,
                 topic: topic.clone(),
-                kept: kept_ms.map_or("-1 (unlimited)".to_owned(), |ms| ms.to_string()),
+                kept: topic_ms.map_or("-1 (unlimited)".to_owned(), |ms| ms.to_string()),
                 longest_replay_ms: self.longest_replay_ms,
             }),
         }
     }
 }
 
-/// Asks what the topics keep and holds the law against it. False: it could not be asked, which is told.
+/// Reads the topics' retention with `topic_retention` and passes it to [`Options::check`].
+///
+/// Returns true if the check passed. Logs a warning and returns false if the retention could not be read.
 ///
 /// # Errors
-/// [`Error::Forgets`]: the service must not start.
-pub async fn check<F, E>(options: &Options, ask: impl Fn() -> F) -> Result<bool, Error>
+/// Returns [`Error::Forgets`] if the check fails. The service must not start in that case.
+pub async fn check_retention<F, E>(options: &Options, topic_retention: impl Fn() -> F) -> Result<bool, Error>
 where
     F: Future<Output = Result<BTreeMap<String, Option<u64>>, E>>,
     E: std::error::Error,
 {
-    match ask().await {
+    match topic_retention().await {
         Ok(topics) => options.check(&topics).map(|()| true),
         Err(error) => {
             tracing::warn!(%error, "topic retention is not known yet; inbox pruning is postponed");
@@ -67,16 +72,18 @@ where
     }
 }
 
-/// Prunes what `consumer` has applied, again and again until `shutdown`, each time after a look at the law. `checked`:
-/// whether it was seen to hold before. Once it was, a topic that is altered stops the pruning and not the service.
+/// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with [`check_retention`].
+///
+/// `checked` is true if that check has already passed. Once it has passed, a later failure only skips the pruning, so
+/// that a change to a topic's retention does not stop the service.
 ///
 /// # Errors
-/// [`Error::Forgets`], when the first look that succeeds finds it broken.
-pub async fn keep_pruned<F, E>(
+/// Returns [`Error::Forgets`] if the retention check fails and has never passed.
+pub async fn run_pruner<F, E>(
     db: DatabaseConnection,
     consumer: &'static str,
     options: Options,
-    ask: impl Fn() -> F,
+    topic_retention: impl Fn() -> F,
     mut checked: bool,
     shutdown: CancellationToken,
 ) -> Result<(), Error>
@@ -84,17 +91,18 @@ where
     F: Future<Output = Result<BTreeMap<String, Option<u64>>, E>>,
     E: std::error::Error,
 {
-    let every = Duration::from_millis(options.prune_every_ms.get());
-    let mut pause = every.min(SOON);
+    let interval = Duration::from_millis(options.prune_every_ms.get());
+    let mut pause = interval.min(RETRY_INTERVAL);
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = shutdown.cancelled() => return Ok(()),
         }
-        let turn = async {
-            match check(&options, &ask).await {
+        // Returns whether the retention could be read.
+        let check_and_prune = async {
+            match check_retention(&options, &topic_retention).await {
                 Ok(true) => {
-                    turn(&db, consumer, &options).await;
+                    prune_and_log(&db, consumer, &options).await;
                     Ok(true)
                 }
                 Err(error) if checked => {
@@ -105,17 +113,17 @@ where
             }
         };
         tokio::select! {
-            looked = turn => {
-                let looked = looked?;
-                pause = if looked { every } else { every.min(SOON) };
-                checked |= looked;
+            result = check_and_prune => {
+                let retention_known = result?;
+                pause = if retention_known { interval } else { interval.min(RETRY_INTERVAL) };
+                checked |= retention_known;
             }
             () = shutdown.cancelled() => return Ok(()),
         }
     }
 }
 
-async fn turn(db: &DatabaseConnection, consumer: &str, options: &Options) {
+async fn prune_and_log(db: &DatabaseConnection, consumer: &str, options: &Options) {
     if options.retention_ms == 0 {
         return;
     }
@@ -127,12 +135,14 @@ async fn turn(db: &DatabaseConnection, consumer: &str, options: &Options) {
     }
 }
 
-/// Forgets what `consumer` applied longer than `older_than` ago, by the database's clock, and returns how many that
-/// were. At most `chunk_rows` a transaction. Any number may do so at once: each skips what another has locked.
-/// Cancellation safe: chunks that are done stay done.
+/// Deletes the inbox rows of `consumer` that are older than `older_than` by the database's clock, and returns their
+/// number.
+///
+/// Each transaction deletes at most `chunk_rows` rows. Several replicas can prune at once, because each skips the rows
+/// that another has locked. The call is cancellation safe: committed chunks stay deleted.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a transaction fails or times out.
 pub async fn prune(
     db: &DatabaseConnection,
     consumer: &str,
@@ -140,11 +150,10 @@ pub async fn prune(
     chunk_rows: u32,
 ) -> Result<u64, Error> {
     let age_ms = i64::try_from(older_than.as_millis()).unwrap_or(i64::MAX);
-    let chunk = u64::from(chunk_rows.max(1));
+    let chunk_rows = chunk_rows.max(1);
     let mut pruned = 0;
     loop {
-        let values: [Value; 3] =
-            [consumer.into(), (age_ms as f64).into(), i64::from(chunk_rows.max(1)).into()];
+        let values: [Value; 3] = [consumer.into(), (age_ms as f64).into(), i64::from(chunk_rows).into()];
         let sql = include_str!("../sql/prune.sql");
         let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
         let delete = async {
@@ -152,9 +161,9 @@ pub async fn prune(
             let deleted = tx.execute_raw(statement).await?.rows_affected();
             tx.commit().await.map(|()| deleted)
         };
-        let deleted = database::answered(delete).await.map_err(Error::Prune)?;
+        let deleted = database::with_timeout(delete).await.map_err(Error::Prune)?;
         pruned += deleted;
-        if deleted < chunk {
+        if deleted < u64::from(chunk_rows) {
             return Ok(pruned);
         }
     }

@@ -1,8 +1,8 @@
-//! The inbox against a real Postgres.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Tests of the inbox on a real Postgres.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
+mod blocked;
 mod prune;
-mod waits;
 
 use std::collections::BTreeMap;
 
@@ -22,16 +22,16 @@ fn envelope(id: i64, source: &str, event: u128) -> Envelope {
     }
 }
 
-/// Whether each of `batch` is new.
+/// Accepts `batch`, and returns for each event whether it is new.
 async fn accept(tx: &DatabaseTransaction, consumer: &str, batch: &[&Envelope]) -> Vec<bool> {
     let arrivals: Vec<Arrival<'_>> =
         batch.iter().map(|envelope| Arrival { envelope, first_place: None }).collect();
     let accepted = inbox::accept(tx, consumer, &arrivals).await.unwrap();
-    accepted.iter().map(|one| *one == Accepted::New).collect()
+    accepted.iter().map(|outcome| *outcome == Accepted::New).collect()
 }
 
 #[tokio::test]
-async fn each_event_is_new_once_also_within_a_batch() {
+async fn duplicates_are_detected_within_and_across_batches() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     let (one, two) = (envelope(2, "a", 2), envelope(1, "a", 1));
@@ -45,18 +45,19 @@ async fn each_event_is_new_once_also_within_a_batch() {
     assert_eq!(accept(&tx, "c", &[]).await, [false; 0]);
 }
 
-/// Two outboxes, two lives of one outbox, two consumers: none may swallow the other.
+/// An outbox id repeats across outboxes and after a restore. Each consumer also has its own inbox rows.
 #[tokio::test]
-async fn one_outbox_id_may_be_many_events() {
+async fn events_that_share_an_outbox_id_are_not_duplicates() {
     let database = testkit::database(migrations()).await;
     let tx = database.pool().await.begin().await.unwrap();
-    let (first, other_source, other_life) = (envelope(1, "a", 1), envelope(1, "b", 2), envelope(1, "a", 3));
-    assert_eq!(accept(&tx, "c", &[&first, &other_source, &other_life]).await, [true; 3]);
+    let (first, other_source, after_restore) =
+        (envelope(1, "a", 1), envelope(1, "b", 2), envelope(1, "a", 3));
+    assert_eq!(accept(&tx, "c", &[&first, &other_source, &after_restore]).await, [true; 3]);
     assert_eq!(accept(&tx, "d", &[&first]).await, [true]);
 }
 
 #[tokio::test]
-async fn what_is_rolled_back_is_new_again() {
+async fn event_is_new_again_after_a_rollback() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     for _ in 0..2 {
@@ -66,7 +67,7 @@ async fn what_is_rolled_back_is_new_again() {
     }
 }
 
-/// Two batches with the same events in opposite order wait for each other, never in a circle.
+/// The two batches have the same events in opposite order.
 #[tokio::test]
 async fn opposite_batches_do_not_deadlock() {
     let database = testkit::database(migrations()).await;
@@ -74,12 +75,12 @@ async fn opposite_batches_do_not_deadlock() {
     let events: Vec<Envelope> = (1..=200).map(|n| envelope(n, "a", n.unsigned_abs().into())).collect();
     let forward: Vec<&Envelope> = events.iter().collect();
     let backward: Vec<&Envelope> = events.iter().rev().collect();
-    let take = async |batch: &[&Envelope]| {
+    let count_new = async |batch: &[&Envelope]| {
         let tx = pool.begin().await.unwrap();
         let new = accept(&tx, "c", batch).await;
         tx.commit().await.unwrap();
         new.into_iter().filter(|new| *new).count()
     };
-    let (one, two) = tokio::join!(take(&forward), take(&backward));
+    let (one, two) = tokio::join!(count_new(&forward), count_new(&backward));
     assert_eq!(one + two, 200);
 }

@@ -1,4 +1,4 @@
-//! Old ids are forgotten, and none that may still be asked for.
+//! Pruning deletes old inbox rows, but never the row of an event that can still be redelivered.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use inbox::{Error, Options, check, keep_pruned, migrations, prune};
+use inbox::{Error, Options, check_retention, migrations, prune, run_pruner};
 use sea_orm::TransactionTrait;
 use testkit::TestDatabase;
 use tokio_util::sync::CancellationToken;
@@ -17,8 +17,8 @@ use crate::{accept, envelope};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// `count` ids of `consumer` from `from` on, applied `days` days ago.
-async fn applied(database: &TestDatabase, consumer: &str, from: i64, count: i64, days: i64) {
+/// Inserts `count` inbox rows for `consumer` that are `days` days old. Their outbox ids start at `from`.
+async fn insert_processed(database: &TestDatabase, consumer: &str, from: i64, count: i64, days: i64) {
     let sql = "insert into processed_outbox_ids (outbox_id, source, event_id, consumer, processed_at)
                select id, 'a', lpad(to_hex(id), 32, '0')::uuid, $1, now() - make_interval(days => $4::int)
                  from generate_series($2::bigint, $2 + $3::bigint - 1) as id";
@@ -36,13 +36,13 @@ fn options() -> Options {
 }
 
 #[tokio::test]
-async fn only_what_is_old_and_of_this_consumer_is_deleted_in_chunks() {
+async fn prune_deletes_only_old_rows_of_one_consumer_in_chunks() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
-    applied(&database, "c", 1, 25, 8).await;
-    applied(&database, "c", 101, 5, 6).await;
-    applied(&database, "d", 1, 7, 8).await;
-    // Each statement deletes ten at most, so 25 take three.
+    insert_processed(&database, "c", 1, 25, 8).await;
+    insert_processed(&database, "c", 101, 5, 6).await;
+    insert_processed(&database, "d", 1, 7, 8).await;
+    // Each statement deletes at most 10 rows, so 25 rows take three statements.
     let client = database.client().await;
     client
         .batch_execute(
@@ -60,32 +60,34 @@ async fn only_what_is_old_and_of_this_consumer_is_deleted_in_chunks() {
     assert_eq!(database.number("select count(*) from processed_outbox_ids where consumer = 'd'").await, 7);
     assert_eq!(prune(&pool, "c", 7 * DAY, 10).await.unwrap(), 0);
 
-    // Younger than the retention: still known. Pruned: new again, which is why the law must hold.
+    // A retained event is still a duplicate. A pruned event is new again, which is the reason for the retention check.
     let tx = pool.begin().await.unwrap();
     assert_eq!(accept(&tx, "c", &[&envelope(101, "a", 101), &envelope(1, "a", 1)]).await, [false, true]);
 }
 
 #[tokio::test]
-async fn two_at_once_delete_each_id_once_and_do_not_wait_for_each_other() {
+async fn concurrent_pruners_delete_each_row_once_and_skip_locked_rows() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
-    applied(&database, "c", 1, 1000, 8).await;
-    // Somebody holds the oldest ones: they are skipped, not waited for.
-    let mut person = database.client().await;
-    let held = person.transaction().await.unwrap();
+    insert_processed(&database, "c", 1, 1000, 8).await;
+    // Another session locks the oldest rows. The pruners must skip them instead of waiting.
+    let mut other_session = database.client().await;
+    let held = other_session.transaction().await.unwrap();
     held.batch_execute("select from processed_outbox_ids where outbox_id <= 3 for update").await.unwrap();
     let both = async { tokio::join!(prune(&pool, "c", DAY, 7), prune(&pool, "c", DAY, 7)) };
-    let (one, two) = tokio::time::timeout(Duration::from_secs(20), both).await.expect("no wait");
+    let (one, two) = tokio::time::timeout(Duration::from_secs(20), both)
+        .await
+        .expect("the pruners must not wait for a lock");
     assert_eq!(one.unwrap() + two.unwrap(), 997);
     held.rollback().await.unwrap();
     assert_eq!(prune(&pool, "c", DAY, 7).await.unwrap(), 3);
 }
 
 #[tokio::test]
-async fn pruning_walks_the_index() {
+async fn prune_uses_the_index() {
     let database = testkit::database(migrations()).await;
-    applied(&database, "c", 1, 20_000, 2).await;
-    applied(&database, "d", 1, 20_000, 9).await;
+    insert_processed(&database, "c", 1, 20_000, 2).await;
+    insert_processed(&database, "d", 1, 20_000, 9).await;
     let client = database.client().await;
     client.batch_execute("analyze processed_outbox_ids").await.unwrap();
     let sql = format!("explain {}", include_str!("../../sql/prune.sql"))
@@ -100,52 +102,53 @@ async fn pruning_walks_the_index() {
 }
 
 #[tokio::test]
-async fn the_law_is_held_against_what_the_topics_keep() {
-    let topics = |kept_ms: Option<u64>| BTreeMap::from([("orders".to_owned(), kept_ms)]);
-    let answer = |kept_ms: Option<u64>| move || std::future::ready(Ok::<_, io::Error>(topics(kept_ms)));
-    // Three days remembered, one for a replay: less than two are left for the topic.
-    assert!(check(&options(), answer(Some(2 * DAY_MS - 1))).await.unwrap());
-    for kept_ms in [Some(2 * DAY_MS), Some(u64::MAX), None] {
-        let said = check(&options(), answer(kept_ms)).await.unwrap_err().to_string();
-        assert!(said.contains("`inbox.retention_ms` is 259200000"), "{said}");
-        assert!(said.contains("`retention.ms` and `segment.ms` of topic `orders`"), "{said}");
-        assert!(said.contains("`inbox.longest_replay_ms` (86400000)"), "{said}");
+async fn inbox_retention_must_exceed_topic_retention_plus_replay() {
+    let topics = |topic_ms: Option<u64>| BTreeMap::from([("orders".to_owned(), topic_ms)]);
+    let response = |topic_ms: Option<u64>| move || std::future::ready(Ok::<_, io::Error>(topics(topic_ms)));
+    // The inbox retains three days and a replay takes one, so the topic's retention must be under two days.
+    assert!(check_retention(&options(), response(Some(2 * DAY_MS - 1))).await.unwrap());
+    for topic_ms in [Some(2 * DAY_MS), Some(u64::MAX), None] {
+        let message = check_retention(&options(), response(topic_ms)).await.unwrap_err().to_string();
+        assert!(message.contains("`inbox.retention_ms` is 259200000"), "{message}");
+        assert!(message.contains("`retention.ms` and `segment.ms` of topic `orders`"), "{message}");
+        assert!(message.contains("`inbox.longest_replay_ms` (86400000)"), "{message}");
     }
-    let for_ever = Options { retention_ms: 0, ..options() };
-    assert!(check(&for_ever, answer(None)).await.unwrap());
-    let away = || std::future::ready(Err(io::Error::other("away")));
-    assert!(!check(&options(), away).await.unwrap());
+    let never_prunes = Options { retention_ms: 0, ..options() };
+    assert!(check_retention(&never_prunes, response(None)).await.unwrap());
+    let unreachable = || std::future::ready(Err(io::Error::other("broker unreachable")));
+    assert!(!check_retention(&options(), unreachable).await.unwrap());
 }
 
-/// Answers in turn with what there is, an error for none; then with the last for ever.
-fn answers(
-    kept: &[Option<u64>],
+/// A stub that returns the given topic retentions one per call, and then repeats the last. `None` returns an error.
+fn retention_stub(
+    retentions: &[Option<u64>],
 ) -> impl Fn() -> std::future::Ready<io::Result<BTreeMap<String, Option<u64>>>> {
-    let (kept, asked) = (kept.to_vec(), AtomicUsize::new(0));
+    let (retentions, calls) = (retentions.to_vec(), AtomicUsize::new(0));
     move || {
-        let turn = asked.fetch_add(1, Relaxed).min(kept.len() - 1);
-        let answer = kept[turn].map(|ms| BTreeMap::from([("orders".to_owned(), Some(ms))]));
-        std::future::ready(answer.ok_or_else(|| io::Error::other("away")))
+        let call = calls.fetch_add(1, Relaxed).min(retentions.len() - 1);
+        let response = retentions[call].map(|ms| BTreeMap::from([("orders".to_owned(), Some(ms))]));
+        std::future::ready(response.ok_or_else(|| io::Error::other("broker unreachable")))
     }
 }
 
 #[tokio::test]
-async fn nothing_is_pruned_before_the_law_was_seen_to_hold() {
+async fn nothing_is_pruned_until_the_retention_check_passes() {
     let database = testkit::database(migrations()).await;
-    applied(&database, "c", 1, 25, 8).await;
+    insert_processed(&database, "c", 1, 25, 8).await;
     let left = "select count(*) from processed_outbox_ids";
 
-    // The broker was away at the start, and what it then tells breaks the law: the task fails, and so the service.
+    // The broker is unreachable at first, and then reports too long a retention. The pruner returns an error.
     let token = CancellationToken::new();
-    let late = answers(&[None, Some(9 * DAY_MS)]);
-    let ended = keep_pruned(database.pool().await, "c", options(), late, false, token.clone()).await;
-    assert!(matches!(ended, Err(Error::Forgets { .. })), "{ended:?}");
+    let late = retention_stub(&[None, Some(9 * DAY_MS)]);
+    let result = run_pruner(database.pool().await, "c", options(), late, false, token.clone()).await;
+    assert!(matches!(result, Err(Error::Forgets { .. })), "{result:?}");
     assert_eq!(database.number(left).await, 25);
 
-    // A topic that is altered while the service runs, and altered back.
-    let altered = answers(&[Some(9 * DAY_MS), None, Some(DAY_MS)]);
-    let task = tokio::spawn(keep_pruned(database.pool().await, "c", options(), altered, true, token.clone()));
-    testkit::until("the old ids to go", async || (database.number(left).await == 0).then_some(())).await;
+    // The topic's retention is raised while the service runs, and then lowered again.
+    let altered = retention_stub(&[Some(9 * DAY_MS), None, Some(DAY_MS)]);
+    let task = tokio::spawn(run_pruner(database.pool().await, "c", options(), altered, true, token.clone()));
+    testkit::until("the old rows to be pruned", async || (database.number(left).await == 0).then_some(()))
+        .await;
     token.cancel();
     task.await.unwrap().unwrap();
 }

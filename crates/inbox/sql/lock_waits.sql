@@ -1,4 +1,5 @@
--- Locked in one order, so that two batches never wait in a circle.
+-- Locks and returns the dead letters that block the given aggregates for consumer $1.
+-- The fixed lock order prevents deadlocks between batches.
 select w.topic, w.aggregate_id, w.partition, w.record_offset, w.outbox_id
   from dead_letter_waits w
  where w.consumer = $1

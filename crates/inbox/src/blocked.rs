@@ -1,0 +1,162 @@
+//! Aggregates that a dead letter blocks.
+//!
+//! An aggregate's records are ordered by their original positions, which a redrive preserves. One rule therefore covers
+//! new records, redriven records and duplicates: a record is blocked while an earlier record of its aggregate is a dead
+//! letter. The table `dead_letter_waits` has a row for each dead letter that blocks its aggregate.
+
+use std::collections::BTreeMap;
+
+use events::Place;
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, DbErr, Statement, Value};
+
+use crate::{Arrival, Error};
+
+/// The dead letter that blocks a record. It is the earliest dead letter of the record's aggregate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocker {
+    /// The original position of the dead-lettered record.
+    pub place: Place,
+    /// The outbox id of the dead-lettered record, if it had one.
+    pub outbox_id: Option<i64>,
+}
+
+/// A topic and an aggregate id.
+type AggregateKey = (String, String);
+/// The outbox ids of one aggregate's dead letters, by original partition and offset.
+type DeadLetters = BTreeMap<(i32, i64), Option<i64>>;
+
+/// Returns the blocker of each event in `batch`, if it has one, and updates `dead_letter_waits`.
+///
+/// A blocked event gets a row, because it becomes a dead letter too. An event that is no longer blocked loses its row,
+/// because this transaction applies it.
+pub(crate) async fn find_blockers(
+    tx: &DatabaseTransaction,
+    consumer: &str,
+    batch: &[Arrival<'_>],
+) -> Result<Vec<Option<Blocker>>, DbErr> {
+    let mut blockers: Vec<Option<Blocker>> = vec![None; batch.len()];
+    let mut aggregates = lock_dead_letters(tx, consumer, batch).await?;
+    if aggregates.is_empty() {
+        return Ok(blockers);
+    }
+    let (mut blocked, mut unblocked) = (WaitRows::default(), WaitRows::default());
+    for (arrival, blocker) in batch.iter().zip(&mut blockers) {
+        let Some(place) = arrival.first_place else { continue };
+        let aggregate = &arrival.envelope.aggregate_id;
+        let key = (place.topic.clone(), aggregate.clone());
+        let Some(dead_letters) = aggregates.get_mut(&key) else { continue };
+        let position = (place.partition, place.offset);
+        let earliest = dead_letters.range((place.partition, i64::MIN)..position).next();
+        *blocker = earliest.map(|((partition, offset), outbox_id)| Blocker {
+            place: Place { topic: place.topic.clone(), partition: *partition, offset: *offset },
+            outbox_id: *outbox_id,
+        });
+        if blocker.is_some() {
+            let outbox_id = Some(arrival.envelope.outbox_id.0);
+            dead_letters.insert(position, outbox_id);
+            blocked.push(place, aggregate, outbox_id);
+        } else if dead_letters.remove(&position).is_some() {
+            unblocked.push(place, aggregate, None);
+        }
+    }
+    blocked.insert(tx, consumer).await?;
+    unblocked.delete(tx, consumer).await?;
+    Ok(blockers)
+}
+
+/// Records that `consumer` dead-lettered the record whose original position is `first_place`.
+///
+/// Later records of `aggregate_id` are blocked until this record is applied or [discarded](crate::record_decision).
+/// A repeated call changes nothing. A record without an aggregate id blocks nothing.
+///
+/// # Errors
+/// Returns an error if the insert fails.
+pub async fn record_dead_letter(
+    db: &impl ConnectionTrait,
+    consumer: &str,
+    aggregate_id: Option<&str>,
+    first_place: &Place,
+    outbox_id: Option<i64>,
+) -> Result<(), Error> {
+    let Some(aggregate_id) = aggregate_id else { return Ok(()) };
+    let mut rows = WaitRows::default();
+    rows.push(first_place, aggregate_id, outbox_id);
+    rows.insert(db, consumer).await.map_err(Error::Waits)
+}
+
+/// Locks and returns the dead letters of the aggregates in `batch`.
+async fn lock_dead_letters(
+    tx: &DatabaseTransaction,
+    consumer: &str,
+    batch: &[Arrival<'_>],
+) -> Result<BTreeMap<AggregateKey, DeadLetters>, DbErr> {
+    let mut found: BTreeMap<AggregateKey, DeadLetters> = BTreeMap::new();
+    let (topics, aggregates): (Vec<String>, Vec<String>) = batch
+        .iter()
+        .filter_map(|arrival| {
+            Some((arrival.first_place?.topic.clone(), arrival.envelope.aggregate_id.clone()))
+        })
+        .unzip();
+    if topics.is_empty() {
+        return Ok(found);
+    }
+    let values: [Value; 3] = [consumer.into(), topics.into(), aggregates.into()];
+    let sql = include_str!("../sql/lock_waits.sql");
+    for row in tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await? {
+        let key: AggregateKey = (row.try_get("", "topic")?, row.try_get("", "aggregate_id")?);
+        let position: (i32, i64) = (row.try_get("", "partition")?, row.try_get("", "record_offset")?);
+        found.entry(key).or_default().insert(position, row.try_get("", "outbox_id")?);
+    }
+    Ok(found)
+}
+
+/// Rows of `dead_letter_waits`, as one array per column for `unnest`.
+#[derive(Default)]
+struct WaitRows {
+    topics: Vec<String>,
+    aggregates: Vec<String>,
+    partitions: Vec<i32>,
+    offsets: Vec<i64>,
+    /// 0 means that the record has no outbox id. Real ids start at 1.
+    outbox_ids: Vec<i64>,
+}
+
+impl WaitRows {
+    fn push(&mut self, place: &Place, aggregate: &str, outbox_id: Option<i64>) {
+        self.topics.push(place.topic.clone());
+        self.aggregates.push(aggregate.to_owned());
+        self.partitions.push(place.partition);
+        self.offsets.push(place.offset);
+        self.outbox_ids.push(outbox_id.unwrap_or_default());
+    }
+
+    async fn insert(self, db: &impl ConnectionTrait, consumer: &str) -> Result<(), DbErr> {
+        let outbox_ids = self.outbox_ids.clone();
+        self.execute(db, consumer, include_str!("../sql/insert_waits.sql"), Some(outbox_ids.into())).await
+    }
+
+    async fn delete(self, db: &impl ConnectionTrait, consumer: &str) -> Result<(), DbErr> {
+        self.execute(db, consumer, include_str!("../sql/delete_waits.sql"), None).await
+    }
+
+    async fn execute(
+        self,
+        db: &impl ConnectionTrait,
+        consumer: &str,
+        sql: &'static str,
+        extra_value: Option<Value>,
+    ) -> Result<(), DbErr> {
+        if self.topics.is_empty() {
+            return Ok(());
+        }
+        let values: [Value; 5] = [
+            consumer.into(),
+            self.topics.into(),
+            self.aggregates.into(),
+            self.partitions.into(),
+            self.offsets.into(),
+        ];
+        let values = values.into_iter().chain(extra_value);
+        db.execute_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await.map(drop)
+    }
+}

@@ -1,0 +1,161 @@
+//! An operator's queries and decisions about dead letters. Each decision is recorded with its author and reason.
+
+use std::collections::BTreeSet;
+
+use database::Decider;
+use events::{Envelope, Place};
+use tokio_postgres::{Client, Row};
+
+use crate::Error;
+
+/// An operator's decision about a dead letter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// The record was published to its original topic again, so that the consumer retries it.
+    Redrive,
+    /// The record will never be applied, and no longer blocks its aggregate.
+    Discard,
+}
+
+impl Action {
+    /// The value in the `action` column of `dead_letter_decisions`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Redrive => "redrive",
+            Self::Discard => "discard",
+        }
+    }
+}
+
+/// A dead letter's positions and its event.
+#[derive(Debug, Clone, Copy)]
+pub struct DeadLetter<'a> {
+    /// The position in the dead-letter topic.
+    pub place: &'a Place,
+    /// The position of the record that the consumer dead-lettered.
+    pub origin: &'a Place,
+    /// The record's original position. It differs from `origin` if the record was redriven.
+    pub first_place: &'a Place,
+    /// The event's envelope, if the record's headers can be parsed.
+    pub event: Option<&'a Envelope>,
+}
+
+/// Returns the dead letters in the dead-letter topic `topic` that were redriven or discarded. Each is a pair of
+/// [`DeadLetter::place`] and [`DeadLetter::origin`].
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn decided_dead_letters(client: &Client, topic: &str) -> Result<BTreeSet<(Place, Place)>, Error> {
+    let sql = "select partition, record_offset, origin from dead_letter_decisions where topic = $1";
+    let mut found = BTreeSet::new();
+    for row in client.query(sql, &[&topic]).await? {
+        let origin: &str = row.try_get("origin")?;
+        // Brew writes only valid positions, so any other value cannot match a dead letter.
+        let Ok(origin) = origin.parse() else { continue };
+        found.insert((position(topic, &row)?, origin));
+    }
+    Ok(found)
+}
+
+/// Records that an operator redrove or discarded a dead letter of `consumer`.
+///
+/// Record a redrive only after Kafka has acknowledged the record. After a crash between the two steps, the redrive is
+/// repeated and the inbox filters out the duplicate.
+///
+/// A discarded dead letter no longer blocks its aggregate. Its event counts as processed, because the event is
+/// redelivered if another consumer's dead letter for it is redriven.
+///
+/// # Errors
+/// Returns an error if the transaction fails. Nothing is changed in that case.
+pub async fn record_decision(
+    client: &mut Client,
+    consumer: &str,
+    action: Action,
+    dead_letter: DeadLetter<'_>,
+    decider: Decider<'_>,
+) -> Result<(), Error> {
+    let tx = database::session::begin(client).await?;
+    if action == Action::Discard {
+        let first = dead_letter.first_place;
+        let sql = "delete from dead_letter_waits
+                    where consumer = $1 and topic = $2 and partition = $3 and record_offset = $4";
+        tx.execute(sql, &[&consumer, &first.topic, &first.partition, &first.offset]).await?;
+        if let Some(event) = dead_letter.event {
+            let (id, source, event_id) = ([event.outbox_id.0], [&event.source], [event.event_id.0]);
+            let accept = include_str!("../sql/accept.sql");
+            tx.execute(accept, &[&id.as_slice(), &source.as_slice(), &event_id.as_slice(), &consumer])
+                .await?;
+        }
+    }
+    let sql = "insert into dead_letter_decisions
+                   (action, topic, partition, record_offset, origin, by_whom, why)
+               values ($1, $2, $3, $4, $5, $6, $7)";
+    let Place { topic, partition, offset } = dead_letter.place;
+    let origin = dead_letter.origin.to_string();
+    tx.execute(sql, &[&action.as_str(), topic, partition, offset, &origin, &decider.who, &decider.why])
+        .await?;
+    Ok(tx.commit().await?)
+}
+
+/// Returns the aggregates of the event topic `topic` that are blocked for `consumer`, each with its number of dead
+/// letters. That number includes the records that were dead-lettered only because they were blocked.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn blocked_aggregates(
+    client: &Client,
+    consumer: &str,
+    topic: &str,
+) -> Result<Vec<(String, i64)>, Error> {
+    let sql = "select aggregate_id, count(*) as dead_letters from dead_letter_waits
+                where consumer = $1 and topic = $2
+                group by aggregate_id order by aggregate_id";
+    let rows = client.query(sql, &[&consumer, &topic]).await?;
+    rows.iter().map(|row| Ok((row.try_get("aggregate_id")?, row.try_get("dead_letters")?))).collect()
+}
+
+/// Returns the original positions of the dead-lettered records that block one aggregate of `topic`.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn blocking_positions(
+    client: &Client,
+    consumer: &str,
+    topic: &str,
+    aggregate_id: &str,
+) -> Result<Vec<Place>, Error> {
+    let sql = "select partition, record_offset from dead_letter_waits
+                where consumer = $1 and topic = $2 and aggregate_id = $3
+                order by partition, record_offset";
+    let rows = client.query(sql, &[&consumer, &topic, &aggregate_id]).await?;
+    rows.iter().map(|row| position(topic, row)).collect()
+}
+
+fn position(topic: &str, row: &Row) -> Result<Place, Error> {
+    let (partition, offset) = (row.try_get("partition")?, row.try_get("record_offset")?);
+    Ok(Place { topic: topic.to_owned(), partition, offset })
+}
+
+/// Stops the record at `first_place` from blocking its aggregate, and records the decision. Use it when the record's
+/// dead letter has expired. The event does not count as processed, so it is still applied if it is republished.
+///
+/// # Errors
+/// Returns an error if the statement fails. Nothing is changed in that case.
+pub async fn release(
+    client: &Client,
+    consumer: &str,
+    first_place: &Place,
+    decider: Decider<'_>,
+) -> Result<(), Error> {
+    let sql = "
+        with released as (
+            delete from dead_letter_waits where consumer = $1 and topic = $2 and partition = $3 and record_offset = $4
+            returning topic, partition, record_offset)
+        insert into dead_letter_decisions (action, topic, partition, record_offset, origin, by_whom, why)
+        select 'release', topic, partition, record_offset, $5, $6, $7 from released";
+    let Place { topic, partition, offset } = first_place;
+    let origin = first_place.to_string();
+    client.execute(sql, &[&consumer, topic, partition, offset, &origin, &decider.who, &decider.why]).await?;
+    Ok(())
+}

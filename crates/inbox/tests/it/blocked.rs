@@ -1,0 +1,144 @@
+//! A blocked aggregate's records are applied in their original order, whatever order they arrive in.
+
+use events::{Envelope, Place};
+use inbox::{
+    Accepted, Action, Arrival, DeadLetter, Decider, blocked_aggregates, decided_dead_letters, migrations,
+    record_dead_letter, record_decision,
+};
+use sea_orm::{DatabaseConnection, TransactionTrait};
+use testkit::TestDatabase;
+
+use crate::envelope;
+
+const CONSUMER: &str = "c";
+const TOPIC: &str = "orders";
+
+fn place(offset: i64) -> Place {
+    Place { topic: TOPIC.to_owned(), partition: 0, offset }
+}
+
+/// Accepts and commits one batch of `order-1` events with the given original offsets. In the result, `+` is a new
+/// event, `=` is a duplicate, and a number is the offset of the dead letter that blocks the event.
+async fn deliver(pool: &DatabaseConnection, offsets: &[i64]) -> Vec<String> {
+    let events: Vec<(Envelope, Place)> = offsets
+        .iter()
+        .map(|offset| (envelope(*offset, "a", offset.unsigned_abs().into()), place(*offset)))
+        .collect();
+    let batch: Vec<Arrival<'_>> =
+        events.iter().map(|(envelope, place)| Arrival { envelope, first_place: Some(place) }).collect();
+    let tx = pool.begin().await.unwrap();
+    let accepted = inbox::accept(&tx, CONSUMER, &batch).await.unwrap();
+    tx.commit().await.unwrap();
+    let symbols = accepted.iter().map(|outcome| match outcome {
+        Accepted::New => "+".to_owned(),
+        Accepted::Known => "=".to_owned(),
+        Accepted::Waits(blocker) => blocker.place.offset.to_string(),
+    });
+    symbols.collect()
+}
+
+async fn block_at(pool: &DatabaseConnection, offset: i64) {
+    record_dead_letter(pool, CONSUMER, Some("order-1"), &place(offset), Some(offset)).await.unwrap();
+}
+
+async fn open() -> (TestDatabase, DatabaseConnection) {
+    let database = testkit::database(migrations()).await;
+    let pool = database.pool().await;
+    (database, pool)
+}
+
+#[tokio::test]
+async fn dead_letter_blocks_only_later_records() {
+    let (database, pool) = open().await;
+    block_at(&pool, 5).await;
+    block_at(&pool, 5).await;
+    assert_eq!(deliver(&pool, &[4, 6, 7]).await, ["+", "5", "5"]);
+    // A redelivered record that was blocked is still blocked.
+    assert_eq!(deliver(&pool, &[4, 6]).await, ["=", "5"]);
+    assert_eq!(database.number("select count(*) from dead_letter_waits").await, 3);
+    // Blocked events are not recorded as processed.
+    assert_eq!(database.number("select count(*) from processed_outbox_ids").await, 1);
+}
+
+/// A new record that arrives between two redriven records overtakes neither.
+#[tokio::test]
+async fn redriven_records_are_applied_in_order_before_newer_records() {
+    let (database, pool) = open().await;
+    block_at(&pool, 5).await;
+    assert_eq!(deliver(&pool, &[6]).await, ["5"]);
+    // Record 6 is redriven too early. Then both are redriven in order, with the new record 9 between them.
+    assert_eq!(deliver(&pool, &[6]).await, ["5"]);
+    assert_eq!(deliver(&pool, &[5, 9, 6]).await, ["+", "6", "+"]);
+    assert_eq!(deliver(&pool, &[10]).await, ["9"]);
+    // A record that is redriven twice is applied once.
+    assert_eq!(deliver(&pool, &[5, 6, 9, 9]).await, ["=", "=", "+", "="]);
+    assert_eq!(deliver(&pool, &[10, 11]).await, ["+", "+"]);
+    assert_eq!(database.number("select count(*) from dead_letter_waits").await, 0);
+}
+
+#[tokio::test]
+async fn aggregate_stays_blocked_if_the_redriven_record_is_rolled_back() {
+    let (_database, pool) = open().await;
+    block_at(&pool, 5).await;
+    let (event, first) = (envelope(5, "a", 5), place(5));
+    let tx = pool.begin().await.unwrap();
+    let batch = [Arrival { envelope: &event, first_place: Some(&first) }];
+    assert_eq!(inbox::accept(&tx, CONSUMER, &batch).await.unwrap(), [Accepted::New]);
+    tx.rollback().await.unwrap();
+    assert_eq!(deliver(&pool, &[6]).await, ["5"]);
+}
+
+#[tokio::test]
+async fn other_aggregates_topics_partitions_and_consumers_are_not_blocked() {
+    let (_database, pool) = open().await;
+    block_at(&pool, 5).await;
+    let other = Envelope { aggregate_id: "order-2".to_owned(), ..envelope(6, "a", 6) };
+    let elsewhere = [Place { topic: "payments".to_owned(), ..place(7) }, Place { partition: 1, ..place(8) }];
+    let (one, two) = (envelope(7, "a", 7), envelope(8, "a", 8));
+    let first = place(6);
+    let batch = [
+        Arrival { envelope: &other, first_place: Some(&first) },
+        Arrival { envelope: &one, first_place: Some(&elsewhere[0]) },
+        Arrival { envelope: &two, first_place: Some(&elsewhere[1]) },
+    ];
+    let tx = pool.begin().await.unwrap();
+    assert_eq!(
+        inbox::accept(&tx, CONSUMER, &batch).await.unwrap(),
+        [Accepted::New, Accepted::New, Accepted::New]
+    );
+    // Another consumer in the same database is not blocked. Neither is a consumer that has blocking turned off.
+    let event = envelope(9, "a", 9);
+    let later = place(9);
+    let batch = [Arrival { envelope: &event, first_place: Some(&later) }];
+    assert_eq!(inbox::accept(&tx, "d", &batch).await.unwrap(), [Accepted::New]);
+    let batch = [Arrival { envelope: &event, first_place: None }];
+    assert_eq!(inbox::accept(&tx, CONSUMER, &batch).await.unwrap(), [Accepted::New]);
+}
+
+#[tokio::test]
+async fn decisions_are_recorded_and_a_discard_unblocks_the_aggregate() {
+    let (database, pool) = open().await;
+    let mut client = database.client().await;
+    block_at(&pool, 5).await;
+    assert_eq!(deliver(&pool, &[6]).await, ["5"]);
+    assert_eq!(blocked_aggregates(&client, CONSUMER, TOPIC).await.unwrap(), [("order-1".to_owned(), 2)]);
+
+    let position = Place { topic: "orders.c.dlq".to_owned(), partition: 2, offset: 0 };
+    let first = place(5);
+    let event = envelope(5, "a", 5);
+    let dead_letter =
+        DeadLetter { place: &position, origin: &first, first_place: &first, event: Some(&event) };
+    let decider = Decider { who: "ada", why: "never was an order" };
+    record_decision(&mut client, CONSUMER, Action::Redrive, dead_letter, decider).await.unwrap();
+    assert_eq!(deliver(&pool, &[7]).await, ["5"], "recording a redrive does not unblock the aggregate");
+    record_decision(&mut client, CONSUMER, Action::Discard, dead_letter, decider).await.unwrap();
+    assert_eq!(decided_dead_letters(&client, "orders.c.dlq").await.unwrap(), [(position, first)].into());
+    assert_eq!(deliver(&pool, &[6, 7, 8]).await, ["+", "+", "+"]);
+    assert_eq!(
+        deliver(&pool, &[5]).await,
+        ["="],
+        "a discarded event is skipped if it is redriven for another consumer"
+    );
+    let recorded = "select count(*) from dead_letter_decisions where by_whom = 'ada' and why like 'never%'";
+    assert_eq!(database.number(recorded).await, 2);
+}
