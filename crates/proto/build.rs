@@ -6,7 +6,7 @@ use std::{env, error::Error, fs, path::PathBuf};
 const FILES: &[&str] = &["inventory/v1/inventory.proto", "order/v1/order.proto", "payment/v1/payment.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // A link to the workspace's folder. `cargo package` copies the files.
+    // `proto` is a symlink to the workspace's folder. `cargo package` copies the files.
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("proto");
     println!("cargo:rerun-if-changed={}", root.display());
 

@@ -1,4 +1,4 @@
-//! What a caller may do.
+//! The identity and permissions of a caller.
 
 use tonic::{Code, Status};
 
@@ -12,7 +12,7 @@ pub enum Denied {
     /// The token fails a check.
     #[error("the token {0}")]
     BadToken(&'static str),
-    /// A customer has tried what only operators may do.
+    /// A customer attempted an action that requires an operator.
     #[error("this needs the operator scope")]
     NotOperator,
     /// A customer has named another customer.
@@ -67,7 +67,7 @@ impl Caller {
         self.is_operator || self.subject == customer
     }
 
-    /// The customer that a request is about. Customers who name nobody mean themselves.
+    /// Returns the customer that a request applies to. If a customer leaves `requested` empty, it is that customer.
     pub fn customer(&self, requested: String) -> Result<String, Denied> {
         if self.acts_for(&requested) {
             Ok(requested)

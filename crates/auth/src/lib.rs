@@ -34,9 +34,9 @@ impl Error {
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Certificate {
-    /// In PEM.
+    /// The certificate chain, in PEM format.
     pub chain: Vec<u8>,
-    /// In PEM.
+    /// The private key, in PEM format.
     pub key: Vec<u8>,
 }
 
@@ -87,7 +87,7 @@ impl Guard {
         self.verifier.is_some()
     }
 
-    /// `None` if TLS is off.
+    /// Returns the listener's certificate, or `None` if TLS is off.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.certificate.as_ref()
     }
@@ -99,7 +99,7 @@ impl Guard {
         server.tls_config(ServerTlsConfig::new().identity(Identity::from_pem(chain, key)).timeout(handshake))
     }
 
-    /// The holder of `token`. With authentication off, every caller is an operator.
+    /// Verifies `token` and returns its holder. With authentication off, every caller is an operator.
     pub async fn identify(&self, token: Option<&str>) -> Result<Caller, Denied> {
         match &self.verifier {
             Some(verifier) => verifier.verify(token.ok_or(Denied::NoToken)?).await,

@@ -49,8 +49,8 @@ impl Options {
         settings::load(include_str!("../default.toml"), None, ours)
     }
 
-    /// For the released `settings::load` functions. Their result cannot carry these settings, and ignoring them would
-    /// leave the listener open.
+    /// Fails if `[auth]` or `[tls]` is set. The services' released `settings::load` functions call this. Their result
+    /// cannot carry these settings, and ignoring them would leave the listener unprotected.
     pub fn require_off(&self) -> Result<(), settings::Error> {
         if self.auth.is_set() || self.tls.is_set() {
             let problem = "`auth` and `tls` need `settings::load_all` and `serve_with`";
@@ -60,7 +60,7 @@ impl Options {
     }
 }
 
-/// Like [`settings::load`] on the process environment, with the two tables returned separately.
+/// Like [`settings::load`] on the process environment, but returns the `[auth]` and `[tls]` tables separately.
 pub fn load<T: DeserializeOwned>(
     defaults: &str,
     file: Option<&Path>,

@@ -36,7 +36,7 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    /// `None` if authentication is off.
+    /// Returns `None` if authentication is off.
     pub(crate) async fn new(options: &Tokens) -> Result<Option<Self>, Error> {
         if !options.is_set() {
             return Ok(None);
@@ -79,7 +79,7 @@ impl Verifier {
         rules.leeway = LEEWAY_S;
         let claims: Claims =
             jsonwebtoken::decode(token, &key, &rules).map_err(|error| refusal(error.kind()))?.claims;
-        // To ListOrders, an empty customer means all customers.
+        // ListOrders would treat an empty subject as "all customers".
         if claims.sub.trim().is_empty() {
             return Err(Denied::BadToken("has an empty subject"));
         }

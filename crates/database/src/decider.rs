@@ -1,10 +1,10 @@
-//! A person's decision about what is stuck is written down with who and why.
+//! The operator and the reason that are recorded with a manual intervention.
 
-/// Who decides, and why.
+/// Identifies the operator who made a decision, and the reason for it.
 #[derive(Debug, Clone, Copy)]
 pub struct Decider<'a> {
-    /// A person's name.
+    /// The operator's name.
     pub who: &'a str,
-    /// For whoever looks later.
+    /// The reason, for the audit trail.
     pub why: &'a str,
 }

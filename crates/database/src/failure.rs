@@ -1,20 +1,21 @@
-//! Whose fault a database error is: the one place where "again" and "never" are told apart.
+//! Classifies database errors as retryable or permanent.
 
 use sea_orm::{DbErr, RuntimeErr, sqlx};
 
-/// What to do about a database error.
+/// The class of a database error, which determines whether to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// Lost against another transaction: do the same again.
+    /// The transaction conflicted with another transaction. Retry it.
     Conflict,
-    /// The database is away, full, misconfigured or not migrated: wait, then do the same again. Whatever is not
-    /// known to be the data's fault counts as this, since giving up on data by mistake loses it.
+    /// The database is unreachable, full, misconfigured or not migrated. Wait, then retry.
+    ///
+    /// Unknown errors also get this class, because wrongly treating an error as permanent would lose data.
     Unavailable,
-    /// The data cannot be stored, now or later.
+    /// The data is invalid, so a retry would fail too.
     Data,
 }
 
-/// Tells what to do about `error`, by its SQLSTATE where it has one.
+/// Classifies `error`, by its SQLSTATE if it has one.
 #[must_use]
 pub fn failure(error: &DbErr) -> Failure {
     let runtime = match error {
@@ -30,12 +31,12 @@ pub fn failure(error: &DbErr) -> Failure {
     }
 }
 
-/// Classes: <https://www.postgresql.org/docs/current/errcodes-appendix.html>
+/// The codes are listed at <https://www.postgresql.org/docs/current/errcodes-appendix.html>.
 fn by_sqlstate(code: &str) -> Failure {
     match code {
         // serialization_failure, deadlock_detected, lock_not_available
         "40001" | "40P01" | "55P03" => Failure::Conflict,
-        // data exceptions and broken constraints
+        // Data exceptions and integrity constraint violations.
         _ if code.starts_with("22") || code.starts_with("23") => Failure::Data,
         _ => Failure::Unavailable,
     }
@@ -46,11 +47,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_data_is_ever_given_up() {
+    fn only_data_errors_are_permanent() {
         assert_eq!(by_sqlstate("40P01"), Failure::Conflict);
         assert_eq!(by_sqlstate("23514"), Failure::Data);
         assert_eq!(by_sqlstate("22P05"), Failure::Data);
-        // undefined table, admin shutdown, disk full, wrong password, read-only, something new
+        // Undefined table, admin shutdown, disk full, wrong password, read-only transaction, unknown code, no code.
         for code in ["42P01", "57P01", "53100", "28P01", "25006", "ZZ999", ""] {
             assert_eq!(by_sqlstate(code), Failure::Unavailable, "{code}");
         }

@@ -1,65 +1,69 @@
-//! Who may use the pool: so few calls at a time that none of them waits, or gives up, in the pool itself.
+//! Limits how many requests use the pool at once, so that no request waits or times out inside the pool.
 
 use std::{sync::Arc, time::Duration};
 
 use sea_orm::{ConnAcquireErr, DatabaseConnection, DbErr, sqlx};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::Options;
+use crate::{Options, TIMED_OUT};
 
-/// Connections that calls leave to the service's own work: its consumer and its sweeper.
-const OWN: u32 = 2;
+/// Connections reserved for the service's background tasks: its consumer and its sweeper.
+const RESERVED_CONNECTIONS: u32 = 2;
 
-/// The way to a pool for what comes from outside, in any number.
+/// Admits incoming requests to a connection pool, a limited number at a time.
 ///
-/// A pool opens a connection in the call that wants one, and throws the half-opened one away when that call gives up.
-/// With more calls than connections each has waited before it may open one, and little of its time is left: on a busy
-/// machine no connection is ever opened again, however long that goes on. So calls wait here, for a place; who has
-/// one finds a connection in the pool, or has one opened that is kept when the call gives up meanwhile.
+/// sqlx opens a connection inside the request that needs it, and discards the half-open connection if that request is
+/// cancelled. When requests outnumber connections, each request spends most of its deadline in the queue. On a busy
+/// machine, no request then has enough time left to open a connection, and the pool never recovers.
+///
+/// Requests therefore queue here for a [`Permit`]. The holder of a permit either finds an open connection, or has a
+/// separate task open one. That connection stays in the pool even if the request is cancelled.
 pub struct Gate {
     db: DatabaseConnection,
-    places: Arc<Semaphore>,
-    most: u32,
-    wait: Duration,
+    permits: Arc<Semaphore>,
+    max_connections: u32,
+    timeout: Duration,
 }
 
-/// A call's place, until it is dropped.
-pub struct Place {
+/// Allows one request to use the pool. Dropping it admits the next request.
+pub struct Permit {
     _permit: OwnedSemaphorePermit,
 }
 
 impl Gate {
-    /// For the pool `db`, which was made from `options`.
+    /// Creates a gate for the pool `db`. Pass the `options` that the pool was created with.
     #[must_use]
     pub fn new(db: DatabaseConnection, options: &Options) -> Self {
-        let most = options.max_connections;
-        let places = most.saturating_sub(OWN).max(1);
-        let places = Arc::new(Semaphore::new(places as usize));
-        Self { db, places, most, wait: Duration::from_millis(options.acquire_timeout_ms) }
+        let max_connections = options.max_connections;
+        let permits = max_connections.saturating_sub(RESERVED_CONNECTIONS).max(1);
+        let permits = Arc::new(Semaphore::new(permits as usize));
+        Self { db, permits, max_connections, timeout: Duration::from_millis(options.acquire_timeout_ms) }
     }
 
-    /// Waits for a place and for a connection to be open, in the order of arrival. Cancellation safe; what is being
-    /// opened goes on being opened.
+    /// Waits for a permit and an open connection. Requests are admitted in order of arrival.
+    ///
+    /// This is cancellation safe: a connection attempt that has started continues in the background.
     ///
     /// # Errors
-    /// [Unavailable](crate::Failure::Unavailable): not within `acquire_timeout_ms`, or the database refuses.
-    pub async fn enter(&self) -> Result<Place, DbErr> {
-        let late = || DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
-        tokio::time::timeout(self.wait, self.place()).await.map_err(|_| late())?
+    /// Returns an [`Unavailable`](crate::Failure::Unavailable) error if `acquire_timeout_ms` passes, or if the database
+    /// refuses the connection.
+    pub async fn enter(&self) -> Result<Permit, DbErr> {
+        tokio::time::timeout(self.timeout, self.acquire()).await.map_err(|_| TIMED_OUT)?
     }
 
-    async fn place(&self) -> Result<Place, DbErr> {
+    async fn acquire(&self) -> Result<Permit, DbErr> {
         let closed = |_| DbErr::ConnectionAcquire(ConnAcquireErr::ConnectionClosed);
-        let permit = Arc::clone(&self.places).acquire_owned().await.map_err(closed)?;
+        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(closed)?;
         let pool = self.db.get_postgres_connection_pool();
-        if pool.num_idle() > 0 || pool.size() >= self.most {
-            return Ok(Place { _permit: permit });
+        if pool.num_idle() > 0 || pool.size() >= self.max_connections {
+            return Ok(Permit { _permit: permit });
         }
         let pool = pool.clone();
-        // The place is kept until the connection is there, or there would be more of these than places.
-        let opening = tokio::spawn(async move { pool.acquire().await.map(|_| Place { _permit: permit }) });
+        // The task holds the permit until the connection is open. Otherwise connection attempts could outnumber
+        // permits.
+        let opening = tokio::spawn(async move { pool.acquire().await.map(|_| Permit { _permit: permit }) });
         match opening.await {
-            Ok(place) => place.map_err(sqlx_error),
+            Ok(opened) => opened.map_err(sqlx_error),
             Err(_) => Err(DbErr::ConnectionAcquire(ConnAcquireErr::ConnectionClosed)),
         }
     }
@@ -67,7 +71,7 @@ impl Gate {
 
 pub(crate) fn sqlx_error(error: sqlx::Error) -> DbErr {
     match error {
-        sqlx::Error::PoolTimedOut => DbErr::ConnectionAcquire(ConnAcquireErr::Timeout),
+        sqlx::Error::PoolTimedOut => TIMED_OUT,
         error => DbErr::Conn(sea_orm::RuntimeErr::SqlxError(Arc::new(error))),
     }
 }

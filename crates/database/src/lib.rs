@@ -1,16 +1,17 @@
-//! A service's own database: connecting, migrating with plain SQL, and telling whose fault an error is.
+//! Access to a service's database: connection pools, plain SQL migrations and error classification.
 
 pub mod audit;
+mod compat;
 mod connection_string;
 mod decider;
 mod failure;
-mod figure;
 mod gate;
+mod gauge;
 mod migrate;
 mod primary;
 pub mod session;
 
-use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
+use std::{collections::BTreeMap, pin::Pin, time::Duration};
 
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
 use sea_orm::{
@@ -20,67 +21,70 @@ use sea_orm::{
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
+pub use compat::*;
 pub use connection_string::{ConnectionString, ConnectionStringError};
 pub use decider::Decider;
 pub use failure::{Failure, failure};
-pub use figure::keep_told;
-pub use gate::{Gate, Place};
+pub use gate::{Gate, Permit};
+pub use gauge::poll_gauge;
 pub use migrate::{Migration, await_schema, migrate, migrate_and_grant, migrate_at, revert};
 
-/// What went wrong with the database.
+/// An error from connecting to the database or migrating it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The database's or the driver's own word.
+    /// An error from Postgres or the driver.
     #[error("database error")]
     Database(#[from] DbErr),
-    /// The URL is none. Said without it, since it may hold a password.
+    /// The URL is malformed. The message omits the URL, because it may contain a password.
     #[error(
         "the database URL (`database.url`, `sources.<name>.url`) must be \
          postgres://user:password@host:port/name; in the password, write %2F for `/`, %3F for `?`, \
          %23 for `#` and %40 for `@`"
     )]
     Url,
-    /// [`await_schema`] has waited for long enough.
+    /// [`await_schema`] timed out.
     #[error(
         "the database schema is still not up to date after {waited_s} s: {why}; check that the migration \
          job runs"
     )]
     NoSchema {
-        /// What was found last.
+        /// The missing migrations, or the error, from the last check.
         why: String,
-        /// For how long.
+        /// The time spent waiting, in seconds.
         waited_s: u64,
     },
 }
 
-/// How to reach the database.
+/// The settings of a connection pool.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
     /// `postgres://user:password@host:port/name`
     #[serde(deserialize_with = "ConnectionString::checked")]
     pub url: SecretString,
-    /// At most this many connections.
+    /// The maximum size of the pool.
     pub max_connections: u32,
-    /// How long a call waits for its turn ([`Gate`]), and a [`pinger`] for an answer.
+    /// How long a request waits at the [`Gate`], and how long a [`pinger`] waits for a response.
     pub acquire_timeout_ms: u64,
 }
 
-/// How long opening a connection may take, also when all are opened at once on a busy machine.
-const OPENING: Duration = Duration::from_secs(10);
+const TIMED_OUT: DbErr = DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
 
-/// The server ends what waits longer for a lock, and what takes longer altogether: a call that was given up leaves its
-/// connection only when its statement has ended, so one locked row could take the whole pool.
-const LIMITS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_timeout", "50s")];
+/// The time allowed for opening a connection. It is long enough to open the whole pool at once on a busy machine.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Server-side timeouts. A cancelled request occupies its connection until its statement ends. Without these timeouts,
+/// one locked row could exhaust the pool.
+const SERVER_TIMEOUTS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_timeout", "50s")];
 
 /// Creates a pool that connects at first use. Its transactions keep the database's default isolation level.
 ///
 /// The pool uses only a server that accepts writes, unless the URL has `target_session_attrs=any` or `read-only`.
 ///
 /// # Errors
-/// When the URL makes no sense.
+/// Returns an error if the URL is malformed.
 pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
-    open(options, LIMITS.into()).await
+    open(options, SERVER_TIMEOUTS.into()).await
 }
 
 /// Like [`connect`], with Brew's [`session`] settings, for a service whose every query uses an index.
@@ -89,7 +93,7 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
 /// A bitmap scan also visits the dead entries of a partial index every time, until the next vacuum.
 ///
 /// # Errors
-/// As [`connect`].
+/// Returns an error if the URL is malformed.
 pub async fn connect_for_lookups(options: &Options) -> Result<DatabaseConnection, Error> {
     const PLANS: [(&str, &str); 5] = [
         ("plan_cache_mode", "force_generic_plan"),
@@ -98,10 +102,10 @@ pub async fn connect_for_lookups(options: &Options) -> Result<DatabaseConnection
         ("enable_hashjoin", "off"),
         ("enable_mergejoin", "off"),
     ];
-    open(options, session::SETTINGS.into_iter().chain(LIMITS).chain(PLANS).collect()).await
+    open(options, session::SETTINGS.into_iter().chain(SERVER_TIMEOUTS).chain(PLANS).collect()).await
 }
 
-/// A pool whose sessions begin with `settings`.
+/// Creates a pool that applies `settings` to each new session.
 async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<DatabaseConnection, Error> {
     let parsed: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
     for parameter in parsed.ignored() {
@@ -112,7 +116,7 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     let servers = urls.iter().map(|url| url.parse().map(adjust).map_err(|_| Error::Url));
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
-    let timeout = OPENING.max(Duration::from_millis(options.acquire_timeout_ms));
+    let timeout = CONNECT_TIMEOUT.max(Duration::from_millis(options.acquire_timeout_ms));
     // Behind a pooler, other clients would inherit the settings. A pooler is recognised by `application_name`, which
     // it cannot pass on in the start-up packet.
     let configure = format!(
@@ -137,7 +141,7 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     if servers.len() > 1 {
         primary::follow(db.get_postgres_connection_pool().clone(), servers).await;
     }
-    tell(&db);
+    register_pool_gauge(&db);
     Ok(db)
 }
 
@@ -171,20 +175,20 @@ async fn responds(connection: &mut PgConnection, needs_primary: bool) -> Result<
     Ok(true)
 }
 
-/// What is under way at a service's end has so long: a server that is gone without a word would be waited for.
-const CLOSING: Duration = Duration::from_secs(2);
+/// How long [`close`] waits for running statements. Without a limit, it would hang on a server that has vanished.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Ends a pool.
+/// Closes a pool, and waits up to 2 seconds for running statements.
 pub async fn close(db: DatabaseConnection) {
-    match tokio::time::timeout(CLOSING, db.close()).await {
+    match tokio::time::timeout(CLOSE_TIMEOUT, db.close()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "failed to close the connection pool"),
         Err(_) => tracing::warn!("timed out closing the connection pool; abandoning unfinished statements"),
     }
 }
 
-/// The pool's connections, whenever somebody asks for metrics.
-fn tell(db: &DatabaseConnection) {
+/// Registers the gauge that reports the pool's idle and used connections at each scrape.
+fn register_pool_gauge(db: &DatabaseConnection) {
     let metric = telemetry::catalogue::DB_CONNECTIONS;
     let pool = db.get_postgres_connection_pool().clone();
     let callback = move |gauge: &dyn AsyncInstrument<f64>| {
@@ -209,25 +213,23 @@ pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFut
             }
             primary::require(db.get_postgres_connection_pool()).await.map_err(gate::sqlx_error)
         };
-        Box::pin(async move {
-            let late = || DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
-            Ok(tokio::time::timeout(wait, ping).await.map_err(|_| late())??)
-        })
+        Box::pin(async move { Ok(tokio::time::timeout(wait, ping).await.map_err(|_| TIMED_OUT)??) })
     }
 }
 
-/// Longest that anything of a background task takes while the database answers.
-const LONGEST: Duration = Duration::from_secs(60);
+/// No database operation of a background task takes this long while the server is responding.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Ends `work`, which is one transaction or less, when it has taken a minute: a server that is gone without a word
-/// never answers, and nothing tells the driver, whose sockets have no keepalive. For tasks that nobody else would end.
+/// Runs `work` with a timeout of one minute. `work` should be at most one transaction.
+///
+/// Use this in background tasks, which have no caller to cancel them. The driver's sockets have no TCP keepalive, so
+/// the driver does not notice a server that has vanished.
 ///
 /// # Errors
-/// Those of `work`, and a timeout; whether a commit that was under way has come about is then unknown.
-pub async fn answered<T, E: From<DbErr>>(work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    let late = || DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
-    tokio::time::timeout(LONGEST, work).await.map_err(|_| late())?
+/// Returns the error of `work`, or a timeout error. After a timeout, the outcome of a commit in progress is unknown.
+pub async fn with_timeout<T, E: From<DbErr>>(work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    tokio::time::timeout(BACKGROUND_TIMEOUT, work).await.map_err(|_| TIMED_OUT)?
 }
 
-/// A question that is under way.
+/// A running readiness check, as started by a [`pinger`].
 pub type PingFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;

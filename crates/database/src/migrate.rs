@@ -1,4 +1,4 @@
-//! Migrations as plain SQL files, applied in order and once.
+//! Applies plain SQL migrations in order, each one once.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -14,37 +14,39 @@ use tokio::time::Instant;
 
 use crate::{ConnectionString, Error, Failure, Options, failure, open, session};
 
-/// One change of the schema, with its way back.
+/// A schema change and the SQL that reverts it.
 #[derive(Debug, Clone)]
 pub struct Migration {
-    /// Unique in the database; never changed once released.
+    /// The name, which must be unique in the database and must not change after release.
     pub name: &'static str,
-    /// SQL, any number of statements.
+    /// The SQL statements that apply the change.
     pub up: String,
     /// SQL that undoes `up`.
     pub down: String,
 }
 
 impl Migration {
-    /// A migration from two SQL files.
+    /// Creates a migration from the contents of two SQL files.
     #[must_use]
     pub fn new(name: &'static str, up: &str, down: &str) -> Self {
         Self { name, up: up.to_owned(), down: down.to_owned() }
     }
 }
 
-/// How often [`await_schema`] looks, and for how long.
-const LOOK: Duration = Duration::from_millis(500);
-const LIMIT: Duration = Duration::from_secs(300);
+/// The interval and the total time limit for retrying a migration or polling for the schema.
+const RETRY_WAIT: Duration = Duration::from_millis(500);
+const MAX_WAIT: Duration = Duration::from_secs(300);
 
-/// Applies those of `migrations` that are not applied yet: all or none. Two at once wait for each other. A database
-/// that a later version has migrated stays as it is: after a rollback, the earlier version runs on the later schema.
+/// Applies the missing `migrations` in one transaction. Concurrent calls run one after the other.
 ///
-/// A table that somebody reads for long is waited for, for 5 minutes, but for two seconds at a time: whoever writes to
-/// it waits behind the migration.
+/// A database that a later version has migrated is left unchanged. After a rollback, the earlier version therefore runs
+/// on the later schema.
+///
+/// If a long query blocks a table lock, the migration retries for up to 5 minutes. Each attempt waits only 2 seconds
+/// for the lock, because writers to that table queue behind it.
 ///
 /// # Errors
-/// The database's, after which nothing has changed.
+/// Returns an error if a statement fails. The database is then unchanged.
 pub async fn migrate(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
     migrate_with_retries(db, migrations, None).await
 }
@@ -54,14 +56,14 @@ async fn migrate_with_retries(
     migrations: Vec<Migration>,
     grants: Option<&str>,
 ) -> Result<(), Error> {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + MAX_WAIT;
     loop {
         match migrate_once(db, migrations.clone(), grants).await {
-            Err(error) if failure(&error) == Failure::Conflict && Instant::now() + LOOK < deadline => {
+            Err(error) if failure(&error) == Failure::Conflict && Instant::now() + RETRY_WAIT < deadline => {
                 tracing::info!(%error, "the migration could not lock a table that is in use; retrying");
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(RETRY_WAIT).await;
             }
-            ended => return Ok(ended?),
+            result => return Ok(result?),
         }
     }
 }
@@ -72,7 +74,7 @@ async fn migrate_once(
     grants: Option<&str>,
 ) -> Result<(), DbErr> {
     let tx = session::begin_on_pool(db).await?;
-    // Any number will do, as long as every migrator of this database takes the same.
+    // The number is arbitrary, but every migrator of this database must use the same one.
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
     let missing = missing(&tx, &migrations).await?;
     migrations.retain(|migration| missing.contains(&migration.name));
@@ -86,10 +88,10 @@ async fn migrate_once(
     tx.commit().await
 }
 
-/// As [`migrate`], on a database that is only connected to for this.
+/// Like [`migrate`], but opens its own connection and closes it afterwards.
 ///
 /// # Errors
-/// As [`migrate`].
+/// Returns an error if the URL is malformed or [`migrate`] fails.
 pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result<(), Error> {
     migrate_and_grant(options, migrations, None).await
 }
@@ -97,7 +99,7 @@ pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result
 /// Like [`migrate_at`]. The script `grants` runs in the same transaction, so no service sees a table it cannot use.
 ///
 /// # Errors
-/// As [`migrate`].
+/// Returns an error if the URL is malformed, or if a migration or `grants` fails.
 pub async fn migrate_and_grant(
     options: &Options,
     migrations: Vec<Migration>,
@@ -141,33 +143,34 @@ async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migr
     Ok(())
 }
 
-/// Waits until all of `migrations` are applied, by whomever, for 5 minutes; a database that is away is waited for, too.
-/// For what starts beside the job that migrates. Cancel safe.
+/// Waits up to 5 minutes for another process to apply all `migrations`, also while the database is unreachable.
+///
+/// Use this in a service that starts at the same time as the migration job. It is cancellation safe.
 ///
 /// # Errors
-/// A URL that makes no sense; the time is over.
+/// Returns an error if the URL is malformed or the time runs out.
 pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result<(), Error> {
     let db = open(&Options { max_connections: 1, ..options.clone() }, session::SETTINGS.into()).await?;
-    let deadline = Instant::now() + LIMIT;
-    let mut told = String::new();
+    let deadline = Instant::now() + MAX_WAIT;
+    let mut last_logged = String::new();
     loop {
         let why = match missing(&db, migrations).await {
             Ok(missing) if missing.is_empty() => return Ok(db.close().await?),
             Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
             Err(error) => error.to_string(),
         };
-        if Instant::now() + LOOK > deadline {
-            return Err(Error::NoSchema { why, waited_s: LIMIT.as_secs() });
+        if Instant::now() + RETRY_WAIT > deadline {
+            return Err(Error::NoSchema { why, waited_s: MAX_WAIT.as_secs() });
         }
-        if why != told {
+        if why != last_logged {
             tracing::info!(why, "waiting for the database's schema");
-            told = why;
+            last_logged = why;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RETRY_WAIT).await;
     }
 }
 
-/// Those of `migrations` that are not applied.
+/// Returns the names of the `migrations` that have not been applied.
 async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<Vec<&'static str>, DbErr> {
     let rows = |sql: String| db.query_all_raw(Statement::from_string(DbBackend::Postgres, sql));
     let mut applied = HashSet::new();
@@ -182,10 +185,10 @@ async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<
     Ok(migrations.iter().map(|one| one.name).filter(|name| !applied.contains(*name)).collect())
 }
 
-/// Takes back all of `migrations`, last first.
+/// Reverts all `migrations` in reverse order.
 ///
 /// # Errors
-/// The database's, after which nothing has changed.
+/// Returns an error if a statement fails. The database is then unchanged.
 pub async fn revert(db: &DatabaseConnection, migrations: Vec<Migration>) -> Result<(), Error> {
     let tx = session::begin_on_pool(db).await?;
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
@@ -201,8 +204,8 @@ impl MigratorTraitSelf for Migrator {
         self.0.iter().map(|one| Box::new(one.clone()) as Box<dyn MigrationTrait>).collect()
     }
 
-    /// What others have applied is none of our business: a later version, or the owner of a database in which only an
-    /// outbox is ours.
+    /// Ignores unknown migrations in the history. They come from a later version of Brew, or from the application that
+    /// owns the database.
     async fn get_migration_models<C: ConnectionTrait>(
         &self,
         db: &C,

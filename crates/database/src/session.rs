@@ -1,6 +1,6 @@
 //! The Postgres settings that Brew depends on.
 //!
-//! The database belongs to someone else, who can change any default for the server, the database or the role. Brew
+//! The database's administrator can change any default for the server, the database or the role. Brew
 //! therefore applies [`SETTINGS`] to each direct connection. Behind a pooler, other clients would inherit them, so each
 //! of Brew's transactions applies them again.
 
@@ -45,7 +45,7 @@ pub fn transaction_sql() -> String {
 /// Begins one of Brew's own transactions on any client.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the transaction cannot start or a setting cannot be applied.
 pub async fn begin(client: &mut Client) -> Result<Transaction<'_>, tokio_postgres::Error> {
     let tx = client.transaction().await?;
     tx.batch_execute(&transaction_sql()).await?;
@@ -55,12 +55,13 @@ pub async fn begin(client: &mut Client) -> Result<Transaction<'_>, tokio_postgre
 /// Begins one of Brew's own transactions on any pool. A transaction that runs a user's handler must not use this.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the transaction cannot start.
 pub async fn begin_on_pool(db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
     db.begin_with_config(Some(IsolationLevel::ReadCommitted), None).await
 }
 
-/// Skips the settings that already have their value, and those that this version of Postgres lacks.
+/// Builds the statement that applies `settings`. It skips settings that already have the wanted value, and settings
+/// that this version of Postgres lacks.
 pub(crate) fn set_sql<'a>(settings: impl IntoIterator<Item = (&'a str, &'a str)>, local: bool) -> String {
     let rows: Vec<String> =
         settings.into_iter().map(|(name, value)| format!("('{name}', '{value}')")).collect();

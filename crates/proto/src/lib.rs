@@ -1,26 +1,26 @@
-//! Generated gRPC messages and stubs; nothing here is written by hand.
+//! The shop's gRPC messages and stubs, generated from `proto/`.
 #![allow(missing_docs, clippy::all, clippy::too_many_lines, reason = "generated code")]
 
-/// Orders: what `order-service` answers.
+/// The API of `order-service`.
 pub mod order {
     pub mod v1 {
         tonic::include_proto!("brew.order.v1");
     }
 }
 
-/// Stock: what `inventory-service` answers.
+/// The API of `inventory-service`.
 pub mod inventory {
     pub mod v1 {
         tonic::include_proto!("brew.inventory.v1");
     }
 }
 
-/// Payments: what `payment-service` answers.
+/// The API of `payment-service`.
 pub mod payment {
     pub mod v1 {
         tonic::include_proto!("brew.payment.v1");
     }
 }
 
-/// Every message and service, encoded, for gRPC reflection.
+/// The encoded file descriptor set of all messages and services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -1,23 +1,22 @@
-//! Crash points for demonstrations: places where the process can be made to die for real. They are armed by one
-//! environment variable and by nothing else, and an armed process says so when it starts.
+//! Crash points for demonstrations: places where the process can be made to abort. Only the environment variable
+//! [`VARIABLE`] arms a crash point, and an armed process logs a warning at start-up.
 //!
-//! Tests have more of them, the fail points of the `fail` crate, which only builds with the feature `seeded-bugs` have;
-//! there `FAILPOINTS=relay-claimed=2*off->return` aborts the process when it passes the point for the third time
-//! (docs/decisions/0011).
+//! Tests also use the fail points of the `fail` crate, which exist only in builds with the `seeded-bugs` feature. For
+//! example, `FAILPOINTS=relay-claimed=2*off->return` aborts the process when it reaches that point for the third time.
 
 use std::{io::Write, sync::OnceLock};
 
 use crate::seeded;
 
-/// Names the point at which this process is to abort.
+/// The environment variable that names the crash point to arm.
 pub const VARIABLE: &str = "BREW_FAULT_INJECTION";
 
-/// Where a process can be made to die. The names are kept stable.
+/// A place where the process can be made to abort. The names are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashPoint {
-    /// Relay: all records of a batch are acknowledged, no row is marked.
+    /// In the relay, after Kafka has acknowledged a whole batch and before any row is marked.
     AfterAckBeforeMark,
-    /// Consumer: the business transaction is committed, the offset is not.
+    /// In a consumer, after the business transaction commits and before the offset is committed.
     AfterCommitBeforeOffset,
 }
 
@@ -32,7 +31,7 @@ impl CrashPoint {
     }
 }
 
-/// Why a process does not start.
+/// An invalid fault injection variable, which prevents the process from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// [`VARIABLE`] names no crash point.
@@ -40,39 +39,37 @@ pub enum Error {
         "{VARIABLE}={0} is not a crash point; use `after-ack-before-mark` or `after-commit-before-offset`"
     )]
     UnknownPoint(String),
-    /// Fail points are asked for that this build does not have.
+    /// `FAILPOINTS` is set, but this build has no fail points.
     #[error("FAILPOINTS is set, but this build has no fail points; only test builds have them (`make test`)")]
     NoFailPoints,
-    /// A bug is asked for that this build does not have.
+    /// The requested seeded bug does not exist in this build.
     #[error(transparent)]
     Bug(#[from] seeded::NoSuchBug),
 }
 
 static ARMED: OnceLock<Option<CrashPoint>> = OnceLock::new();
 
-/// Reads [`VARIABLE`], [`seeded::VARIABLE`] and `FAILPOINTS`; call it once at start.
+/// Reads [`VARIABLE`], [`seeded::VARIABLE`] and `FAILPOINTS`. Call it once at start-up.
 ///
 /// # Errors
-/// When a variable names what there is not.
+/// Returns an error if a variable requests a fault that this build does not have.
 pub fn arm_from_env() -> Result<(), Error> {
     if let Ok(points) = std::env::var("FAILPOINTS") {
         if !fail::has_failpoints() {
             return Err(Error::NoFailPoints);
         }
         tracing::warn!(points, "FAULT INJECTION: this process will fail on purpose");
-        // Dropped, it would take the points back.
+        // Dropping the scenario would disarm the fail points.
         std::mem::forget(fail::FailScenario::setup());
     }
-    // After the scenario, whose setup clears all fail points.
+    // This must follow the scenario's setup, which clears all fail points.
     seeded::arm_from_env()?;
+    let all = [CrashPoint::AfterAckBeforeMark, CrashPoint::AfterCommitBeforeOffset];
     let point = match std::env::var(VARIABLE) {
         Err(_) => None,
-        Ok(name) => Some(
-            [CrashPoint::AfterAckBeforeMark, CrashPoint::AfterCommitBeforeOffset]
-                .into_iter()
-                .find(|point| point.name() == name)
-                .ok_or(Error::UnknownPoint(name))?,
-        ),
+        Ok(name) => {
+            Some(all.into_iter().find(|point| point.name() == name).ok_or(Error::UnknownPoint(name))?)
+        }
     };
     if let Some(point) = point {
         tracing::warn!(point = point.name(), "FAULT INJECTION: this process will abort on purpose");
@@ -84,7 +81,7 @@ pub fn arm_from_env() -> Result<(), Error> {
 /// Aborts the process, without unwinding, draining or flushing, if `point` is armed. Prints one `CRASH` line first.
 pub fn crash_if_armed(point: CrashPoint, detail: impl FnOnce() -> String) {
     if ARMED.get().copied().flatten() == Some(point) {
-        // Written by hand: a closed standard output must not turn the crash into a panic.
+        // `println!` would panic instead of aborting if standard output is closed.
         let mut out = std::io::stdout().lock();
         let _closed = writeln!(out, "CRASH {}: {}", point.name(), detail()).and_then(|()| out.flush());
         std::process::abort();

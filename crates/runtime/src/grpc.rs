@@ -1,4 +1,4 @@
-//! What every gRPC server does alike: its limits, and its end.
+//! The limits and the shutdown handling that all gRPC servers share.
 
 use std::time::Duration;
 
@@ -10,15 +10,17 @@ use tonic::{
 };
 use tonic_health::server::HealthReporter;
 
-/// Larger requests are refused before they are read. The largest valid one, an order, has half of it, and what is read
-/// takes many times its size in memory.
+pub use crate::compat::ending;
+
+/// Larger requests are rejected before they are read, because a decoded request takes many times its size in memory.
+/// The largest valid request, an order, is half this size.
 pub const MAX_REQUEST_BYTES: usize = 64 * 1024;
 /// tonic sets no limit of its own.
 const MAX_STREAMS: u32 = 256;
-/// A caller that is gone without a word would be waited for at the end.
+/// Without keepalive pings, shutdown would wait for clients that have vanished.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// A server whose calls may take `timeout`.
+/// Creates a server builder that limits each call to `timeout`.
 #[must_use]
 pub fn server(timeout: Duration) -> Server {
     Server::builder()
@@ -27,15 +29,18 @@ pub fn server(timeout: Duration) -> Server {
         .http2_keepalive_interval(Some(KEEPALIVE))
 }
 
-/// The calls that come to a port that is bound. Answers go out at once: tonic sets that for ports alone that it binds
-/// itself, and a small answer would wait up to 40 ms for the caller to acknowledge the one before.
+/// Accepts connections from `listener` with `TCP_NODELAY`.
+///
+/// tonic sets that option only on ports that it binds itself. Without it, a small response can wait up to 40 ms for the
+/// client to acknowledge the previous one.
 #[must_use]
 pub fn incoming(listener: TcpListener) -> TcpIncoming {
     TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
-/// Returns at `shutdown`, when nobody watches the health of the service `S` any more: they would be waited for.
-pub async fn ending<S: NamedService>(mut reporter: HealthReporter, shutdown: CancellationToken) {
+/// Waits for `shutdown`, then ends the health watch streams of the service `S`. A graceful shutdown would otherwise
+/// wait for those streams.
+pub async fn shutdown_signal<S: NamedService>(mut reporter: HealthReporter, shutdown: CancellationToken) {
     shutdown.cancelled().await;
     for service in ["", S::NAME] {
         reporter.clear_service_status(service).await;

@@ -1,9 +1,8 @@
-//! `/livez`, `/readyz`, `/metrics` and `/buildinfo` on an admin port of its own.
+//! Serves `/livez`, `/readyz`, `/metrics` and `/buildinfo` on a separate admin port.
 
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    future::Future,
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -19,27 +18,28 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// What a service waits for before it is ready; cheap to clone.
+/// The readiness of each part of a service. Clones are cheap and share their state.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Mutex<BTreeMap<String, Option<String>>>>);
 
 impl Health {
-    /// Says that `part` is not ready, and why. The service is ready when some part has been heard of, and none says so.
+    /// Marks `part` as not ready, with a reason. The service is ready when at least one part has reported and all parts
+    /// are ready.
     pub fn not_ready(&self, part: impl Into<String>, why: impl Into<String>) {
         self.parts().insert(part.into(), Some(why.into()));
     }
 
-    /// Says that `part` is ready.
+    /// Marks `part` as ready.
     pub fn ready(&self, part: impl Into<String>) {
         self.parts().insert(part.into(), None);
     }
 
-    /// Each part that is not ready, with its reason; empty when the service is.
+    /// Lists each part that is not ready, with its reason. The list is empty if the service is ready.
     #[must_use]
     pub fn waiting_for(&self) -> Vec<String> {
         let parts = self.parts();
         if parts.is_empty() {
-            // The admin port may answer before anything was looked at.
+            // The admin port may receive a request before the first check has run.
             return vec!["start: no readiness check has run yet".to_owned()];
         }
         parts.iter().filter_map(|(part, why)| why.as_ref().map(|why| format!("{part}: {why}"))).collect()
@@ -54,35 +54,34 @@ impl Health {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AdminOptions {
-    /// Where it listens.
+    /// The address to listen on.
     pub address: SocketAddr,
 }
 
-/// How often [`watch`] asks.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps `part` ready while `ask` succeeds, until `shutdown`.
+/// Runs `check` every second until `shutdown`, and marks `part` as ready while it succeeds.
 ///
 /// # Errors
-/// Never; so that it can be [spawned](crate::Supervisor::spawn) as it is.
-pub async fn watch<F, E>(
+/// Never fails. The `Result` lets a supervisor [spawn](crate::Supervisor::spawn) it directly.
+pub async fn poll_readiness<F, E>(
     part: &'static str,
     health: Health,
     shutdown: CancellationToken,
-    ask: impl Fn() -> F,
+    check: impl Fn() -> F,
 ) -> Result<(), Infallible>
 where
     F: Future<Output = Result<(), E>>,
 {
     health.not_ready(part, "not checked yet");
     loop {
-        match ask().await {
+        match check().await {
             Ok(()) => health.ready(part),
-            // Not the error's text: it may name hosts and users, and the port is open to whoever can reach it.
+            // The error text is omitted because it may name hosts and users, and the admin port has no authentication.
             Err(_) => health.not_ready(part, "unavailable"),
         }
         tokio::select! {
-            () = tokio::time::sleep(ASK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
             () = shutdown.cancelled() => return Ok(()),
         }
     }
@@ -91,7 +90,7 @@ where
 /// Serves the admin port until `shutdown`.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// Returns an error if the address cannot be bound.
 pub async fn serve_admin(
     address: SocketAddr,
     health: Health,
@@ -100,7 +99,7 @@ pub async fn serve_admin(
     serve_admin_on(TcpListener::bind(address).await?, health, shutdown).await
 }
 
-/// The same on a port that is bound already.
+/// Like [`serve_admin`], with a listener that is already bound.
 pub(crate) async fn serve_admin_on(
     listener: TcpListener,
     health: Health,

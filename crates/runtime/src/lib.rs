@@ -1,6 +1,7 @@
-//! What every service does alike: signals to one shutdown token, supervised tasks, health, gRPC, crash points, and
-//! seeded bugs for tests.
+//! Process infrastructure that all services share: graceful shutdown, task supervision, health endpoints, gRPC server
+//! defaults, crash points, and seeded bugs for tests.
 
+mod compat;
 pub mod fault;
 pub mod grpc;
 mod health;
@@ -9,7 +10,8 @@ pub mod seeded;
 mod shutdown;
 mod supervise;
 
-pub use health::{AdminOptions, Health, serve_admin, watch};
+pub use compat::watch;
+pub use health::{AdminOptions, Health, poll_readiness, serve_admin};
 pub use probe::healthcheck;
 pub use shutdown::{shutdown_token, shutdown_within};
 pub use supervise::{Error, Supervisor};

@@ -1,4 +1,4 @@
-//! Asking a service's own admin port from within its container, which has no shell.
+//! The container health check. The image has no shell, so the service's own binary queries the admin port.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -7,25 +7,26 @@ use std::{
 
 use crate::Error;
 
-/// For an answer; Docker and Kubernetes wait longer.
+/// Shorter than the probe timeouts of Docker and Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks the admin port of the same service on this machine whether it is ready.
+/// Checks whether the local service with the admin address `admin` is ready.
 ///
 /// # Errors
-/// Nobody answers within 2 s, or the service is not ready; says what it waits for.
+/// Returns an error if there is no response within 2 seconds, or if the service is not ready. In the second case, the
+/// error lists the parts that are not ready.
 pub async fn healthcheck(admin: SocketAddr) -> Result<(), Error> {
     let place = reachable(admin);
     let no_answer = |source| Error::NoAnswer { place, source };
     let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().map_err(no_answer)?;
-    let answer = client.get(format!("http://{place}/readyz")).send().await.map_err(no_answer)?;
-    if answer.status().is_success() {
+    let response = client.get(format!("http://{place}/readyz")).send().await.map_err(no_answer)?;
+    if response.status().is_success() {
         return Ok(());
     }
-    Err(Error::NotReady(answer.text().await.map_err(no_answer)?.trim_end().replace('\n', "; ")))
+    Err(Error::NotReady(response.text().await.map_err(no_answer)?.trim_end().replace('\n', "; ")))
 }
 
-/// Where one asks who listens at `address`.
+/// Replaces a wildcard listen address with the loopback address.
 fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -44,7 +45,7 @@ mod tests {
     use crate::{Health, health::serve_admin_on};
 
     #[tokio::test]
-    async fn it_says_what_a_service_waits_for_and_when_nobody_answers() {
+    async fn healthcheck_reports_unready_parts_and_a_closed_port() {
         let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
         let admin = listener.local_addr().unwrap();
         let (health, shutdown) = (Health::default(), CancellationToken::new());

@@ -1,38 +1,38 @@
-//! Bugs that are put in on purpose, one for each thing that `brewctl verify` is to find. They exist only in builds with
-//! the feature `seeded-bugs`, which tests switch on; any other build refuses to start when one is asked for.
+//! Deliberate bugs, one for each defect that `brewctl verify` must detect. They exist only in builds with the
+//! `seeded-bugs` feature, which tests enable. Any other build refuses to start if a bug is requested.
 
-/// Names the bug that this process is to have.
+/// The environment variable that names the bug to enable.
 pub const VARIABLE: &str = "BREW_SEEDED_BUG";
 
-/// What can be wrong. The names are kept stable.
+/// A deliberate bug. The names are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// Relay: marks a whole batch and sends the half of it.
+    /// The relay marks a whole batch but sends only half of it.
     MarksUnsent,
-    /// Relay: draws an event id at each send, instead of passing on the row's.
+    /// The relay generates a new event id for each send, instead of using the row's.
     ForgesEventId,
-    /// Relay: sends each record a second time, from a payload that it has written anew.
+    /// The relay sends each record a second time, with a rewritten payload.
     RewritesCopies,
-    /// Relay: sends a batch last row first.
+    /// The relay sends each batch in reverse order.
     SendsBackwards,
-    /// Relay: never looks at the upper half of the shards.
+    /// The relay never claims the upper half of the shards.
     LeavesShards,
-    /// Inventory: passes over some events, and commits their offsets.
+    /// inventory-service skips some events but commits their offsets.
     SwallowsEvents,
-    /// Inventory: answers each event twice.
+    /// inventory-service replies to each event twice.
     AnswersTwice,
-    /// Inventory: reserves without taking from the shelf.
+    /// inventory-service reserves stock without reducing the available quantity.
     LeavesShelf,
-    /// Payment: believes that a capture worked without asking the provider.
+    /// payment-service treats a capture as successful without calling the provider.
     BelievesCapture,
-    /// Payment: a new idempotency key for each try.
+    /// payment-service uses a new idempotency key for each attempt.
     NewKeyPerTry,
-    /// Order: does not hear that the money is captured.
+    /// order-service ignores the event that reports a captured payment.
     IgnoresCapture,
 }
 
 impl Bug {
-    /// Every one.
+    /// All seeded bugs.
     pub const ALL: [Self; 11] = [
         Self::MarksUnsent,
         Self::ForgesEventId,
@@ -47,7 +47,7 @@ impl Bug {
         Self::IgnoresCapture,
     ];
 
-    /// The value of [`VARIABLE`] that asks for it.
+    /// The value of [`VARIABLE`] that enables this bug.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -66,18 +66,18 @@ impl Bug {
     }
 }
 
-/// Why a process does not start with the bug that [`VARIABLE`] names.
+/// The bug that [`VARIABLE`] names cannot be enabled.
 #[derive(Debug, thiserror::Error)]
 pub enum NoSuchBug {
-    /// Not in this build.
+    /// This build lacks the `seeded-bugs` feature.
     #[error("{VARIABLE} is set, but this build has no seeded bugs; only test builds have them (`make test`)")]
     NotBuilt,
-    /// Nowhere.
+    /// No bug has this name.
     #[error("{VARIABLE}={0} is not a known seeded bug")]
     Unknown(String),
 }
 
-/// Reads [`VARIABLE`].
+/// Enables the bug that [`VARIABLE`] names, if it is set.
 pub(crate) fn arm_from_env() -> Result<(), NoSuchBug> {
     let Ok(name) = std::env::var(VARIABLE) else { return Ok(()) };
     if !cfg!(feature = "seeded-bugs") {
@@ -88,7 +88,7 @@ pub(crate) fn arm_from_env() -> Result<(), NoSuchBug> {
     fail::cfg(bug.name(), "return").map_err(NoSuchBug::Unknown)
 }
 
-/// Whether this process is to have `bug`; never, without the feature `seeded-bugs`.
+/// Whether `bug` is enabled in this process. Always false without the `seeded-bugs` feature.
 #[must_use]
 pub fn seeded(bug: Bug) -> bool {
     let _name = bug.name();

@@ -1,16 +1,20 @@
-//! SIGTERM and SIGINT become one token, passed in to every loop.
+//! Turns SIGTERM and SIGINT into one cancellation token, which every loop receives.
 
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// A token that is cancelled at the first SIGTERM or SIGINT. A process that `drains` does so then, and a second SIGINT
-/// ends it at once, as a person at a terminal expects. One that has nothing to drain ends at the first, with 143 as if
-/// by SIGTERM; whatever it has begun in a database is rolled back there.
+/// Returns a token that is cancelled at the first SIGTERM or SIGINT.
+///
+/// If `drains` is true, the process then finishes its work. A further SIGINT aborts it at once, as a user at a terminal
+/// expects.
+///
+/// If `drains` is false, the first signal exits the process with status 143, as an unhandled SIGTERM would. Postgres
+/// rolls back its open transactions.
 ///
 /// # Errors
-/// When the signal handlers cannot be installed.
+/// Returns an error if the signal handlers cannot be installed.
 pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
     listen(drains, None)
 }
@@ -21,7 +25,7 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
 /// Postgres rolls back open transactions, and unmarked rows and uncommitted offsets are processed again.
 ///
 /// # Errors
-/// When the signal handlers cannot be installed.
+/// Returns an error if the signal handlers cannot be installed.
 pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<CancellationToken> {
     listen(drains, Some(grace))
 }
@@ -39,7 +43,7 @@ fn exit_before(grace: Duration) {
     });
 }
 
-#[expect(clippy::disallowed_methods, reason = "where there is nothing to drain")]
+#[expect(clippy::disallowed_methods, reason = "exits a process that has nothing to drain")]
 fn listen(drains: bool, grace: Option<Duration>) -> std::io::Result<CancellationToken> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

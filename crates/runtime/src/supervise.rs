@@ -1,61 +1,61 @@
-//! Tasks that belong together: the first that fails stops them all, and none outlives the drain.
+//! Supervises a group of tasks. The first failure stops all of them, and no task outlives the grace period.
 
-use std::{future::Future, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-/// Why a service ended otherwise than by its own will.
+/// The reason for an abnormal exit or a failed health check.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A task gave up.
+    /// A task returned an error.
     #[error("{name} failed")]
     Failed {
-        /// Which task.
+        /// The task's name.
         name: &'static str,
-        /// Its reason.
+        /// The task's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A task panicked: a fault of the program.
+    /// A task panicked, which indicates a bug.
     #[error("a task panicked")]
     Panicked(#[from] JoinError),
-    /// Tasks that did not end in the time for draining.
+    /// Some tasks did not finish within the grace period.
     #[error("{left} task(s) did not drain within {grace_ms} ms")]
     Undrained {
-        /// How many.
+        /// The number of unfinished tasks.
         left: usize,
-        /// The time they had.
+        /// The grace period, in milliseconds.
         grace_ms: u128,
     },
-    /// Nobody answers at the admin port.
+    /// The admin port did not respond.
     #[error("no response from {place}")]
     NoAnswer {
-        /// Where it was asked.
+        /// The address that was queried.
         place: SocketAddr,
-        /// Why not.
+        /// The HTTP client's error.
         source: reqwest::Error,
     },
-    /// A service that is not ready says what it waits for.
+    /// The service is not ready. The text lists the parts that it is waiting for.
     #[error("not ready: {0}")]
     NotReady(String),
 }
 
-type TaskEnd = (&'static str, Result<(), Box<dyn std::error::Error + Send + Sync>>);
+type TaskExit = (&'static str, Result<(), Box<dyn std::error::Error + Send + Sync>>);
 
 /// A set of tasks under one shutdown token.
 pub struct Supervisor {
     shutdown: CancellationToken,
-    tasks: JoinSet<TaskEnd>,
+    tasks: JoinSet<TaskExit>,
 }
 
 impl Supervisor {
-    /// Makes an empty set; its tasks are expected to end when `shutdown` is cancelled.
+    /// Creates an empty set. Its tasks must end when `shutdown` is cancelled.
     #[must_use]
     pub fn new(shutdown: CancellationToken) -> Self {
         Self { shutdown, tasks: JoinSet::new() }
     }
 
-    /// Starts a task. It may end early with `Ok`: the others go on.
+    /// Starts a task. If it returns `Ok` early, the other tasks keep running.
     pub fn spawn<E>(&mut self, name: &'static str, task: impl Future<Output = Result<(), E>> + Send + 'static)
     where
         E: std::error::Error + Send + Sync + 'static,
@@ -63,45 +63,41 @@ impl Supervisor {
         self.tasks.spawn(async move { (name, task.await.map_err(Into::into)) });
     }
 
-    /// Waits until all tasks have ended. The first failure cancels the token; after that, or after a signal, the
-    /// tasks have `grace` to drain, then they are aborted.
+    /// Waits until all tasks have ended. The first failure cancels the shutdown token. Once a failure or a signal has
+    /// cancelled the token, the tasks have `grace` to finish before they are aborted.
     ///
     /// # Errors
-    /// The first failure, else that tasks had to be aborted.
+    /// Returns the first task failure, or [`Error::Undrained`] if no task failed but some had to be aborted.
     pub async fn run(mut self, grace: Duration) -> Result<(), Error> {
-        let mut first = None;
+        let mut first_error = None;
         loop {
             tokio::select! {
-                ended = self.tasks.join_next() => match ended {
-                    None => return first.map_or(Ok(()), Err),
-                    Some(end) => self.note(end, &mut first),
+                exit = self.tasks.join_next() => match exit {
+                    None => return first_error.map_or(Ok(()), Err),
+                    Some(exit) => record_exit(exit, &mut first_error),
                 },
                 () = self.shutdown.cancelled() => break,
             }
+            if first_error.is_some() {
+                self.shutdown.cancel();
+            }
         }
         let drain = async {
-            while let Some(end) = self.tasks.join_next().await {
-                note_end(end, &mut first);
+            while let Some(exit) = self.tasks.join_next().await {
+                record_exit(exit, &mut first_error);
             }
         };
         let drained = tokio::time::timeout(grace, drain).await;
-        match (first, drained) {
+        match (first_error, drained) {
             (Some(error), _) => Err(error),
             (None, Ok(())) => Ok(()),
             (None, Err(_)) => Err(Error::Undrained { left: self.tasks.len(), grace_ms: grace.as_millis() }),
         }
     }
-
-    fn note(&self, end: Result<TaskEnd, JoinError>, first: &mut Option<Error>) {
-        note_end(end, first);
-        if first.is_some() {
-            self.shutdown.cancel();
-        }
-    }
 }
 
-fn note_end(end: Result<TaskEnd, JoinError>, first: &mut Option<Error>) {
-    let error = match end {
+fn record_exit(exit: Result<TaskExit, JoinError>, first_error: &mut Option<Error>) {
+    let error = match exit {
         Ok((name, Ok(()))) => {
             tracing::debug!(name, "task ended");
             return;
@@ -109,7 +105,7 @@ fn note_end(end: Result<TaskEnd, JoinError>, first: &mut Option<Error>) {
         Ok((name, Err(source))) => Error::Failed { name, source },
         Err(panicked) => Error::Panicked(panicked),
     };
-    first.get_or_insert(error);
+    first_error.get_or_insert(error);
 }
 
 #[cfg(test)]
@@ -146,12 +142,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_does_not_drain_is_aborted_and_said() {
+    async fn task_that_outlasts_the_grace_period_is_aborted_and_reported() {
         let token = CancellationToken::new();
         let mut tasks = Supervisor::new(token.clone());
         tasks.spawn("hangs", std::future::pending::<Result<(), Broken>>());
         token.cancel();
-        let end = tasks.run(Duration::from_secs(5)).await;
-        assert!(matches!(end, Err(Error::Undrained { left: 1, .. })));
+        let exit = tasks.run(Duration::from_secs(5)).await;
+        assert!(matches!(exit, Err(Error::Undrained { left: 1, .. })));
     }
 }

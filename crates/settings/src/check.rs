@@ -1,11 +1,12 @@
-//! Holds loaded settings against the defaults: the same keys, values of the same kind.
+//! Checks that the loaded settings have the same keys and value types as the defaults.
 
 use serde_json::{Map, Value};
 
-/// The table that is a pattern for its free-named siblings.
-const FREE: &str = "_";
+/// The name of a template table. It gives the keys and defaults for sibling tables with user-chosen names.
+const TEMPLATE: &str = "_";
 
-/// Brings `value` to the kinds of `pattern` (the environment has only texts) and returns every misfit.
+/// Converts `value` to the types in `pattern`, because environment variables are always strings. Returns a message for
+/// each unknown key and each value that cannot be converted.
 pub(crate) fn conform(pattern: &Value, value: &mut Value) -> Vec<String> {
     let mut problems = Vec::new();
     walk("", pattern, value, &mut problems);
@@ -15,55 +16,55 @@ pub(crate) fn conform(pattern: &Value, value: &mut Value) -> Vec<String> {
 fn walk(path: &str, pattern: &Value, value: &mut Value, problems: &mut Vec<String>) {
     match (pattern, &mut *value) {
         (Value::Object(known), Value::Object(given)) => {
-            if let Some(free) = known.get(FREE) {
-                free_tables(path, free, given, problems);
+            if let Some(template) = known.get(TEMPLATE) {
+                named_tables(path, template, given, problems);
             } else {
                 table(path, known, given, problems);
             }
         }
         (_, given) => match coerce(pattern, given) {
-            Some(fitting) => *given = fitting,
-            None => problems.push(format!("`{path}` must be {}", kind(pattern))),
+            Some(converted) => *given = converted,
+            None => problems.push(format!("`{path}` must be {}", type_name(pattern))),
         },
     }
 }
 
 fn table(path: &str, known: &Map<String, Value>, given: &mut Map<String, Value>, problems: &mut Vec<String>) {
     for (key, value) in given {
-        let here = join(path, key);
+        let key_path = join(path, key);
         match known.get(key) {
-            Some(pattern) => walk(&here, pattern, value, problems),
+            Some(pattern) => walk(&key_path, pattern, value, problems),
             None => problems.push(unknown(path, key, known.keys())),
         }
     }
 }
 
-fn free_tables(path: &str, free: &Value, given: &mut Map<String, Value>, problems: &mut Vec<String>) {
-    // A file may have others for all of them.
-    let mut own = given.remove(FREE).unwrap_or_else(|| free.clone());
-    walk(&join(path, FREE), free, &mut own, problems);
+fn named_tables(path: &str, template: &Value, given: &mut Map<String, Value>, problems: &mut Vec<String>) {
+    // A settings file can override the template, which changes the defaults of all its sibling tables.
+    let mut overridden = given.remove(TEMPLATE).unwrap_or_else(|| template.clone());
+    walk(&join(path, TEMPLATE), template, &mut overridden, problems);
     for (key, value) in given {
-        let here = join(path, key);
-        if let (Value::Object(defaults), Value::Object(table)) = (&own, &mut *value) {
+        let key_path = join(path, key);
+        if let (Value::Object(defaults), Value::Object(table)) = (&overridden, &mut *value) {
             for (name, default) in defaults {
                 table.entry(name.clone()).or_insert_with(|| default.clone());
             }
         }
-        walk(&here, free, value, problems);
+        walk(&key_path, template, value, problems);
     }
 }
 
 fn unknown<'a>(path: &str, key: &str, known: impl Iterator<Item = &'a String>) -> String {
-    let here = join(path, key);
+    let key_path = join(path, key);
     let nearest = known
         .map(|candidate| (strsim::damerau_levenshtein(candidate, key), candidate))
         .min()
         .filter(|(distance, _)| *distance <= 3);
     match nearest {
         Some((_, candidate)) => {
-            format!("unknown key `{here}`: did you mean `{}`?", join(path, candidate))
+            format!("unknown key `{key_path}`: did you mean `{}`?", join(path, candidate))
         }
-        None => format!("unknown key `{here}`"),
+        None => format!("unknown key `{key_path}`"),
     }
 }
 
@@ -94,7 +95,7 @@ fn coerce(pattern: &Value, given: &Value) -> Option<Value> {
     }
 }
 
-fn kind(pattern: &Value) -> &'static str {
+fn type_name(pattern: &Value) -> &'static str {
     match pattern {
         Value::Number(_) => "a whole number",
         Value::Bool(_) => "true or false",

@@ -1,5 +1,5 @@
-//! Layered settings: defaults compiled into the binary, then a file, then the environment. A key that the
-//! defaults do not know is refused, and everything that is wrong is said in one report.
+//! Layered settings: defaults compiled into the binary, then a file, then the environment. Keys that the defaults lack
+//! are rejected, and one error reports all invalid keys together.
 
 mod check;
 
@@ -21,26 +21,26 @@ pub enum Error {
     /// The compiled-in defaults or the file cannot be read as TOML.
     #[error("settings cannot be read: {0}")]
     Unreadable(#[from] config::ConfigError),
-    /// The compiled-in defaults are no TOML; a fault of the program.
+    /// The compiled-in defaults are not valid TOML, which indicates a bug.
     #[error("built-in default settings cannot be read: {0}")]
     Defaults(#[from] toml::de::Error),
-    /// The file named on the command line is not there.
+    /// The file named on the command line does not exist.
     #[error("settings file {} does not exist", .0.display())]
     NoFile(PathBuf),
-    /// That file is no TOML. Said without the line itself, which may hold a password.
+    /// The settings file is not valid TOML. The message omits the line's text, because it may contain a password.
     #[error("settings file {}, line {line}: {why}", .file.display())]
     NoToml {
-        /// Which file.
+        /// The file's path.
         file: PathBuf,
-        /// The first line that makes no sense, from 1 on.
+        /// The number of the first invalid line, starting at 1.
         line: usize,
-        /// What is wrong.
+        /// The parser's message.
         why: String,
     },
-    /// Unknown keys, or values of the wrong kind: all of them.
+    /// One message for each unknown key and each value of the wrong type.
     #[error("{}", report(.0))]
     Invalid(Vec<String>),
-    /// A value that the service cannot take, though it is of the right kind.
+    /// A value has the right type, but the service does not accept it.
     #[error("`{}` cannot be used: {}", .0.path(), .0.inner())]
     Value(#[from] serde_path_to_error::Error<serde_json::Error>),
 }
@@ -49,11 +49,14 @@ fn report(problems: &[String]) -> String {
     format!("{} setting(s) cannot be used:\n  {}", problems.len(), problems.join("\n  "))
 }
 
-/// Loads settings from `defaults` (TOML that names *every* key), then `file`, then those variables of `env` that
-/// start with `BREW__`. A table `_` in the defaults is the pattern for free-named tables beside it.
+/// Loads settings from `defaults`, then `file`, then the variables in `env` that start with `BREW__`.
+///
+/// `defaults` is TOML that names every key. In it, a table named `_` is the template for sibling tables with
+/// user-chosen names, such as `sources.orders`.
 ///
 /// # Errors
-/// See [`Error`]; the message names the keys, never a value, since a value may be a secret.
+/// Returns an [`Error`] if a source cannot be read or a setting is invalid. The message names keys but never values,
+/// because a value may be a secret.
 pub fn load<T: DeserializeOwned>(
     defaults: &str,
     file: Option<&Path>,
@@ -80,11 +83,11 @@ pub fn load<T: DeserializeOwned>(
     Ok(serde_path_to_error::deserialize(merged)?)
 }
 
-/// The `BREW__` variables of `env`. `NAME__FILE` stands for `NAME` with the contents of that file, without trailing
-/// line breaks.
+/// Returns the `BREW__` variables of `env`. A variable `NAME__FILE` sets `NAME` to the contents of that file, without
+/// trailing line breaks.
 ///
 /// # Errors
-/// A file cannot be read, or both forms of a variable are set.
+/// Returns an error if a file cannot be read, or if both forms of a variable are set.
 pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTreeMap<String, String>, Error> {
     let ours = env.into_iter().filter(|(name, _)| name.starts_with("BREW__"));
     let (files, mut values): (BTreeMap<_, _>, _) = ours.partition(|(name, _)| name.ends_with("__FILE"));
@@ -102,7 +105,7 @@ pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTre
 }
 
 fn check_toml(path: &Path) -> Result<(), Error> {
-    // What cannot be read at all is said by who reads it next.
+    // The `config` crate reports an unreadable file later.
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let Err(error) = toml::from_str::<toml::Table>(&text) else { return Ok(()) };
     let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
@@ -110,10 +113,10 @@ fn check_toml(path: &Path) -> Result<(), Error> {
     Err(Error::NoToml { file: path.to_owned(), line, why: error.message().to_owned() })
 }
 
-/// For `#[serde(deserialize_with)]`: an empty text means "not set".
+/// Deserializes an empty string as `None`. Use it with `#[serde(deserialize_with)]`.
 ///
 /// # Errors
-/// When the value is no text.
+/// Returns an error if the value is not a string.
 pub fn empty_is_none<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::Error> {
     let text = String::deserialize(value)?;
     Ok(Some(text).filter(|text| !text.is_empty()))
@@ -146,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_can_come_from_a_file() {
+    fn variable_can_be_read_from_a_file() {
         let path = std::env::temp_dir().join(format!("brew-secret-{}", std::process::id()));
         let from_file = ("BREW__DATABASE__URL__FILE", path.to_str().unwrap());
         std::fs::write(&path, "a secret \r\n").unwrap();
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn environment_overrides_and_takes_the_kind_of_the_default() {
+    fn variables_override_defaults_and_are_converted_to_their_type() {
         let loaded = load_value(&[
             ("BREW__DATABASE__MAX_CONNECTIONS", "3"),
             ("BREW__NAME", "42"),
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn all_misspelt_keys_are_in_one_report_with_a_guess() {
+    fn all_misspelt_keys_are_reported_together_with_suggestions() {
         let error = load_value(&[
             ("BREW__DATABSE__URL", "postgres://secret"),
             ("BREW__DATABASE__MAX_CONECTIONS", "3"),
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn free_named_tables_take_their_defaults_from_the_pattern() {
+    fn named_tables_inherit_defaults_from_the_template() {
         let loaded = load_value(&[("BREW__SOURCES__ORDERS__URL", "here")]).unwrap();
         let sources: BTreeMap<String, Value> = serde_json::from_value(loaded["sources"].clone()).unwrap();
         assert_eq!(sources.keys().collect::<Vec<_>>(), ["orders"]);
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_have_others_for_all_of_them() {
+    fn file_can_override_the_template() {
         let file = std::env::temp_dir().join(format!("brew-pattern-{}.toml", std::process::id()));
         std::fs::write(&file, "[sources._]\nworkers = 4\n[sources.orders]\nurl = \"x\"\n").unwrap();
         let loaded = load::<Value>(DEFAULTS, Some(&file), []);
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_does_not_fit_is_told_with_its_key() {
+    fn out_of_range_value_is_reported_with_its_key() {
         #[derive(Debug, Deserialize)]
         #[expect(dead_code, reason = "only read")]
         struct Settings {
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_toml_is_told_without_its_text() {
+    fn invalid_toml_is_reported_without_its_text() {
         let file = std::env::temp_dir().join(format!("brew-settings-{}.toml", std::process::id()));
         std::fs::write(
             &file,
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_named() {
+    fn missing_file_is_named_in_the_error() {
         let error = load::<Value>(DEFAULTS, Some(Path::new("/no/such.toml")), []).unwrap_err();
         assert!(error.to_string().contains("/no/such.toml"));
     }

@@ -1,27 +1,26 @@
-//! Every metric that a service of Brew has, by the name under which Prometheus sees it. A test
-//! scrapes every one of them.
+//! All metrics of Brew's services, under their Prometheus names. A test scrapes every one of them.
 
-/// What a metric is.
+/// A Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
+    /// A value that only increases.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// Counts by size.
+    /// Observations counted in buckets.
     Histogram,
 }
 
-/// One metric.
+/// The definition of a metric.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
-    /// As Prometheus sees it.
+    /// The Prometheus name.
     pub name: &'static str,
-    /// What it is.
+    /// The metric type.
     pub kind: Kind,
-    /// What it says, in a sentence.
+    /// The description in the `# HELP` line.
     pub help: &'static str,
-    /// Its labels. None of them grows with the number of orders.
+    /// The label names. No label's cardinality grows with the number of orders.
     pub labels: &'static [&'static str],
 }
 
@@ -37,111 +36,111 @@ const fn histogram(name: &'static str, help: &'static str, labels: &'static [&'s
     Metric { name, kind: Kind::Histogram, help, labels }
 }
 
-/// Rows that wait.
+/// The number of pending rows.
 pub const OUTBOX_PENDING: Metric = gauge(
     "brew_outbox_pending_rows",
     "Rows waiting to be published. Counts above 10,000 are estimated from row ids.",
     &["source"],
 );
-/// How long the oldest has waited.
+/// The age of the oldest pending row.
 pub const OUTBOX_OLDEST: Metric = gauge(
     "brew_outbox_oldest_pending_age_seconds",
     "Age of the oldest row waiting to be published, or 0 if there is none.",
     &["source"],
 );
-/// Rows for a person.
+/// The number of parked rows.
 pub const OUTBOX_PARKED: Metric =
     gauge("brew_outbox_parked_rows", "Rows that cannot be sent until an operator intervenes.", &["source"]);
-/// Log that is kept.
+/// The WAL that replication slots retain.
 pub const OUTBOX_SLOT: Metric = gauge(
     "brew_outbox_slot_lag_bytes",
     "Most WAL retained by any replication slot of the outbox database, or 0 without a slot.",
     &["source"],
 );
-/// Whether this replica reads the log.
+/// Whether this replica is the CDC leader.
 pub const RELAY_STREAM: Metric = gauge(
     "brew_relay_stream_active",
     "In CDC mode, 1 on the replica that reads the WAL and 0 on standby replicas.",
     &["source"],
 );
-/// The stream's lag in bytes.
+/// The CDC lag in bytes.
 pub const RELAY_STREAM_BYTES: Metric = gauge(
     "brew_relay_stream_lag_bytes",
     "WAL written since the last position that was published and marked. Reported by the active CDC replica.",
     &["source"],
 );
-/// The stream's lag in seconds.
+/// The CDC lag in seconds.
 pub const RELAY_STREAM_SECONDS: Metric = gauge(
     "brew_relay_stream_lag_seconds",
     "Age of the last published transaction, or 0 if no newer WAL is waiting. Reported by the active CDC replica.",
     &["source"],
 );
-/// Published.
+/// The number of published rows.
 pub const RELAY_PUBLISHED: Metric =
     counter("brew_relay_published_total", "Rows that Kafka has acknowledged.", &["source"]);
-/// Turns.
+/// The number of relay iterations.
 pub const RELAY_TURNS: Metric = counter(
     "brew_relay_turns_total",
     "Relay iterations that locked shards, by outcome.",
     &["source", "outcome"],
 );
-/// Failed sends.
+/// The number of failed relay iterations.
 pub const RELAY_FAILURES: Metric =
     counter("brew_relay_failures_total", "Failed relay iterations, by reason.", &["source", "reason"]);
-/// Parked.
+/// The number of rows that the relay has parked.
 pub const RELAY_PARKED: Metric = counter(
     "brew_relay_parked_total",
     "Rows that the relay parked because they could not be sent.",
     &["source"],
 );
-/// Rows a batch.
+/// The size of relay batches.
 pub const RELAY_BATCH: Metric = histogram("brew_relay_batch_rows", "Rows per relay batch.", &["source"]);
-/// From the row's transaction to the ack.
+/// The latency from a row's transaction to Kafka's ack.
 pub const RELAY_WAIT: Metric = histogram(
     "brew_relay_commit_to_ack_seconds",
     "Time from the start of a row's transaction to Kafka's acknowledgement. Samples up to 100 rows per batch.",
     &["source"],
 );
-/// How long shards were locked.
+/// How long batches hold their shard locks.
 pub const RELAY_CLAIM: Metric =
     histogram("brew_relay_claim_seconds", "Time for which a batch held its shard locks.", &["source"]);
-/// Events by what became of them.
+/// The number of consumed events, by outcome.
 pub const CONSUMER_EVENTS: Metric = counter(
     "brew_consumer_events_total",
     "Consumed events by outcome: inserted (applied), skipped (duplicate) or held (behind a dead letter).",
     &["group", "outcome"],
 );
-/// Behind.
+/// The consumer lag in records.
 pub const CONSUMER_LAG: Metric = gauge(
     "brew_consumer_lag_records",
     "Records not yet processed in the partitions assigned to this process.",
     &["group", "topic"],
 );
-/// Dead letters.
+/// The number of dead letters.
 pub const CONSUMER_DEAD: Metric =
     counter("brew_consumer_dead_letters_total", "Records sent to a dead-letter topic.", &["group"]);
-/// Repeats.
+/// The number of consumer batch retries.
 pub const CONSUMER_RETRIES: Metric = counter(
     "brew_consumer_retries_total",
     "Retries of failed consumer batches, by reason.",
     &["group", "reason"],
 );
-/// Seconds a batch.
+/// The duration of consumer batches.
 pub const CONSUMER_BATCH: Metric = histogram(
     "brew_consumer_batch_seconds",
     "Duration of one attempt to apply a batch in a database transaction.",
     &["group"],
 );
-/// Moves of orders.
+/// The number of order status changes.
 pub const ORDER_MOVES: Metric =
     counter("brew_order_moves_total", "Order status changes, by new status.", &["status"]);
-/// How long an order took.
+/// The time that orders take to reach a final status.
 pub const ORDER_FINAL: Metric = histogram(
     "brew_order_final_seconds",
     "Time from accepting an order to completing or cancelling it.",
     &["status"],
 );
-/// How old the oldest is that goes on.
+/// The age of the oldest open order.
 pub const ORDER_OPEN: Metric = gauge(
     "brew_order_oldest_open_age_seconds",
     "Age of the oldest order that is neither completed nor cancelled, or 0 if there is none.",
@@ -150,37 +149,37 @@ pub const ORDER_OPEN: Metric = gauge(
 /// Failed span exports.
 pub const EXPORT_FAILURES: Metric =
     counter("brew_span_export_failures_total", "Batches of spans that did not reach the collector.", &[]);
-/// Calls of the payment provider.
+/// The duration of payment provider calls.
 pub const GATEWAY_CALLS: Metric = histogram(
     "brew_gateway_call_seconds",
     "Duration of payment provider calls by outcome: settled, unclear (retried) or senseless (needs an operator).",
     &["operation", "outcome"],
 );
-/// The one that waits the longest.
+/// The age of the oldest unanswered payment provider call.
 pub const GATEWAY_OLDEST: Metric = gauge(
     "brew_gateway_oldest_call_age_seconds",
     "Time since the first attempt of the oldest unanswered payment provider call, or 0 if there is none.",
     &[],
 );
-/// gRPC.
+/// The duration of incoming gRPC calls.
 pub const RPC_SERVER: Metric = histogram(
     "rpc_server_call_duration_seconds",
     "Time from receiving a gRPC call to the start of its response.",
     &["rpc_method", "rpc_response_status_code"],
 );
-/// Connections.
+/// The number of pooled database connections.
 pub const DB_CONNECTIONS: Metric =
     gauge("brew_db_connections", "Connections in the database pool by state: idle or used.", &["state"]);
-/// Readiness.
+/// Whether the process is ready.
 pub const READY: Metric = gauge("brew_ready", "1 if this process is ready (`/readyz`), otherwise 0.", &[]);
-/// Build.
+/// The service's name and version.
 pub const BUILD_INFO: Metric = gauge(
     "brew_build_info",
     "Always 1. The labels give the service and its version.",
     &["service", "version"],
 );
 
-/// Share per replica.
+/// This replica's share of the published rows.
 pub const RELAY_SHARE: Metric = gauge(
     "brew_relay_share_ratio",
     "This replica's fraction of the rows that polling replicas have recently published.",
@@ -198,19 +197,19 @@ pub const NOTIFY_QUEUE: Metric = gauge(
     "Used fraction of the Postgres NOTIFY queue. At 1, every NOTIFY on the server fails.",
     &["source"],
 );
-/// Restore check pending.
+/// Whether the service is waiting for its restore check.
 pub const RESTORE_CHECK: Metric = gauge(
     "brew_restore_check_pending",
     "1 while the service waits to compare its database with Kafka, otherwise 0.",
     &["group"],
 );
-/// Restore findings.
+/// The number of unacknowledged restore findings.
 pub const RESTORE_FINDINGS: Metric = gauge(
     "brew_restore_findings",
     "Findings of a database restore that `brewctl reconcile` has not acknowledged.",
     &["group"],
 );
-/// Pipeline stall.
+/// How long the shop's event flow has been stalled.
 pub const PIPELINE_STALL: Metric = gauge(
     "brew_pipeline_stall_seconds",
     "Time since events last passed through all services. Order timeouts are suspended meanwhile.",

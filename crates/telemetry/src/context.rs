@@ -1,5 +1,4 @@
-//! W3C trace context as a string map: the form in which it stands in an outbox row, a record's headers and
-//! gRPC metadata.
+//! W3C trace context as a string map, which is its form in outbox rows, Kafka headers and gRPC metadata.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,13 +10,13 @@ use opentelemetry::{
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-/// `traceparent` and, if there is one, `tracestate` of the current span; empty outside of a trace.
+/// Returns the current span's `traceparent`, and its `tracestate` if it has one. The map is empty outside a trace.
 #[must_use]
 pub fn current() -> BTreeMap<String, String> {
     of(&Span::current())
 }
 
-/// `traceparent` and, if there is one, `tracestate` of `span`.
+/// Returns the `traceparent` of `span`, and its `tracestate` if it has one.
 #[must_use]
 pub fn of(span: &Span) -> BTreeMap<String, String> {
     inject(&span.context())
@@ -26,8 +25,8 @@ pub fn of(span: &Span) -> BTreeMap<String, String> {
 /// The headers of a trace context, in HTTP, gRPC, Kafka and the outbox.
 pub(crate) const NAMES: [&str; 2] = ["traceparent", "tracestate"];
 
-/// Makes `span` a child of the span that `carrier` names, and returns that one. A missing or malformed context leaves
-/// `span` as it is: a root, or a child of the current span.
+/// Makes `span` a child of the span that `carrier` names, and returns the parent's context. If the carrier is missing
+/// or malformed, `span` remains a root or a child of the current span.
 pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<SpanContext> {
     let context = extract(carrier);
     let parent = context.span().span_context().clone();
@@ -43,14 +42,14 @@ pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<Spa
     }
 }
 
-/// The context that `carrier` names; an invalid one if it names none.
+/// Parses the context in `carrier`. The result is an invalid context if the carrier has none.
 pub(crate) fn extract(carrier: &BTreeMap<String, String>) -> Context {
-    // Not into the current context: a malformed carrier must not leave the caller's span in its place.
+    // Start from an empty context, so that a malformed carrier does not yield the caller's span as the parent.
     let empty = Context::new();
     global::get_text_map_propagator(|propagator| propagator.extract_with_context(&empty, &Headers(carrier)))
 }
 
-/// Lends the headers to the library, which takes a map of its own kind only.
+/// Adapts a `BTreeMap` to OpenTelemetry's `Extractor`, which the library implements only for `HashMap`.
 struct Headers<'a>(&'a BTreeMap<String, String>);
 
 impl Extractor for Headers<'_> {
@@ -70,7 +69,7 @@ fn inject(context: &Context) -> BTreeMap<String, String> {
     carrier.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// The current trace's id in hexadecimal, if the trace is sent somewhere.
+/// Returns the current trace's id in hexadecimal, if the trace is sampled.
 #[must_use]
 pub fn sent_trace_id() -> Option<String> {
     let context = Span::current().context();

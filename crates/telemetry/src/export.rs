@@ -30,7 +30,7 @@ fn otlp(name: &str) -> Option<String> {
         .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
-/// `None` if no endpoint is set, or tracing is switched off.
+/// Returns `None` if no endpoint is set or tracing is disabled.
 pub(crate) fn exporter() -> Result<Option<Exporter>, Error> {
     let is = |value: Option<String>, word| value.is_some_and(|value| value.eq_ignore_ascii_case(word));
     let disabled = is(variable("OTEL_SDK_DISABLED"), "true") || is(variable("OTEL_TRACES_EXPORTER"), "none");

@@ -1,4 +1,4 @@
-//! Start and end of logging, tracing and metrics.
+//! Initializes and shuts down logging, tracing and metrics.
 
 use std::{env, io::IsTerminal, sync::OnceLock};
 
@@ -25,7 +25,7 @@ use crate::{
     metrics, spans,
 };
 
-/// Of the semantic conventions that names and attributes follow.
+/// The version of the semantic conventions that span names and attributes follow.
 const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 
 /// Applies without `RUST_LOG`. The replication client logs each error that it also returns, including expected ones.
@@ -35,30 +35,30 @@ const DEFAULT_FILTER: &str =
 /// Why logging, tracing or metrics cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// `OTEL_*` variables that make no exporter.
+    /// The `OTEL_*` variables do not describe a valid exporter.
     #[error("failed to create the OTLP exporter")]
     Exporter(#[from] opentelemetry_otlp::ExporterBuildError),
-    /// A protocol that there is not.
+    /// The OTLP protocol is not supported.
     #[error("OTEL_EXPORTER_OTLP_PROTOCOL={0} is neither `grpc` nor `http/protobuf`")]
     Protocol(String),
-    /// Metrics cannot be read.
+    /// The Prometheus exporter cannot be created.
     #[error("metrics cannot be set up")]
     Metrics(#[from] opentelemetry_sdk::error::OTelSdkError),
-    /// `RUST_LOG` cannot be read.
+    /// `RUST_LOG` cannot be parsed.
     #[error("RUST_LOG is not a valid log filter")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
-    /// A second start in one process.
+    /// Logging was already initialized in this process.
     #[error("logging is already initialized")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
 }
 
-/// Keeps tracing alive; flushed by [`Guard::finish`].
+/// Keeps tracing running. Call [`Guard::finish`] to flush the remaining spans.
 #[must_use = "spans that are not flushed are lost"]
 pub struct Guard(SdkTracerProvider);
 
 impl Guard {
-    /// Sends the spans that are still here. Blocks (a few seconds at most, when the collector is away): call it
-    /// last, off the runtime's worker threads.
+    /// Exports the remaining spans. This blocks, for up to a few seconds if the collector is unreachable. Call it last,
+    /// and not on one of the runtime's worker threads.
     pub fn finish(self) {
         if let Err(error) = self.0.shutdown() {
             tracing::warn!(%error, "not all spans were sent");
@@ -76,13 +76,17 @@ pub fn flush_spans() {
     }
 }
 
-/// Starts logs on standard error (JSON with the trace's and the span's id, or plain text on a terminal, filtered by
-/// `RUST_LOG`), metrics, and traces over OTLP if `OTEL_EXPORTER_OTLP_ENDPOINT` or the same for traces alone is set
-/// (gRPC, or HTTP by `OTEL_EXPORTER_OTLP_PROTOCOL`). Without such an endpoint no trace is sampled, so that nobody looks
-/// for parents that were never sent. Needs a tokio runtime.
+/// Starts logging, metrics and tracing. Requires a tokio runtime.
+///
+/// Logs go to standard error and are filtered by `RUST_LOG`. They are plain text on a terminal, and otherwise JSON with
+/// the trace id and span id.
+///
+/// Traces are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set.
+/// `OTEL_EXPORTER_OTLP_PROTOCOL` selects gRPC (the default) or HTTP. Without an endpoint, no trace is sampled, so that
+/// other services do not refer to parent spans that were never exported.
 ///
 /// # Errors
-/// When an environment variable makes no sense, or on a second call in one process.
+/// Returns an error if an environment variable is invalid, or on a second call in the same process.
 pub fn init(service: &'static str) -> Result<Guard, Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
     let resource = resource(service);
@@ -91,31 +95,30 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
     metrics::gauge(&catalogue::BUILD_INFO).record(1.0, &build);
 
     let provider = provider(resource)?;
-    let wanted = match env::var("RUST_LOG") {
+    let filter = match env::var("RUST_LOG") {
         Ok(text) => EnvFilter::try_new(text)?,
         Err(_) => EnvFilter::new(DEFAULT_FILTER),
     };
-    subscribe(wanted, &provider)?;
+    subscribe(filter, &provider)?;
     PROVIDER.get_or_init(|| provider.clone());
     Ok(Guard(provider))
 }
 
-/// Starts traces alone, as [`init`] does, for a program that logs nothing and whose metrics nobody scrapes.
+/// Like [`init`], but starts only tracing. Use it in a program that has no logs and no metrics endpoint.
 ///
 /// # Errors
-/// As [`init`].
+/// Fails in the same cases as [`init`].
 pub fn init_traces(service: &'static str) -> Result<Guard, Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
     let provider = provider(resource(service))?;
-    tracing_subscriber::registry().with(spans_of(&provider)).with(only_ours()).try_init()?;
+    tracing_subscriber::registry().with(span_layer(&provider)).with(brew_spans_only()).try_init()?;
     Ok(Guard(provider))
 }
 
-/// Starts logs and traces as [`init`] does, but gives each span to `exporter` as it ends, with nothing to flush; for
-/// tests.
+/// Starts logging and tracing for a test. Each span goes to `exporter` as soon as it ends, so no flush is needed.
 ///
 /// # Errors
-/// On a second call in one process.
+/// Returns an error on a second call in the same process.
 pub fn init_traces_to(
     exporter: impl trace::SpanExporter + 'static,
     service: &'static str,
@@ -127,19 +130,20 @@ pub fn init_traces_to(
         .with_simple_exporter(exporter)
         .build();
     global::set_tracer_provider(provider.clone());
-    spans::begin(provider.tracer("brew"));
+    spans::set_tracer(provider.tracer("brew"));
     subscribe(EnvFilter::new("warn"), &provider)
 }
 
-/// One filter for logs and spans: with one of its own for each layer, the tracing layer lost the first span of a kind
-/// (the tests of spans in inventory-service found it). Spans do not depend on which logs are `wanted`.
-fn subscribe(wanted: EnvFilter, provider: &SdkTracerProvider) -> Result<(), Error> {
-    let mut wanted = wanted.add_directive(format!("{}=info", spans::TARGET).parse()?);
-    // However much is wanted: their spans have a database's whole URL, or are one for each frame.
+/// Installs the subscriber. Brew's spans are always enabled, whichever logs `filter` selects.
+///
+/// Logs and spans share one filter. With a filter per layer, the tracing layer loses the first span of each kind.
+fn subscribe(filter: EnvFilter, provider: &SdkTracerProvider) -> Result<(), Error> {
+    let mut filter = filter.add_directive(format!("{}=info", spans::TARGET).parse()?);
+    // Cap these targets at any log level. sea-orm's spans contain the full database URL, and h2 has a span per frame.
     for quiet in ["sea_orm::database=info", "sea_orm::driver=info", "h2=info"] {
-        wanted = wanted.add_directive(quiet.parse()?);
+        filter = filter.add_directive(quiet.parse()?);
     }
-    tracing_subscriber::registry().with(wanted).with(logs()).with(spans_of(provider)).try_init()?;
+    tracing_subscriber::registry().with(filter).with(log_layer()).with(span_layer(provider)).try_init()?;
     Ok(())
 }
 
@@ -147,9 +151,9 @@ fn provider(resource: Resource) -> Result<SdkTracerProvider, Error> {
     let provider = SdkTracerProvider::builder().with_resource(resource);
     let provider = match exporter()? {
         Some(exporter) => {
-            // The sampler is the standard variables' own, parent-based unless they say otherwise.
+            // The standard `OTEL_*` variables choose the sampler. The default is parent-based.
             let provider = provider.with_batch_exporter(exporter).build();
-            spans::begin(provider.tracer("brew"));
+            spans::set_tracer(provider.tracer("brew"));
             provider
         }
         None => provider.with_sampler(Sampler::AlwaysOff).build(),
@@ -158,8 +162,8 @@ fn provider(resource: Resource) -> Result<SdkTracerProvider, Error> {
     Ok(provider)
 }
 
-/// Our spans, whichever logs are wanted.
-fn spans_of<S>(provider: &SdkTracerProvider) -> impl Layer<S> + use<S>
+/// The layer that converts `tracing` spans to OpenTelemetry spans.
+fn span_layer<S>(provider: &SdkTracerProvider) -> impl Layer<S> + use<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
@@ -169,14 +173,14 @@ where
         .with_target(false)
         .with_threads(false)
         .with_tracked_inactivity(false)
-        // What is logged within a span is an event of it, and does not decide whether it has failed.
+        // A log line becomes an event of its span, but does not mark the span as failed.
         .with_error_events_to_status(false)
         .with_error_events_to_exceptions(false)
         .with_error_fields_to_exceptions(false)
 }
 
-/// Our spans alone, where nothing is logged.
-fn only_ours() -> Targets {
+/// A filter that enables only Brew's spans, for programs without logs.
+fn brew_spans_only() -> Targets {
     Targets::new().with_target(spans::TARGET, LevelFilter::INFO)
 }
 
@@ -195,7 +199,7 @@ fn resource(service: &'static str) -> Resource {
         .build()
 }
 
-fn logs<S>() -> Box<dyn Layer<S> + Send + Sync>
+fn log_layer<S>() -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
 {
@@ -207,16 +211,16 @@ where
         .flatten_event(true)
         .with_current_span(false)
         .with_span_list(false);
-    json.inner_layer_mut().add_dynamic_field("trace_id", |_, _| id(|context| context.trace_id().to_string()));
-    json.inner_layer_mut().add_dynamic_field("span_id", |_, _| id(|context| context.span_id().to_string()));
+    json.inner_layer_mut().add_dynamic_field("trace_id", |_, _| hex_id(|span| span.trace_id().to_string()));
+    json.inner_layer_mut().add_dynamic_field("span_id", |_, _| hex_id(|span| span.span_id().to_string()));
     json.boxed()
 }
 
-/// Something of the current span, if it belongs to a trace.
-fn id(of: impl Fn(&opentelemetry::trace::SpanContext) -> String) -> Option<String> {
+/// Formats an id of the current span, if the span belongs to a trace.
+fn hex_id(format: impl Fn(&opentelemetry::trace::SpanContext) -> String) -> Option<String> {
     opentelemetry::Context::map_current(|context| {
         let span = context.span();
         let context = span.span_context();
-        context.is_valid().then(|| of(context))
+        context.is_valid().then(|| format(context))
     })
 }

@@ -1,7 +1,8 @@
-//! Logs, traces and metrics: one start for every service, the names of all that is told, and trace context in and out
-//! of a string map.
+//! Logs, traces and metrics for all services: initialization, span and metric definitions, and trace context
+//! propagation.
 
 pub mod catalogue;
+mod compat;
 pub mod context;
 mod export;
 mod init;
@@ -13,14 +14,13 @@ pub mod spans;
 
 pub use init::{Error, Guard, flush_spans, init, init_traces, init_traces_to};
 
-/// Which version this is: an image says it (`BREW_VERSION`), else the crates do.
+/// Returns `BREW_VERSION`, which container images set, or else the crate version.
 #[must_use]
 pub fn version() -> String {
-    let told = std::env::var("BREW_VERSION").ok().filter(|version| !version.is_empty());
-    told.unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned())
+    export::variable("BREW_VERSION").unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned())
 }
 
-/// An error with everything that caused it, in one line.
+/// Formats an error and all its causes on one line.
 #[must_use]
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());

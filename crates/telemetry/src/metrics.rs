@@ -1,4 +1,4 @@
-//! Instruments by their place in the [catalogue](crate::catalogue), and what Prometheus reads.
+//! Creates instruments for the metrics in the [catalogue](crate::catalogue), and renders them for Prometheus.
 
 use opentelemetry::{
     global,
@@ -9,30 +9,30 @@ use prometheus::{Registry, TextEncoder};
 
 use crate::catalogue::Metric;
 
-/// Seconds: from half a millisecond, below which nothing here is, to two minutes.
+/// Bucket boundaries from half a millisecond to two minutes. Nothing that Brew measures is faster.
 const SECONDS: [f64; 16] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0];
 const ROWS: [f64; 11] = [1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1000.0, 2500.0, 10_000.0];
 
-/// A counter. Made before [`init`](crate::init), it counts nothing.
+/// Creates a counter. It records nothing if it is created before [`init`](crate::init).
 #[must_use]
 pub fn counter(metric: &Metric) -> Counter<u64> {
     global::meter("brew").u64_counter(metric.name).with_description(metric.help).build()
 }
 
-/// A gauge. Made before [`init`](crate::init), it tells nothing.
+/// Creates a gauge. It records nothing if it is created before [`init`](crate::init).
 #[must_use]
 pub fn gauge(metric: &Metric) -> Gauge<f64> {
     global::meter("brew").f64_gauge(metric.name).with_description(metric.help).build()
 }
 
-/// A histogram of seconds. Made before [`init`](crate::init), it records nothing.
+/// Creates a histogram of durations in seconds. It records nothing if it is created before [`init`](crate::init).
 #[must_use]
 pub fn seconds(metric: &Metric) -> Histogram<f64> {
     histogram(metric, SECONDS.to_vec())
 }
 
-/// A histogram of numbers of rows. Made before [`init`](crate::init), it records nothing.
+/// Creates a histogram of row counts. It records nothing if it is created before [`init`](crate::init).
 #[must_use]
 pub fn rows(metric: &Metric) -> Histogram<f64> {
     histogram(metric, ROWS.to_vec())
@@ -46,18 +46,18 @@ fn histogram(metric: &Metric, boundaries: Vec<f64>) -> Histogram<f64> {
 /// All metrics of this process, in Prometheus' text format.
 ///
 /// # Errors
-/// When two metrics of one name do not fit together.
+/// Returns an error if two metrics with the same name are incompatible.
 pub fn text() -> Result<String, prometheus::Error> {
     TextEncoder::new().encode_to_string(&prometheus::default_registry().gather())
 }
 
-/// Makes the meter provider; all metrics are read from the process's one registry.
+/// Creates the meter provider, which exports to the process's default Prometheus registry.
 pub(crate) fn provider(resource: Resource) -> Result<SdkMeterProvider, crate::Error> {
     let registry: &Registry = prometheus::default_registry();
-    // A second start in one process, as in tests, finds it there.
+    // Registration fails harmlessly if a test initializes telemetry twice in one process.
     #[cfg(target_os = "linux")]
-    let _twice = registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()));
-    // The names are Prometheus' own already.
+    let _ = registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()));
+    // The catalogue's names already have their Prometheus suffixes.
     let exporter = opentelemetry_prometheus::exporter()
         .with_registry(registry.clone())
         .without_units()

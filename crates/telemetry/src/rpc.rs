@@ -1,8 +1,7 @@
-//! gRPC and HTTP: trace context in and out of headers, a span and a measurement for each call.
+//! Instruments gRPC and HTTP calls with spans, metrics and trace context headers.
 
 use std::{
     collections::BTreeMap,
-    future::Future,
     pin::Pin,
     sync::LazyLock,
     task::{Context, Poll},
@@ -22,8 +21,8 @@ pub const TRACE_ID: &str = "trace-id";
 
 static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RPC_SERVER));
 
-/// A span and a measurement for each gRPC call of a server, in the trace of the caller if it has one; health checks and
-/// reflection have none.
+/// Records a span and a duration for each incoming gRPC call, except health checks and reflection. The span joins the
+/// caller's trace if there is one.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct GrpcLayer;
 
@@ -35,7 +34,7 @@ impl<S> Layer<S> for GrpcLayer {
     }
 }
 
-/// What [`GrpcLayer`] makes of a service.
+/// A service wrapped by [`GrpcLayer`].
 #[derive(Debug, Clone)]
 pub struct GrpcService<S> {
     inner: S,
@@ -61,53 +60,53 @@ where
         }
         let span = rpc("server", &method);
         context::set_parent(&span, &carrier(request.headers()));
-        let called = span.in_scope(|| self.inner.call(request));
-        let began = Instant::now();
-        let ended = span.clone();
-        let open = Open { method, began, code: "CANCELLED" };
-        let answer = async move {
-            // The whole of it, or it would end here.
-            let mut open = open;
-            let mut response = called.await?;
+        let pending = span.in_scope(|| self.inner.call(request));
+        let started = Instant::now();
+        let call_span = span.clone();
+        let timer = CallTimer { method, started, code: "CANCELLED" };
+        let traced = async move {
+            // Move the whole timer into the future. Capturing only `code` would drop the timer when `call` returns.
+            let mut timer = timer;
+            let mut response = pending.await?;
             let code = status(response.headers());
-            open.code = code;
-            ended.record("rpc.response.status_code", code);
-            // A caller's own mistake is no failure of the server.
+            timer.code = code;
+            call_span.record("rpc.response.status_code", code);
+            // A client error does not mark the server's span as failed.
             if matches!(
                 code,
                 "UNKNOWN" | "DEADLINE_EXCEEDED" | "UNIMPLEMENTED" | "INTERNAL" | "UNAVAILABLE" | "DATA_LOSS"
             ) {
-                spans::failed(&ended, code);
+                spans::failed(&call_span, code);
             }
             if let Some(id) = context::sent_trace_id().and_then(|id| HeaderValue::from_str(&id).ok()) {
                 response.headers_mut().insert(HeaderName::from_static(TRACE_ID), id);
             }
             Ok(response)
         };
-        Box::pin(answer.instrument(span))
+        Box::pin(traced.instrument(span))
     }
 }
 
-/// A call, measured when it ends: also one that is given up, by its caller or by the server's own time limit.
-struct Open {
+/// Records a call's duration on drop. This includes calls that the client cancels or the server times out.
+struct CallTimer {
     method: String,
-    began: Instant,
+    started: Instant,
     code: &'static str,
 }
 
-impl Drop for Open {
+impl Drop for CallTimer {
     fn drop(&mut self) {
-        // Whoever calls could make a series of every word.
+        // Unknown methods share one label value. Otherwise clients could create any number of time series.
         let known = self.code != "UNIMPLEMENTED" && self.method != OTHER;
         let method = if known { std::mem::take(&mut self.method) } else { OTHER.to_owned() };
         let labels =
             [KeyValue::new("rpc_method", method), KeyValue::new("rpc_response_status_code", self.code)];
-        CALLS.record(self.began.elapsed().as_secs_f64(), &labels);
+        CALLS.record(self.started.elapsed().as_secs_f64(), &labels);
     }
 }
 
-/// A client's channel with a span for each call, whose context goes along; as the channel is where spans are sent
-/// nowhere.
+/// Wraps a client channel, creates a span for each call and sends its context to the server. If tracing is disabled,
+/// calls pass through unchanged.
 #[derive(Debug, Clone)]
 pub struct Traced<S>(pub S);
 
@@ -125,7 +124,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if !spans::on() {
+        if !spans::enabled() {
             return Box::pin(self.0.call(request));
         }
         let span = rpc("client", &method(&request));
@@ -134,28 +133,28 @@ where
                 request.headers_mut().insert(name, value);
             }
         }
-        let called = span.in_scope(|| self.0.call(request));
-        let ended = span.clone();
-        let answer = async move {
-            let response = called.await.inspect_err(|_| spans::failed(&ended, "transport"))?;
+        let pending = span.in_scope(|| self.0.call(request));
+        let call_span = span.clone();
+        let traced = async move {
+            let response = pending.await.inspect_err(|_| spans::failed(&call_span, "transport"))?;
             let code = status(response.headers());
-            ended.record("rpc.response.status_code", code);
+            call_span.record("rpc.response.status_code", code);
             if code != "OK" {
-                spans::failed(&ended, code);
+                spans::failed(&call_span, code);
             }
             Ok(response)
         };
-        Box::pin(answer.instrument(span))
+        Box::pin(traced.instrument(span))
     }
 }
 
-/// What a method is called that no service has; OpenTelemetry's word for it.
+/// OpenTelemetry's placeholder for an unknown method.
 const OTHER: &str = "_OTHER";
 
 /// Longer than any method's name.
 const MAX_METHOD_BYTES: usize = 100;
 
-/// `package.Service/Method`.
+/// Returns the method name in the form `package.Service/Method`.
 fn method<B>(request: &Request<B>) -> String {
     let path = request.uri().path().trim_start_matches('/');
     if path.len() > MAX_METHOD_BYTES { OTHER.to_owned() } else { path.to_owned() }
@@ -176,7 +175,8 @@ fn rpc(kind: &'static str, method: &str) -> Span {
     )
 }
 
-/// The code of an answer that has ended already, as those do that fail; others are well so far.
+/// Returns the gRPC status in the response headers. A call that fails at once has its status there. A response without
+/// a status counts as `OK`.
 fn status(headers: &HeaderMap) -> &'static str {
     const CODES: [&str; 17] = [
         "OK",
@@ -210,16 +210,17 @@ pub fn carrier(headers: &HeaderMap) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Headers that carry the context of `span`; none where spans are sent nowhere, since nobody would find the parent.
+/// Returns the headers that propagate the context of `span`. The list is empty if tracing is disabled, because the parent
+/// span would never be exported.
 #[must_use]
 pub fn headers(span: &Span) -> Vec<(String, String)> {
-    if spans::on() { context::of(span).into_iter().collect() } else { Vec::new() }
+    if spans::enabled() { context::of(span).into_iter().collect() } else { Vec::new() }
 }
 
-/// A span for a call of somebody else over HTTP. `template` is the path without ids.
+/// Creates the span for an outgoing HTTP request. `template` is the path without ids.
 #[must_use]
 pub fn http_call(method: &'static str, template: &str, host: &str) -> Span {
-    if !spans::on() {
+    if !spans::enabled() {
         return Span::none();
     }
     let span = http("client", method, template);
@@ -228,7 +229,7 @@ pub fn http_call(method: &'static str, template: &str, host: &str) -> Span {
     span
 }
 
-/// A span for a call that this service answers over HTTP, in the trace of its caller. `route` is the path without ids.
+/// Creates the span for an incoming HTTP request, in the caller's trace. `route` is the path without ids.
 #[must_use]
 pub fn http_served(method: &str, route: &str, headers: &HeaderMap) -> Span {
     let span = http("server", method, route);
@@ -255,7 +256,8 @@ fn http(kind: &'static str, method: &str, path: &str) -> Span {
     )
 }
 
-/// What an HTTP call came to. For a server only 5xx is a failure.
+/// Records the response status on `span`. A 5xx status marks the span as failed. A 4xx status does so only for a client
+/// span, where `served` is false.
 pub fn http_ended(span: &Span, status: u16, served: bool) {
     span.record("http.response.status_code", i64::from(status));
     if status >= 500 || (!served && status >= 400) {
@@ -268,9 +270,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_makes_up_a_methods_name() {
-        let asked = |path: &str| method(&Request::builder().uri(path).body(()).unwrap());
-        assert_eq!(asked("/brew.order.v1.OrderService/PlaceOrder"), "brew.order.v1.OrderService/PlaceOrder");
-        assert_eq!(asked(&format!("/{}", "x".repeat(15_000))), OTHER);
+    fn overlong_method_name_is_replaced_with_a_placeholder() {
+        let method_of = |path: &str| method(&Request::builder().uri(path).body(()).unwrap());
+        assert_eq!(
+            method_of("/brew.order.v1.OrderService/PlaceOrder"),
+            "brew.order.v1.OrderService/PlaceOrder"
+        );
+        assert_eq!(method_of(&format!("/{}", "x".repeat(15_000))), OTHER);
     }
 }

@@ -1,5 +1,5 @@
-//! The spans of an order's trace, with their names and attributes: semantic conventions 1.44, where
-//! messaging is still in development. A span is made only where it belongs to a trace that is sent somewhere.
+//! The spans of an event's trace. Names and attributes follow OpenTelemetry's semantic conventions 1.44, whose
+//! messaging part is not yet stable. Spans are created only for traces that are exported.
 
 use std::{
     collections::BTreeMap,
@@ -15,23 +15,24 @@ use opentelemetry_sdk::trace::SdkTracer;
 use tracing::{Span, field::Empty};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
+pub use crate::compat::on;
 use crate::context;
 
-/// The target of all spans that are sent; others stay in the process.
+/// The `tracing` target of all exported spans.
 pub const TARGET: &str = "brew";
 
-/// Set where spans are sent somewhere.
+/// Set only if spans are exported.
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
-/// Spans are sent by `tracer` from now on; the first one stays.
-pub(crate) fn begin(tracer: SdkTracer) {
-    // A second start in one process fails where it subscribes.
+/// Enables span export through `tracer`. Only the first call has an effect.
+pub(crate) fn set_tracer(tracer: SdkTracer) {
+    // A second initialization fails later, when it installs the subscriber.
     let _ = TRACER.set(tracer);
 }
 
-/// Whether spans are sent anywhere at all: then it is worth to make them.
+/// Whether this process exports spans. If it does not, callers can skip creating them.
 #[must_use]
-pub fn on() -> bool {
+pub fn enabled() -> bool {
     TRACER.get().is_some()
 }
 
@@ -53,10 +54,10 @@ pub async fn statements_under<T>(trace: &BTreeMap<String, String>, work: impl Fu
     STATEMENT_PARENT.scope(parent, work).await
 }
 
-/// The span of a SQL statement. There is none outside a trace, so that idle polling creates no spans.
+/// Creates the span of a SQL statement, but only inside a trace, so that idle polling creates no spans.
 #[must_use]
 pub fn statement(operation: &'static str, table: &'static str) -> Span {
-    if !on() {
+    if !enabled() {
         return Span::none();
     }
     let current = Span::current();
@@ -85,18 +86,19 @@ pub fn statement(operation: &'static str, table: &'static str) -> Span {
     span
 }
 
-/// A step inside of a service, whose parent is set by the caller; none where spans are sent nowhere.
+/// Creates the span for an internal step of a service, unless tracing is disabled. The caller sets its parent.
 #[must_use]
 pub fn step(name: &'static str) -> Span {
-    if on() {
+    if enabled() {
         tracing::info_span!(target: TARGET, "step", otel.name = name, otel.kind = "internal")
     } else {
         Span::none()
     }
 }
 
-/// The event is written: its context is what row and record carry. Its parent is what `parent` names, else the current
-/// span.
+/// Creates the span for writing an event. The outbox row and the Kafka record carry this span's context.
+///
+/// Its parent is the span that `parent` names, or else the current span.
 #[must_use]
 pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -113,7 +115,7 @@ pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, 
         messaging.message.conversation_id = key,
     );
     let current = Span::current().context().span().span_context().clone();
-    // Where it is written in another trace, as when an order is cancelled by a later call.
+    // Link to the current span if it is in another trace, for example when a later call cancels an order.
     if let Some(parent) = context::set_parent(&span, parent)
         && current.is_valid()
         && current.trace_id() != parent.trace_id()
@@ -123,23 +125,23 @@ pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, 
     span
 }
 
-/// Where a record stands, and what it is.
+/// The position and identity of a Kafka record.
 #[derive(Debug, Clone, Copy)]
 pub struct Message<'a> {
-    /// Its topic.
+    /// The record's topic.
     pub topic: &'a str,
-    /// Its partition, if known.
+    /// The record's partition, if known.
     pub partition: Option<i32>,
-    /// Its offset, if known.
+    /// The record's offset, if known.
     pub offset: Option<i64>,
-    /// Its key.
+    /// The record's key.
     pub key: &'a str,
     /// The event's UUID.
     pub event_id: &'a str,
 }
 
-/// A try to apply an event: child of the span that created it, and linked to it. `messaging.kafka.offset` and the
-/// partition are the record's.
+/// Creates the span for one attempt to apply an event. It is a child of the event's [`create`] span, and also links to
+/// that span. The partition and offset attributes are those of the consumed record.
 #[must_use]
 pub fn process(group: &str, message: Message<'_>, created: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -166,13 +168,13 @@ pub fn process(group: &str, message: Message<'_>, created: &BTreeMap<String, Str
     span
 }
 
-/// Marks the current attempt as failed; `kind` is one of few words.
+/// Marks `span` as failed. `kind` becomes `error.type`, so it must come from a small, fixed set of values.
 pub fn failed(span: &Span, kind: &str) {
     span.record("error.type", kind);
     span.record("otel.status_code", "ERROR");
 }
 
-/// Who sends records, to whom; the same for all of a batch.
+/// The producer's client id and broker address, which all records of a batch share.
 #[derive(Debug, Clone)]
 pub struct Sender {
     client_id: StringValue,
@@ -181,7 +183,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// A client of `broker`, which is `host:port`, the first of several.
+    /// `broker` is the first bootstrap server, as `host:port`.
     #[must_use]
     pub fn new(client_id: &str, broker: &str) -> Self {
         let (host, port) = broker.rsplit_once(':').unwrap_or((broker, "9092"));
@@ -189,34 +191,34 @@ impl Sender {
     }
 }
 
-/// Copied by counting.
+/// Returns a reference-counted string, which is cheap to clone.
 fn shared(text: &str) -> StringValue {
     Arc::<str>::from(text).into()
 }
 
-/// One record that was sent, or not.
+/// One attempt to send a record.
 #[derive(Debug, Clone, Copy)]
 pub struct Send<'a> {
-    /// Where it stands.
+    /// The record's position and identity.
     pub message: Message<'a>,
-    /// The row's headers.
+    /// The row's headers, which carry the context of its [`create`] span.
     pub created: &'a BTreeMap<String, String>,
-    /// Who sent it, to whom.
+    /// The producer and its broker.
     pub sender: &'a Sender,
-    /// Of an outbox's row: how long it had waited, in milliseconds, and which try this is, from 1.
+    /// For an outbox row: its waiting time in milliseconds, and the attempt number, starting at 1.
     pub waited: Option<(i64, i64)>,
-    /// Why it was not acknowledged, in one of few words.
+    /// The reason why the record was not acknowledged, from a small, fixed set of values.
     pub error: Option<&'static str>,
 }
 
-/// Whether spans are sent and `carrier` names a trace that is sampled; looks at the flags alone.
+/// Whether tracing is enabled and the trace in `carrier` is sampled. Only the trace flags are checked.
 #[must_use]
 pub fn sampled(carrier: &BTreeMap<String, String>) -> bool {
     let flag = |parent: &String| parent.as_bytes().last().is_some_and(|flags| (flags & 1) == 1);
-    on() && carrier.get("traceparent").is_some_and(flag)
+    enabled() && carrier.get("traceparent").is_some_and(flag)
 }
 
-/// Tells of a record that was sent between `began` and now; its trace is [`sampled`].
+/// Records the span of a send that lasted from `began` until now. Call it only for a [`sampled`] trace.
 pub fn send(send: &Send<'_>, began: SystemTime) {
     let Some(tracer) = TRACER.get() else { return };
     let parent = context::extract(send.created);

@@ -1,5 +1,5 @@
-//! What Prometheus reads.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Checks the metrics text that Prometheus scrapes.
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::{
     io::Write,
@@ -40,11 +40,11 @@ async fn every_metric_of_the_catalogue_is_scraped_under_its_name_with_its_kind_a
         assert!(sample.is_some(), "{name} is missing labels in\n{text}");
     }
     assert!(text.contains("\nprocess_resident_memory_bytes "), "{text}");
-    as_prometheus_reads_it(&text);
+    check_with_promtool(&text);
 }
 
-/// Prometheus' own parser and its rules for names, where it is installed.
-fn as_prometheus_reads_it(text: &str) {
+/// Checks the syntax and the naming rules with promtool, if it is installed.
+fn check_with_promtool(text: &str) {
     let promtool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
@@ -52,13 +52,13 @@ fn as_prometheus_reads_it(text: &str) {
         .stderr(Stdio::piped())
         .spawn();
     let Ok(mut promtool) = promtool else {
-        // Past the harness, which shows nothing of a test that passes.
-        let _told =
+        // Write to stderr directly, because the test harness hides the output of a passing test.
+        let _ignored =
             writeln!(std::io::stderr(), "not run: promtool check metrics (promtool is not installed)");
         return;
     };
     promtool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
     let output = promtool.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.is_empty(), "{said}");
+    let findings = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && findings.is_empty(), "{findings}");
 }

@@ -97,13 +97,13 @@ impl FromStr for ConnectionString {
 }
 
 impl ConnectionString {
-    /// A parameter by its libpq name. `sslmode` is always set. `schema` is the schema of Brew's tables.
+    /// Returns a parameter by its libpq name. `sslmode` is always set. `schema` is the schema of Brew's tables.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The same server and login, with another database.
+    /// Replaces the database name, and keeps the server and the login.
     #[must_use]
     pub fn with_database(mut self, name: &str) -> Self {
         self.0.insert("dbname".to_owned(), name.to_owned());
@@ -125,7 +125,7 @@ impl ConnectionString {
     /// The settings for tokio-postgres, apart from TLS. Without a password, this reads `~/.pgpass`.
     ///
     /// # Errors
-    /// None after a successful parse.
+    /// Never fails, because parsing has already checked the parameters.
     pub fn tokio_postgres(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {
         let mut config = self.config_from_parameters()?;
         // sqlx implements libpq's defaults and the password file.
@@ -151,10 +151,11 @@ impl ConnectionString {
         Ok(config)
     }
 
-    /// For `#[serde(deserialize_with)]`, so that an error names its setting. An empty string means "not set".
+    /// Validates a setting through `#[serde(deserialize_with)]`, so that an error names the setting. An empty string
+    /// means "not set".
     ///
     /// # Errors
-    /// The string cannot be parsed.
+    /// Returns an error if the string cannot be parsed.
     pub fn checked<'de, D: Deserializer<'de>>(setting: D) -> Result<SecretString, D::Error> {
         let text = SecretString::deserialize(setting)?;
         if !text.expose_secret().is_empty() {
@@ -278,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_spelling_gives_the_parameter_that_libpq_would() {
+    fn each_spelling_maps_to_its_libpq_parameter() {
         for (text, name, expected) in [
             ("postgres://u:Sec@ret9@h/d", "password", "Sec@ret9"),
             ("postgres://u:a#b/c?d@h/d", "password", "a#b/c?d"),
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_cause_and_no_secret() {
+    fn errors_name_the_cause_without_revealing_secrets() {
         for (text, cause) in [
             ("mysql://u:Secret9@h/d", "postgres://"),
             ("Host=h;Password=Secret9", "keyword=value"),

@@ -1,5 +1,5 @@
-//! What is written down about metrics: in docs/operations/telemetry.md, on the dashboard, in the alerts.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Checks that docs/operations/telemetry.md, the dashboard and the alerts agree with the metric catalogue.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may panic")]
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -7,29 +7,29 @@ use regex::Regex;
 use serde_json::Value;
 use telemetry::catalogue::{Kind, Metric, all};
 
-/// Of the Prometheus client, and of Prometheus itself.
-const OTHERS: [&str; 3] = ["process_cpu_seconds_total", "process_resident_memory_bytes", "up"];
+/// Metrics that come from the Prometheus client or from Prometheus itself.
+const EXTERNAL_METRICS: [&str; 3] = ["process_cpu_seconds_total", "process_resident_memory_bytes", "up"];
 
-/// What Prometheus adds to every series.
-const ADDED: [&str; 3] = ["instance", "job", "le"];
+/// Labels that Prometheus adds.
+const ADDED_LABELS: [&str; 3] = ["instance", "job", "le"];
 
 fn read(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Fails if `expression` names a metric that there is not, or a label that the metric has not.
-fn judge(expression: &str) {
-    // What stands in quotes is a value.
+/// Panics if `expression` uses an unknown metric, or a label that its metrics do not have.
+fn check_expression(expression: &str) {
+    // Quoted text is a label value, so it is ignored.
     let bare = Regex::new("\"[^\"]*\"").unwrap().replace_all(expression, "\"\"");
     let names = Regex::new(r"\b(?:brew|rpc|process|target)_[a-z_]+\b|\bup\b").unwrap();
     let found: Vec<&str> = names.find_iter(&bare).map(|name| name.as_str()).collect();
     let labelled = |name: &&&str| !matches!(**name, "rpc_method" | "rpc_response_status_code");
     let metrics: Vec<&&str> = found.iter().filter(labelled).collect();
     assert!(!metrics.is_empty(), "no metric in {expression}");
-    let mut known: BTreeSet<&str> = ADDED.into();
+    let mut known: BTreeSet<&str> = ADDED_LABELS.into();
     for name in metrics {
-        if OTHERS.contains(name) {
+        if EXTERNAL_METRICS.contains(name) {
             continue;
         }
         let metric = metric(name).unwrap_or_else(|| panic!("unknown metric {name}: {expression}"));
@@ -44,7 +44,7 @@ fn judge(expression: &str) {
     }
 }
 
-/// The metric with the series `name`: of a histogram, its buckets, its sum and its count.
+/// Finds the metric that has the series `name`. A histogram has the series `_bucket`, `_sum` and `_count`.
 fn metric(name: &str) -> Option<&'static Metric> {
     all().find(|metric| match metric.kind {
         Kind::Histogram => {
@@ -55,7 +55,7 @@ fn metric(name: &str) -> Option<&'static Metric> {
 }
 
 #[test]
-fn every_metric_stands_in_the_docs_with_its_kind_and_labels() {
+fn every_metric_is_documented_with_its_kind_and_labels() {
     let docs = read("docs/operations/telemetry.md");
     for Metric { name, kind, help, labels } in all() {
         let labels = labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ");
@@ -69,7 +69,7 @@ fn every_metric_stands_in_the_docs_with_its_kind_and_labels() {
 }
 
 #[test]
-fn the_dashboard_asks_for_metrics_that_there_are_and_for_all_of_them() {
+fn dashboard_uses_every_metric_and_no_unknown_ones() {
     let dashboard = read("deploy/grafana/brew.json");
     let parsed: Value = serde_json::from_str(&dashboard).unwrap();
     let panels = parsed["panels"].as_array().unwrap();
@@ -77,7 +77,7 @@ fn the_dashboard_asks_for_metrics_that_there_are_and_for_all_of_them() {
     for panel in panels {
         assert!(ids.insert(panel["id"].as_i64().unwrap()), "two panels have the id {}", panel["id"]);
         for target in panel["targets"].as_array().into_iter().flatten() {
-            judge(target["expr"].as_str().unwrap());
+            check_expression(target["expr"].as_str().unwrap());
         }
     }
     for metric in all() {
@@ -86,7 +86,7 @@ fn the_dashboard_asks_for_metrics_that_there_are_and_for_all_of_them() {
 }
 
 #[test]
-fn every_alert_asks_for_metrics_that_there_are_fires_in_a_test_and_is_in_the_runbook() {
+fn every_alert_uses_known_metrics_and_has_tests_and_a_runbook_entry() {
     let (rules, tests) = (read("deploy/prometheus/alerts.yml"), read("deploy/prometheus/alerts_test.yml"));
     let runbook = read("docs/operations/runbook.md");
     let rules: Value = serde_norway::from_str(&rules).unwrap();
@@ -97,10 +97,10 @@ fn every_alert_asks_for_metrics_that_there_are_fires_in_a_test_and_is_in_the_run
     let mut count = 0;
     for rule in rules {
         let name = rule["alert"].as_str().unwrap();
-        judge(rule["expr"].as_str().unwrap());
+        check_expression(rule["expr"].as_str().unwrap());
         assert!(runbook.contains(&format!("\n### {name}\n")), "the runbook has no {name}");
-        let place = format!("docs/operations/runbook.md#{}", name.to_lowercase());
-        assert_eq!(rule["annotations"]["runbook"], place.as_str());
+        let link = format!("docs/operations/runbook.md#{}", name.to_lowercase());
+        assert_eq!(rule["annotations"]["runbook"], link.as_str());
         let of_rule = |test: &&Value| test["alertname"] == name;
         let all = tests.iter().flat_map(|test| test["alert_rule_test"].as_array().unwrap());
         let fires = |test: &Value| !test["exp_alerts"].as_array().unwrap().is_empty();
@@ -113,12 +113,12 @@ fn every_alert_asks_for_metrics_that_there_are_fires_in_a_test_and_is_in_the_run
 
 #[test]
 #[should_panic(expected = "unknown metric brew_outbox_pendings")]
-fn a_metric_that_there_is_not_is_found() {
-    judge("max by (source) (brew_outbox_pendings)");
+fn unknown_metric_is_detected() {
+    check_expression("max by (source) (brew_outbox_pendings)");
 }
 
 #[test]
 #[should_panic(expected = "no metric has the label topic")]
-fn a_label_that_there_is_not_is_found() {
-    judge("max by (topic) (brew_outbox_pending_rows)");
+fn unknown_label_is_detected() {
+    check_expression("max by (topic) (brew_outbox_pending_rows)");
 }

@@ -1,4 +1,4 @@
-//! Figures that are asked of the database now and then, for whoever watches.
+//! Gauges whose value comes from a periodic database query.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -6,17 +6,17 @@ use sea_orm::{DatabaseConnection, DbErr};
 use telemetry::{catalogue::Metric, metrics};
 use tokio_util::sync::CancellationToken;
 
-const EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Tells what `ask` finds in `db` as `metric`, a gauge without labels, until `shutdown`. A database that is away leaves
-/// the last figure as it is.
+/// Runs `query` every 5 seconds until `shutdown`, and records the result in `metric`, a gauge without labels. If the
+/// query fails, the gauge keeps its last value.
 ///
 /// # Errors
-/// None.
-pub async fn keep_told<F>(
+/// Never fails. The `Result` lets a supervisor spawn it directly.
+pub async fn poll_gauge<F>(
     metric: &'static Metric,
     db: DatabaseConnection,
-    ask: impl Fn(DatabaseConnection) -> F,
+    query: impl Fn(DatabaseConnection) -> F,
     shutdown: CancellationToken,
 ) -> Result<(), Infallible>
 where
@@ -24,12 +24,12 @@ where
 {
     let gauge = metrics::gauge(metric);
     loop {
-        match crate::answered(ask(db.clone())).await {
-            Ok(figure) => gauge.record(figure, &[]),
+        match crate::with_timeout(query(db.clone())).await {
+            Ok(value) => gauge.record(value, &[]),
             Err(error) => tracing::debug!(%error, metric = metric.name, "failed to query the metric's value"),
         }
         tokio::select! {
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = shutdown.cancelled() => return Ok(()),
         }
     }
