@@ -1,4 +1,4 @@
-//! What a use case can come to, and the one place where that becomes a gRPC status.
+//! The service's error type, and its conversion to gRPC statuses and consumer errors.
 
 use messaging::ApplyError;
 use sea_orm::DbErr;
@@ -6,49 +6,49 @@ use tonic::Status;
 
 use crate::domain::{Invalid, Refused};
 
-/// Why a use case did not do what was asked.
+/// An error from a use case or from running the service.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The request is wrong; nothing was stored.
+    /// The request is invalid. Nothing was stored.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// The idempotency key belongs to an order with another body; nothing was changed.
+    /// The idempotency key was used for an order with a different body. Nothing was changed.
     #[error("idempotency_key: was used for another order; use a new key for a new order")]
     KeyReused,
-    /// The order cannot go that way; nothing was changed.
+    /// The order's state machine refused the input. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refused),
     /// There is no such order.
     #[error("order_id: there is no order `{0}`")]
     NoOrder(String),
-    /// The database.
+    /// A database query failed.
     #[error("database error")]
     Database(#[from] DbErr),
-    /// The inbox.
+    /// An inbox operation failed.
     #[error("inbox error")]
     Inbox(#[from] inbox::Error),
-    /// Kafka.
+    /// A Kafka operation failed.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
-    /// The outbox.
+    /// An outbox operation failed.
     #[error("outbox error")]
     Outbox(#[from] outbox::Error),
-    /// The settings of the relay in this process do not fit together.
+    /// The settings of the in-process relay are inconsistent.
     #[error(transparent)]
     Relay(#[from] relay::Error),
-    /// The database's settings make no pool.
+    /// The connection pool cannot be created from the database settings.
     #[error(transparent)]
     Connect(#[from] database::Error),
     /// A task of the service failed.
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
-    /// A listener that cannot be bound.
+    /// A port cannot be bound.
     #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
-    /// The gRPC server.
+    /// The gRPC server failed.
     #[error("the gRPC server failed")]
     Server(#[from] tonic::transport::Error),
-    /// Reflection cannot read the service's own description.
+    /// gRPC reflection cannot read the service's descriptors.
     #[error("failed to set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
@@ -60,7 +60,7 @@ impl From<Error> for Status {
             Error::Invalid(_) => Self::invalid_argument(text),
             Error::KeyReused | Error::Refused(_) => Self::failed_precondition(text),
             Error::NoOrder(_) => Self::not_found(text),
-            Error::Database(source) | Error::Outbox(outbox::Error::Append(source)) => of_database(source),
+            Error::Database(source) | Error::Outbox(outbox::Error::Append(source)) => database_status(source),
             Error::Outbox(_)
             | Error::Inbox(_)
             | Error::Kafka(_)
@@ -88,9 +88,9 @@ impl From<Error> for ApplyError {
                 database::Failure::Unavailable => Self::Unavailable(text),
                 database::Failure::Data => Self::Data(text),
             },
-            // An answer that cannot be: about no order of ours, or over another amount.
+            // The event is invalid: it names an unknown order or has the wrong amount.
             Error::Refused(_) | Error::NoOrder(_) => Self::Data(text),
-            // What is too large now is too large later.
+            // A retry cannot fix an event that is too large or invalid.
             Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
             Error::Outbox(_)
             | Error::Inbox(_)
@@ -107,8 +107,8 @@ impl From<Error> for ApplyError {
     }
 }
 
-/// The caller learns whether to try again, and nothing about the database.
-fn of_database(error: &DbErr) -> Status {
+/// Returns a status that shows the client whether to retry, without exposing details of the database.
+fn database_status(error: &DbErr) -> Status {
     if recovery::restore::is_fenced(error) {
         return restore_check_pending();
     }

@@ -20,7 +20,7 @@ use crate::{
     domain::{NewOrder, Order},
 };
 
-/// A shorter queue is left to the other connections.
+/// Minimum queue length for a batch. With a shorter queue, each call uses its own connection.
 const MIN_BATCH: usize = 10;
 
 struct Waiting {
@@ -88,13 +88,13 @@ impl GroupCommit {
         }
         let (requests, callers): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|one| ((one.new, one.trace), one.placed)).unzip();
-        // After an error, each call meets and reports it alone.
+        // If the batch fails, each call retries alone and reports its own error.
         let orders = place_orders(&self.db, &self.topic, self.answer_timeout, &requests)
             .await
             .inspect_err(|error| tracing::warn!(%error, "a batch of orders failed; placing each order alone"))
             .unwrap_or_default();
         for (caller, order) in callers.into_iter().zip(orders) {
-            let _gone = order.map(|order| caller.send(order).is_err());
+            let _cancelled = order.map(|order| caller.send(order).is_err());
         }
     }
 
@@ -107,7 +107,8 @@ impl GroupCommit {
         (ticket, result)
     }
 
-    /// The whole queue, or only this call's order, or nothing if another call has taken that.
+    /// Takes the whole queue if it is long enough, and otherwise only this call's order. Returns nothing if another
+    /// call has already taken that order.
     fn take_batch(&self, ticket: u64) -> Vec<Waiting> {
         let waiting = &mut self.queue().waiting;
         match waiting.iter().position(|one| one.ticket == ticket) {
@@ -117,7 +118,7 @@ impl GroupCommit {
         }
     }
 
-    /// The queue, without the calls that have given up.
+    /// Locks the queue and removes the entries of cancelled calls.
     fn queue(&self) -> MutexGuard<'_, Queue> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         queue.waiting.retain(|one| !one.placed.is_closed());

@@ -1,9 +1,9 @@
-//! gRPC: request to command, order to message.
+//! The gRPC API: converts requests to use case calls, and orders to protobuf messages.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use auth::{Caller, Guard};
-use database::{Gate, Place, answered};
+use database::{Gate, Permit, with_timeout};
 use events::{OrderId, Sku};
 use outbox::Wake;
 use proto::order::v1::{
@@ -33,7 +33,7 @@ const MAX_PAGE: i32 = 100;
 /// How long a cancellation waits for the restore check of a service that has just started.
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
-/// The service's gRPC face.
+/// The implementation of the gRPC `OrderService`.
 pub(crate) struct Orders {
     pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
@@ -43,12 +43,12 @@ pub(crate) struct Orders {
     pub(crate) group_commit: GroupCommit,
     pub(crate) watched: WatchedOrders,
     pub(crate) shutdown: CancellationToken,
-    /// Told after each commit that appended an event.
+    /// Wakes the publishers after each commit that appended an event.
     pub(crate) wake: Wake,
-    /// One permit for each call that may be under way.
-    pub(crate) room: Semaphore,
-    /// One for each open watch.
-    pub(crate) watches: Arc<Semaphore>,
+    /// Limits concurrent calls to `grpc.max_calls`.
+    pub(crate) call_permits: Semaphore,
+    /// Limits open `WatchOrder` streams to `grpc.max_watches`.
+    pub(crate) watch_permits: Arc<Semaphore>,
     /// `None` if `orders.background` is off.
     pub(crate) restore_check: Option<recovery::restore::Monitor>,
 }
@@ -57,7 +57,7 @@ impl Orders {
     /// Admits the call, or rejects it with `RESOURCE_EXHAUSTED`. Without a limit, all calls would wait for the database
     /// until they fail.
     fn admit(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.room.try_acquire().map_err(|_| {
+        self.call_permits.try_acquire().map_err(|_| {
             overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))
         })
     }
@@ -70,7 +70,7 @@ impl Orders {
     }
 
     /// Admits the call, and waits for a database connection.
-    async fn enter(&self) -> Result<(SemaphorePermit<'_>, Place), Status> {
+    async fn enter(&self) -> Result<(SemaphorePermit<'_>, Permit), Status> {
         Ok((self.admit()?, self.gate.enter().await.map_err(Error::from)?))
     }
 }
@@ -108,7 +108,7 @@ impl OrderService for Orders {
         request: Request<GetOrderRequest>,
     ) -> Result<Response<GetOrderResponse>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        let _place = self.enter().await?;
+        let _permit = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
         let order = self.own_order(&caller, id).await?;
         Ok(Response::new(GetOrderResponse { order: Some(message(order)) }))
@@ -119,7 +119,7 @@ impl OrderService for Orders {
         request: Request<ListOrdersRequest>,
     ) -> Result<Response<ListOrdersResponse>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        let _place = self.enter().await?;
+        let _permit = self.enter().await?;
         let body = request.into_inner();
         let size = match body.page_size {
             0 => DEFAULT_PAGE,
@@ -156,7 +156,7 @@ impl OrderService for Orders {
                 .await
                 .map_err(|_| restore_check_pending())?;
         }
-        let _place = self.enter().await?;
+        let _permit = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
         if caller.require_operator().is_err() {
             self.own_order(&caller, id).await?;
@@ -174,10 +174,10 @@ impl OrderService for Orders {
         request: Request<WatchOrderRequest>,
     ) -> Result<Response<Self::WatchOrderStream>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        let watching = Arc::clone(&self.watches).try_acquire_owned().map_err(|_| {
+        let watch_permit = Arc::clone(&self.watch_permits).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted("too many WatchOrder streams are open; poll with GetOrder instead")
         })?;
-        let _place = self.enter().await?;
+        let _permit = self.enter().await?;
         let id = order_id(&request.into_inner().order_id)?;
         let first = self.own_order(&caller, id).await?;
         let (changes, stream) = mpsc::channel(1);
@@ -185,13 +185,14 @@ impl OrderService for Orders {
         let watch = watch(pool, first, self.watched.clone(), changes, self.shutdown.clone());
         tokio::spawn(async move {
             watch.await;
-            drop(watching);
+            drop(watch_permit);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }
 
-/// Sends `order`, then each later version of it, until it is final, the caller goes away, or the service ends.
+/// Sends `order` and then each later version of it. Stops when the order is final, the client disconnects or the
+/// service shuts down.
 async fn watch(
     (db, gate): (DatabaseConnection, Arc<Gate>),
     order: Order,
@@ -217,17 +218,17 @@ async fn watch(
             Ok(()) = versions.changed() => {}
             () = changes.closed() => return,
             () = shutdown.cancelled() => {
-                // The caller is told to come back, rather than left to guess.
-                let _gone = changes.send(Err(Status::unavailable("the service is shutting down"))).await;
+                // An explicit `UNAVAILABLE` lets the client know that it should reconnect.
+                let _closed = changes.send(Err(Status::unavailable("the service is shutting down"))).await;
                 return;
             }
         }
-        let looked = async {
-            let _place = gate.enter().await?;
-            // Nobody ends this as a call is ended.
-            answered(get_order(&db, id)).await
+        let reload = async {
+            let _permit = gate.enter().await?;
+            // The gRPC timeout does not cover this task, so the query needs its own.
+            with_timeout(get_order(&db, id)).await
         };
-        next = match looked.await {
+        next = match reload.await {
             Ok(order) if order.saga.version == sent => None,
             Ok(order) => {
                 sent = order.saga.version;

@@ -1,5 +1,5 @@
-//! order-service: accepts orders over gRPC, writes each order and its event in one transaction, and joins the
-//! answers of stock and payment.
+//! order-service accepts orders over gRPC and writes each order and its event in one transaction. It then confirms or
+//! cancels the order according to the stock and payment results.
 
 pub mod settings;
 

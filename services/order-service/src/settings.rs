@@ -7,11 +7,11 @@ use runtime::AdminOptions;
 use secrecy::SecretString;
 use serde::Deserialize;
 
-/// Everything that can be set.
+/// The settings of order-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long calls have at shutdown.
+    /// How long calls in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
     /// The admin port.
     pub admin: AdminOptions,
@@ -19,64 +19,64 @@ pub struct Settings {
     pub grpc: Grpc,
     /// The service's own database.
     pub database: database::Options,
-    /// Where the answers come from.
+    /// The Kafka connection.
     pub kafka: KafkaOptions,
-    /// How they are read.
+    /// The consumer of stock and payment events.
     pub consumer: ConsumerOptions,
-    /// How long it is remembered which were applied.
+    /// Retention and pruning of the deduplication rows.
     pub inbox: inbox::Options,
-    /// Orders in time.
+    /// Order timeouts and background work.
     pub orders: Orders,
     /// Topic names.
     pub topics: Topics,
     /// Wake-ups for publishers.
     pub outbox: outbox::WakeOptions,
-    /// The relay in this process.
+    /// The in-process relay.
     pub relay: RelaySettings,
 }
 
-/// The relay in this process.
+/// The settings of the in-process relay.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelaySettings {
     /// Whether this service publishes its own outbox.
     pub in_process: bool,
-    /// Of the service's database, past a pooler; empty: `database.url`.
+    /// A URL of the service's database that bypasses any pooler. If it is empty, the relay uses `database.url`.
     #[serde(deserialize_with = "database::ConnectionString::checked")]
     pub direct_url: SecretString,
-    /// How many workers it has.
+    /// The number of relay workers.
     pub workers: usize,
-    /// How it works.
+    /// Batch sizes, poll intervals and timeouts of the relay.
     pub options: relay::Options,
-    /// How the outbox's tables are kept.
+    /// Partition maintenance of the outbox.
     pub upkeep: relay::UpkeepOptions,
 }
 
-/// The gRPC port.
+/// The settings of the gRPC server.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grpc {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// A call that takes longer is ended.
+    /// The server cancels a call that takes longer than this.
     pub timeout_ms: u64,
-    /// More calls at once are turned away (`RESOURCE_EXHAUSTED`); open watches do not count.
+    /// Maximum number of concurrent calls, not counting `WatchOrder` streams. Further calls get `RESOURCE_EXHAUSTED`.
     pub max_calls: usize,
-    /// More open watches are turned away in the same way.
+    /// Maximum number of open `WatchOrder` streams. Further streams get `RESOURCE_EXHAUSTED`.
     pub max_watches: usize,
-    /// How often `WatchOrder` looks for a change.
+    /// How often the watched orders are polled for changes.
     pub watch_interval_ms: NonZeroU64,
 }
 
-/// Orders in time.
+/// The settings for order timeouts and background work.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Orders {
-    /// Whether answers are consumed and overdue orders cancelled.
+    /// Whether this process consumes stock and payment events and cancels overdue orders.
     pub background: bool,
-    /// How long stock and payment may take to answer.
+    /// How long an order waits for its stock and payment results before it is cancelled.
     pub answer_timeout_ms: u64,
-    /// How often overdue orders are looked for.
+    /// How often to check for overdue orders.
     pub sweep_interval_ms: NonZeroU64,
 }
 
@@ -84,14 +84,14 @@ pub struct Orders {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topics {
-    /// Where events of orders go.
+    /// The topic for order events.
     pub orders: String,
 }
 
 /// Loads the settings from the defaults, `file` and the environment.
 ///
 /// # Errors
-/// All misspelt keys and misfit values at once.
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     let all = load_all(file)?;
     all.security.require_off()?;
@@ -108,7 +108,7 @@ pub struct AllSettings {
     pub max_wait_ms: u64,
     /// `orders.max_backlog_ms`: how much work may queue up while the pipeline is running.
     pub max_backlog_ms: u64,
-    /// `orders.max_open`: the most orders that may be open, also during an outage.
+    /// `orders.max_open`: the maximum number of open orders, which also applies during an outage.
     pub max_open: u64,
     /// The `[auth]` and `[tls]` tables.
     pub security: auth::Options,
@@ -126,10 +126,10 @@ impl From<Settings> for AllSettings {
     }
 }
 
-/// Like [`load`], with every setting.
+/// Like [`load`], but also returns the settings that were added after the first release.
 ///
 /// # Errors
-/// As [`load`].
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
     let (mut all, security): (serde_json::Value, _) =
         auth::load(include_str!("../config/default.toml"), file)?;

@@ -1,10 +1,12 @@
-//! Cancels orders that get no answer, without counting the time that Brew's own pipeline was stalled.
+//! Cancels orders whose stock or payment result is overdue. Time during which Brew's own pipeline was stalled does not
+//! count.
 //!
-//! A probe follows events through the other services and back, again and again. A deadline expires only once a probe
-//! has succeeded after it. The first probe after a stall moves the deadlines back by the length of the stall.
+//! A probe repeatedly checks that events flow through the other services and back. A deadline expires only once a probe
+//! has succeeded after it. The first probe after a stall extends the deadlines by the length of the stall.
 
 use std::time::Duration;
 
+use database::with_timeout;
 use outbox::Wake;
 use recovery::{
     Service,
@@ -44,12 +46,12 @@ impl Sweeper {
         Ok(())
     }
 
-    /// The peers' reports pace this loop at about one round a second.
+    /// This loop runs about once a second, because it waits for the other services' progress reports.
     async fn probe_pipeline(&self, mut probe: Probe) {
         loop {
             let round = async {
                 probe.round_trip().await?;
-                Ok::<_, recovery::Error>(database::answered(record_flowing(&self.db, self.max_wait)).await?)
+                Ok::<_, recovery::Error>(with_timeout(record_flowing(&self.db, self.max_wait)).await?)
             };
             if let Err(error) = round.await {
                 tracing::warn!(
@@ -63,14 +65,8 @@ impl Sweeper {
 
     async fn cancel_overdue(&self) {
         loop {
-            match database::answered(expire_unless_stalled(
-                Fence::Required,
-                &self.db,
-                &self.topic,
-                self.max_wait,
-            ))
-            .await
-            {
+            let expire = expire_unless_stalled(Fence::Required, &self.db, &self.topic, self.max_wait);
+            match with_timeout(expire).await {
                 Ok(0) => {}
                 Ok(count) => {
                     self.wake.wake();

@@ -19,7 +19,7 @@ use crate::store;
 pub(crate) struct WatchedOrders(Arc<Mutex<BTreeMap<OrderId, watch::Sender<i64>>>>);
 
 impl WatchedOrders {
-    /// The receiver is notified when the order may have moved on from `version`.
+    /// Returns a receiver that is notified when the order may have changed since `version`.
     pub(crate) fn subscribe(&self, id: OrderId, version: i64) -> watch::Receiver<i64> {
         let mut changes = self.lock().entry(id).or_insert_with(|| watch::Sender::new(version)).subscribe();
         if *changes.borrow() != version {
@@ -51,7 +51,7 @@ impl WatchedOrders {
             return;
         }
         // After an error every stream is notified. Each then reads its order, and reports any error to its caller.
-        let versions = database::answered(store::orders::versions(db, ids)).await.unwrap_or_default();
+        let versions = database::with_timeout(store::orders::versions(db, ids)).await.unwrap_or_default();
         for (id, sender) in self.lock().iter() {
             sender.send_if_modified(|known| {
                 versions.get(id).is_none_or(|now| std::mem::replace(known, *now) != *now)

@@ -1,5 +1,5 @@
-//! Applies a batch of answers of stock and payment to the orders: inbox, orders, history and outbox in one
-//! transaction.
+//! Applies a batch of stock and payment events to their orders. The inbox, the orders, their history and the outbox
+//! change in one transaction.
 
 use events::{Envelope, Event};
 use inbox::{Accepted, Arrival};
@@ -10,20 +10,20 @@ use telemetry::spans::statements_under;
 
 use crate::{
     Error,
-    app::settle::{Moved, settle},
+    app::transitions::{Transitions, save_transitions},
     domain::Input,
     store,
 };
 
-/// Applies those of `batch` that `consumer` has not applied before, and appends what follows for `topic`. Returns,
-/// position by position, what became of the event.
+/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting order events for
+/// `topic`. Returns the inbox's result for each event, in batch order.
 ///
-/// Locks in one order: letters that are waited behind, processed ids, orders by id; so two batches
-/// never wait in a circle.
+/// Every batch takes its locks in the same order, so two batches cannot deadlock: first `dead_letter_waits`, then
+/// `processed_outbox_ids`, then the orders by id.
 ///
 /// # Errors
-/// The database's; an answer about an order that there is not, or over another amount. Nothing of the batch has any
-/// effect then.
+/// Returns an error if a query fails, if an event names an unknown order, or if a payment's amount differs from the
+/// order's total. The whole batch is then rolled back.
 pub async fn apply_answers(
     db: &DatabaseConnection,
     consumer: &str,
@@ -52,7 +52,7 @@ pub(crate) async fn apply(
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::sagas::lock(tx, orders).await?;
     let mut after = before.clone();
-    let mut moved = Vec::new();
+    let mut transitions = Vec::new();
     for (envelope, event) in events {
         if seeded(Bug::IgnoresCapture) && matches!(event, Event::PaymentCaptured(_)) {
             continue;
@@ -60,7 +60,7 @@ pub(crate) async fn apply(
         let order_id = event.order_id();
         let locked = after.get_mut(&order_id).ok_or_else(|| Error::NoOrder(order_id.to_string()))?;
         let steps = locked.saga.apply(Input::Answer(event))?;
-        moved.push(Moved {
+        transitions.push(Transitions {
             order_id,
             steps,
             cause: envelope.event_type.clone(),
@@ -68,6 +68,6 @@ pub(crate) async fn apply(
             trace: envelope.trace.clone(),
         });
     }
-    settle(tx, topic, &before, &after, &moved).await?;
-    Ok(moved.iter().map(|one| one.steps.len()).sum())
+    save_transitions(tx, topic, &before, &after, &transitions).await?;
+    Ok(transitions.iter().map(|one| one.steps.len()).sum())
 }

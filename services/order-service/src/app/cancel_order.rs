@@ -6,21 +6,22 @@ use sea_orm::DatabaseConnection;
 
 use crate::{
     Error,
-    app::settle::{Moved, settle},
+    app::transitions::{Transitions, save_transitions},
     domain::{Input, Order},
     store,
 };
 
-/// Cancels order `id`, appends `order.cancelled` for `topic`, and returns the order as it is then. An order that is
-/// cancelled already stays as it is.
+/// Cancels order `id`, appends `order.cancelled` for `topic`, and returns the updated order. Cancelling an order again
+/// changes nothing.
 ///
 /// # Errors
-/// [`Error::NoOrder`]; [`Error::Refused`] when it is completed; the database.
+/// Returns [`Error::NoOrder`] if the order does not exist, and [`Error::Refused`] if it is completed. Also returns an
+/// error if a query fails.
 pub async fn cancel_order(db: &DatabaseConnection, topic: &str, id: OrderId) -> Result<Order, Error> {
     cancel_order_as(None, Fence::Optional, db, topic, id).await
 }
 
-/// Like [`cancel_order`], and records the change in the audit trail if it names an `operator`.
+/// Like [`cancel_order`], but also records the change in the audit trail if `operator` is set.
 pub(crate) async fn cancel_order_as(
     operator: Option<&str>,
     fence: Fence,
@@ -38,11 +39,11 @@ pub(crate) async fn cancel_order_as(
     {
         database::audit::record(&tx, operator, "cancel", &id.to_string()).await?;
     }
-    // The order's own trace; the span that writes the event links to the call's.
+    // The event belongs to the order's own trace. The span that writes it links to the span of the gRPC call.
     let trace = locked.trace.clone();
     let cause = "cancel_requested".to_owned();
-    let moved = Moved { order_id: id, steps, cause, event_id: None, trace };
-    settle(&tx, topic, &before, &after, &[moved]).await?;
+    let transitions = Transitions { order_id: id, steps, cause, event_id: None, trace };
+    save_transitions(&tx, topic, &before, &after, &[transitions]).await?;
     let order = store::orders::find(&tx, id).await?.ok_or_else(|| Error::NoOrder(id.to_string()))?;
     tx.commit().await?;
     Ok(order)

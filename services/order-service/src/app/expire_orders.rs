@@ -1,4 +1,4 @@
-//! Cancels orders that wait too long for an answer.
+//! Cancels orders whose stock or payment result is overdue.
 
 use std::time::Duration;
 
@@ -7,19 +7,19 @@ use sea_orm::DatabaseConnection;
 
 use crate::{
     Error,
-    app::settle::{Moved, settle},
+    app::transitions::{Transitions, save_transitions},
     domain::Input,
     store,
 };
 
-/// At most so many orders a transaction.
+/// Maximum number of orders to cancel in one transaction.
 const BATCH: i64 = 100;
 
-/// Cancels at most a hundred pending orders whose answer is overdue, appends `order.cancelled` for `topic`, and
-/// returns how many. Safe with any number of sweepers: each skips what another has locked.
+/// Cancels up to 100 pending orders that are past their deadline, and appends `order.cancelled` for `topic`. Returns
+/// the number of cancelled orders. Concurrent calls are safe, because each skips the orders that another has locked.
 ///
 /// # Errors
-/// The database's; nothing has changed then.
+/// Returns an error if a query fails. The transaction is then rolled back.
 pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize, Error> {
     expire_unless_stalled(Fence::Optional, db, topic, Duration::ZERO).await
 }
@@ -34,13 +34,13 @@ pub(crate) async fn expire_unless_stalled(
     let tx = fence.begin(db).await?;
     let before = store::sagas::lock_overdue(&tx, BATCH, max_wait).await?;
     let mut after = before.clone();
-    let mut moved = Vec::new();
+    let mut transitions = Vec::new();
     for (order_id, locked) in &mut after {
         let steps = locked.saga.apply(Input::TimedOut)?;
         let (order_id, cause, trace) = (*order_id, "timed_out".to_owned(), locked.trace.clone());
-        moved.push(Moved { order_id, steps, cause, event_id: None, trace });
+        transitions.push(Transitions { order_id, steps, cause, event_id: None, trace });
     }
-    settle(&tx, topic, &before, &after, &moved).await?;
+    save_transitions(&tx, topic, &before, &after, &transitions).await?;
     tx.commit().await?;
-    Ok(moved.len())
+    Ok(transitions.len())
 }

@@ -5,10 +5,10 @@ use sea_orm::DatabaseConnection;
 
 use crate::{Error, domain::Order, store};
 
-/// The order as it is now.
+/// Returns the current state of order `id`.
 ///
 /// # Errors
-/// [`Error::NoOrder`], or the database.
+/// Returns [`Error::NoOrder`] if the order does not exist. Also returns an error if a query fails.
 pub async fn get_order(db: &DatabaseConnection, id: OrderId) -> Result<Order, Error> {
     store::orders::find(db, id).await?.ok_or_else(|| Error::NoOrder(id.to_string()))
 }

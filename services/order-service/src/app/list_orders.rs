@@ -5,26 +5,26 @@ use sea_orm::DatabaseConnection;
 
 use crate::{Error, domain::Order, store};
 
-/// One page.
+/// One page of orders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// Newest first.
+    /// The orders, newest first.
     pub orders: Vec<Order>,
-    /// Where the next page begins: below this id. None on the last page.
+    /// The value of `before` that fetches the next page, or `None` on the last page.
     pub next: Option<OrderId>,
 }
 
-/// At most `size` orders with ids below `before`, of `customer` if one is named.
+/// Returns up to `size` orders with ids below `before`. If `customer` is set, returns only that customer's orders.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn list_orders(
     db: &DatabaseConnection,
     customer: Option<&str>,
     before: Option<OrderId>,
     size: u64,
 ) -> Result<Page, Error> {
-    // One more than asked for tells whether there is a next page.
+    // The extra row shows whether there is a next page.
     let mut orders = store::orders::list(db, customer, before, size + 1).await?;
     let more = orders.len() as u64 > size;
     orders.truncate(usize::try_from(size).unwrap_or(usize::MAX));

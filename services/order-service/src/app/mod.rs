@@ -1,4 +1,4 @@
-//! The use cases, one a file, each with the same steps: begin, load, decide, store and append, commit.
+//! The use cases, one per file. Each has the same steps: begin, load, decide, store and append, commit.
 
 mod apply_answers;
 mod cancel_order;
@@ -7,7 +7,7 @@ mod get_order;
 mod list_orders;
 mod place_order;
 mod rebuild;
-mod settle;
+mod transitions;
 
 pub(crate) use apply_answers::apply;
 pub use apply_answers::apply_answers;

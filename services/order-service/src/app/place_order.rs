@@ -13,22 +13,24 @@ use crate::{
     store::{self, orders::Placing},
 };
 
-/// What placing an order came to.
+/// The result of placing an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placed {
-    /// The order.
+    /// The new order, or the existing one if the request was a repeat.
     pub order: Order,
-    /// The key had been used before, with the same body: nothing was stored now.
+    /// True if an earlier request had the same idempotency key and body. This call then stored nothing.
     pub replayed: bool,
 }
 
-/// Stores `new` and appends `order.created` for `topic`, or returns the order that the same request made before.
-/// Without an answer of stock and payment within `answer_timeout` it will be cancelled.
+/// Stores `new` and appends `order.created` for `topic`. A repeated request gets its existing order back. The order is
+/// cancelled unless both the stock and the payment result arrive within `answer_timeout`.
 ///
 /// # Errors
-/// [`Error::KeyReused`] when the key belongs to another body; a sku that is not on the menu; the database.
-/// Nothing is stored then, except that the outcome of a commit is unknown when the connection dies in it: the
-/// same call again finds out.
+/// Returns [`Error::KeyReused`] if the idempotency key was used with a different body, and [`Error::Invalid`] if a SKU
+/// is not on the menu. Also returns an error if a query fails.
+///
+/// Nothing is stored after an error, unless the connection was lost during the commit. The outcome is then unknown, and
+/// repeating the call resolves it.
 pub async fn place_order(
     db: &DatabaseConnection,
     topic: &str,
@@ -98,9 +100,9 @@ async fn insert<'a>(
     for Placing { order, key, trace, .. } in placings {
         let Some(&(id, created_at)) = inserted.get(key) else { continue };
         let (order, event) = order.place(id, created_at);
-        events.push(outbox::NewEvent::of(topic, &event, trace.clone())?);
+        events.push(shop_service::outbox_row(topic, &event, trace.clone())?);
         orders.insert(key, order);
     }
-    outbox::append_all(tx, events).await?;
+    brew_outbox::append_already_locked(tx, events).await?;
     Ok(orders)
 }

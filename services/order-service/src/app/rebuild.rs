@@ -1,4 +1,4 @@
-//! Rebuilds orders after the database has gone back in time.
+//! Rebuilds orders from Kafka after the database was restored to an earlier state.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{
     domain::{Input, OrderStatus},
     store::{
         restored,
-        sagas::{self, Cause},
+        sagas::{self, HistoryRow},
     },
 };
 
@@ -43,8 +43,8 @@ impl Rebuild for Rebuilder {
             && saga.status == OrderStatus::Pending
             && restored::has_own_event(tx, order_id).await?;
         let (step, cause) = if number_reused {
-            // Only a database that was created empty beside old topics gets here. The other services ignore the new
-            // order, and an `order.cancelled` event would undo the old one, so none is appended.
+            // This happens only if an empty database was created for topics that already had events. The other services
+            // ignore the new order. An `order.cancelled` event would undo the old order, so none is appended.
             record_finding(tx, subject, "a new order took the number of a lost one and was cancelled")
                 .await?;
             (saga.apply(Input::TimedOut)?.pop(), "number_reused")
@@ -63,12 +63,13 @@ impl Rebuild for Rebuilder {
         };
         sagas::save(tx, vec![&saga]).await?;
         let event_id = Some(lost.envelope.event_id.0);
-        sagas::note(tx, &[Cause { step: &step, order_id, cause: cause.to_owned(), event_id }]).await?;
+        let row = HistoryRow { step: &step, order_id, cause: cause.to_owned(), event_id };
+        sagas::insert_history(tx, &[row]).await?;
         Ok(true)
     }
 
     async fn after_adoption(&self, tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
-        restored::settle_numbering(tx, data_lost).await
+        restored::update_numbering(tx, data_lost).await
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {

@@ -1,12 +1,12 @@
-//! A request that is refused, with the field at fault.
+//! The validation error of a request.
 
-/// What is wrong with a request, and where.
+/// Names the invalid field of a request and describes the problem.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct Invalid {
     /// The field's name, for example `lines[2].quantity`.
     pub field: String,
-    /// What is wrong with it.
+    /// Why the field's value is invalid.
     pub problem: String,
 }
 

@@ -1,10 +1,10 @@
-//! What a valid order is, and how it ends. Pure: no waiting, no database, no network.
+//! The rules for validating an order and for changing its state. This module does no I/O.
 
 mod invalid;
-mod names;
 mod new_order;
 mod order;
 mod saga;
+mod state_names;
 
 pub use invalid::Invalid;
 pub use new_order::{MenuItem, NewOrder, RequestedLine};

@@ -1,4 +1,4 @@
-//! An order as it is asked for: checked when it is made, priced from the menu.
+//! Validates a requested order and prices it from the menu.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,25 +14,25 @@ const MAX_QUANTITY: i32 = 1000;
 const MAX_SKU_BYTES: usize = 64;
 const KEY_LENGTH: std::ops::RangeInclusive<usize> = 16..=255;
 
-/// One line as asked for.
+/// One line of a requested order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestedLine {
-    /// What.
+    /// The product to order.
     pub sku: Sku,
-    /// How many.
+    /// The number of units.
     pub quantity: i32,
 }
 
-/// What the menu says of a sku.
+/// The price of a SKU on the menu.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MenuItem {
-    /// Minor units; above zero.
+    /// The unit price in minor units, such as cents. It is greater than zero.
     pub price_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     pub currency: String,
 }
 
-/// An order that may be placed, if the menu has all of it.
+/// A validated order request that has not been checked against the menu yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewOrder {
     customer: String,
@@ -42,10 +42,10 @@ pub struct NewOrder {
 }
 
 impl NewOrder {
-    /// Checks what can be checked without the menu.
+    /// Runs every check that does not need the menu.
     ///
     /// # Errors
-    /// The first field that is wrong.
+    /// Returns an error that names the first invalid field.
     pub fn parse(
         customer: String,
         lines: Vec<RequestedLine>,
@@ -82,13 +82,13 @@ impl NewOrder {
         Ok(Self { customer, lines, idempotency_key, payment_token })
     }
 
-    /// Which skus the menu is asked for.
+    /// Returns the SKUs to look up on the menu.
     #[must_use]
     pub fn skus(&self) -> Vec<String> {
         self.lines.iter().map(|line| line.sku.0.clone()).collect()
     }
 
-    /// Names the request.
+    /// Returns the idempotency key that the client sent.
     #[must_use]
     pub fn idempotency_key(&self) -> &str {
         &self.idempotency_key
@@ -112,11 +112,11 @@ impl NewOrder {
         sorted.fingerprint() == fingerprint
     }
 
-    /// Tells two bodies under one idempotency key apart.
+    /// Hashes the request body, to detect an idempotency key that is reused for a different request.
     #[must_use]
     pub fn fingerprint(&self) -> Vec<u8> {
         let mut hash = Sha256::new();
-        // Each text with its length, so that no two bodies run into the same bytes.
+        // Each string is prefixed with its length, so that different bodies cannot produce the same bytes.
         let mut text = |text: &str| {
             hash.update((text.len() as u64).to_be_bytes());
             hash.update(text.as_bytes());
@@ -133,7 +133,7 @@ impl NewOrder {
     /// Prices the order from `menu`.
     ///
     /// # Errors
-    /// A sku that the menu does not have, two currencies, or a sum beyond all measure.
+    /// Returns an error if a SKU is not on the menu, if the lines have different currencies, or if the total overflows.
     pub fn price(self, menu: &BTreeMap<Sku, MenuItem>) -> Result<PricedOrder, Invalid> {
         let mut priced = Vec::with_capacity(self.lines.len());
         let mut total: i64 = 0;
@@ -162,7 +162,7 @@ impl NewOrder {
     }
 }
 
-/// Postgres takes no U+0000, and a control character has no place in a name or a log.
+/// Rejects control characters, because Postgres cannot store U+0000 and the others do not belong in names or logs.
 fn check_text(field: &str, text: &str, max_chars: usize) -> Result<(), Invalid> {
     let count = text.chars().count();
     if text.trim().is_empty() {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_by_its_field() {
+    fn validation_errors_name_the_invalid_field() {
         let good = || vec![line("latte", 1)];
         assert_eq!(refused("", good(), KEY), "customer");
         assert_eq!(refused(" \t", good(), KEY), "customer");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn fingerprints_tell_bodies_apart() {
+    fn different_bodies_have_different_fingerprints() {
         let order = |customer: &str, lines| {
             NewOrder::parse(customer.to_owned(), lines, KEY.to_owned(), String::new()).unwrap().fingerprint()
         };

@@ -5,23 +5,23 @@ use time::OffsetDateTime;
 
 use super::saga::{OrderStatus, PaymentAnswer, Saga, StockAnswer};
 
-/// A checked and priced order that has no id yet.
+/// A validated and priced order that has no id yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PricedOrder {
-    /// Who orders.
+    /// The customer who places the order.
     pub customer: String,
-    /// What, at which price.
+    /// The products, with their quantities and unit prices.
     pub lines: Vec<OrderLine>,
-    /// Sum over the lines, minor units.
+    /// The total price of all lines, in minor units.
     pub total_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     pub currency: String,
-    /// What the provider calls the means of payment.
+    /// The payment provider's token for the payment method.
     pub payment_token: String,
 }
 
 impl PricedOrder {
-    /// Becomes an order, with the event that tells of it.
+    /// Returns the pending order and its `order.created` event.
     #[must_use]
     pub fn place(self, id: OrderId, created_at: OffsetDateTime) -> (Order, Event) {
         let saga = Saga {
@@ -46,15 +46,15 @@ impl PricedOrder {
     }
 }
 
-/// An order.
+/// A stored order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// Where it stands.
+    /// The order's id, total and current state.
     pub saga: Saga,
-    /// Who ordered.
+    /// The customer who placed the order.
     pub customer: String,
-    /// What, at which price.
+    /// The products, with their quantities and unit prices.
     pub lines: Vec<OrderLine>,
-    /// When it was accepted.
+    /// When the order was accepted.
     pub created_at: OffsetDateTime,
 }

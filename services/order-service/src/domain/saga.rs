@@ -1,26 +1,28 @@
-//! The state graph of an order (`docs/shop/states.md`): what stock and payment have answered, in whatever order, and
-//! what that makes of the order. Late, repeated and reordered answers are normal input.
+//! The state machine of an order (`docs/shop/states.md`).
+//!
+//! An **answer** is an event from inventory-service or payment-service about the order. Late, repeated and reordered
+//! answers are normal input.
 
 use events::{
     CancelReason, Event, OrderCancelled, OrderCompleted, OrderConfirmed, OrderId, PaymentAuthorized,
     PaymentCaptured, PaymentRefunded,
 };
 
-/// Where an order stands.
+/// The status of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OrderStatus {
-    /// Accepted; stock or payment have not answered.
+    /// The order is accepted and waits for its stock or payment result.
     Pending,
-    /// Both said yes.
+    /// The stock is reserved and the payment is authorized.
     Confirmed,
-    /// Will not be made; whatever was done for it is undone.
+    /// The order will not be fulfilled. Its reservation and its payment are undone.
     Cancelled,
-    /// Money captured, stock committed.
+    /// The payment is captured and the stock is committed.
     Completed,
 }
 
 impl OrderStatus {
-    /// Whether it can change no more; what a cancel undoes may still be under way.
+    /// Whether the status can no longer change. The other services may still be undoing a cancelled order.
     #[must_use]
     pub fn is_final(self) -> bool {
         match self {
@@ -30,116 +32,116 @@ impl OrderStatus {
     }
 }
 
-/// What stock has answered, the furthest so far.
+/// The most advanced state that inventory-service has reported for the order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StockAnswer {
-    /// Nothing.
+    /// No stock event has arrived yet.
     None,
-    /// Set aside.
+    /// The stock is reserved for the order.
     Reserved,
-    /// Not to be had.
+    /// There is not enough stock.
     Rejected,
-    /// Gone from the shelf.
+    /// The reserved stock is sold.
     Committed,
-    /// Back on the shelf.
+    /// The reserved stock is available again.
     Released,
 }
 
-/// What payment has answered, the furthest so far.
+/// The most advanced state that payment-service has reported for the order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PaymentAnswer {
-    /// Nothing.
+    /// No payment event has arrived yet.
     None,
-    /// Held.
+    /// The provider has authorized the amount.
     Authorized,
-    /// Not to be had.
+    /// The provider has declined the authorization.
     Declined,
-    /// Ours.
+    /// The amount is captured.
     Captured,
-    /// Was held and could not be had.
+    /// The amount was authorized, but the provider declined the capture.
     CaptureFailed,
-    /// Held no longer.
+    /// The authorization is voided.
     Voided,
-    /// Given back.
+    /// The captured amount is refunded.
     Refunded,
 }
 
-/// What moves an order.
+/// An input to the order's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input<'e> {
-    /// An event of another service.
+    /// An event from inventory-service or payment-service.
     Answer(&'e Event),
-    /// No answer in time.
+    /// The order's deadline has passed.
     TimedOut,
-    /// The customer's wish.
+    /// The customer or an operator has requested a cancellation.
     CancelRequested,
 }
 
-/// Why an input was refused; nothing has changed.
+/// The reason why the saga refused an input. A refused input changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// A payment over another amount than the order's.
+    /// The payment's amount or currency differs from the order's.
     #[error(
         "the payment is for {found_minor} {found_currency}, but the total of {order_id} is {total_minor} \
          {currency}"
     )]
     Amount {
-        /// Which order.
+        /// The order's id.
         order_id: OrderId,
-        /// The payment's.
+        /// The payment's amount, in minor units.
         found_minor: i64,
-        /// The payment's.
+        /// The payment's currency.
         found_currency: String,
-        /// The order's.
+        /// The order's total, in minor units.
         total_minor: i64,
-        /// The order's.
+        /// The order's currency.
         currency: String,
     },
-    /// Nothing can be cancelled any more.
+    /// The order is completed, so it cannot be cancelled.
     #[error("{0} is completed and cannot be cancelled")]
     Completed(OrderId),
 }
 
-/// One step along the graph, with the event that tells of it.
+/// One state transition, with the event that announces it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// Before.
+    /// The status before the transition.
     pub from: OrderStatus,
-    /// After.
+    /// The status after the transition.
     pub to: OrderStatus,
-    /// The order's version after it.
+    /// The order's version after the transition.
     pub version: i64,
-    /// What is to be told.
+    /// The event to append to the outbox.
     pub event: Event,
 }
 
-/// An order's way through the graph.
+/// The state of one order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Saga {
-    /// Which order.
+    /// The order's id.
     pub order_id: OrderId,
-    /// What the payment must be over, minor units.
+    /// The order's total in minor units. The payment must have this amount.
     pub total_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     pub currency: String,
-    /// Where it stands.
+    /// The order's status.
     pub status: OrderStatus,
-    /// What stock has answered.
+    /// The most advanced stock state reported so far.
     pub stock: StockAnswer,
-    /// What payment has answered.
+    /// The most advanced payment state reported so far.
     pub payment: PaymentAnswer,
-    /// Set exactly when cancelled.
+    /// The reason for the cancellation. It is set if and only if the order is cancelled.
     pub cancel_reason: Option<CancelReason>,
-    /// Grows by one with each change.
+    /// The version, which increases by one with each change.
     pub version: i64,
 }
 
 impl Saga {
-    /// Takes `input` in and returns the steps that follow from it; none if it changes nothing, or only what is
-    /// known of the answers.
+    /// Applies `input` and returns the resulting transitions. The list is empty if the status stays the same.
     ///
     /// # Errors
-    /// [`Refused`]; the saga is as before.
+    /// Returns [`Refused`] for a payment with the wrong amount, or for a request to cancel a completed order. The saga
+    /// is then unchanged.
     pub fn apply(&mut self, input: Input<'_>) -> Result<Vec<Step>, Refused> {
         match input {
             Input::Answer(event) => {
@@ -190,7 +192,7 @@ impl Saga {
         Some(self.go(to, |_| event.clone()))
     }
 
-    /// The furthest answer counts: a repeat or a straggler takes nothing back.
+    /// Retains the most advanced state of each service, so that a repeated or late event cannot move it backwards.
     fn note(&mut self, event: &Event) {
         let (stock, payment) = match event {
             Event::StockReserved(_) => (StockAnswer::Reserved, PaymentAnswer::None),

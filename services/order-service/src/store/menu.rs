@@ -22,7 +22,7 @@ pub enum Relation {}
 
 impl ActiveModelBehavior for ActiveModel {}
 
-/// Those of `skus` that are on the menu.
+/// Returns the menu items for `skus`. SKUs that are not on the menu are left out.
 pub(crate) async fn find(
     db: &impl ConnectionTrait,
     skus: &[String],

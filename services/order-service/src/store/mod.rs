@@ -1,4 +1,4 @@
-//! The service's tables: entities, and the queries over them.
+//! The service's tables, with their sea-orm entities and queries.
 
 pub(crate) mod menu;
 pub(crate) mod open_orders;
@@ -11,7 +11,7 @@ pub(crate) mod sagas;
 use database::Migration;
 use sea_orm::{DbBackend, Statement, Value};
 
-/// Every migration of this service's database.
+/// Returns all migrations of this service's database.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
     let mut all = outbox::migrations("order-service");

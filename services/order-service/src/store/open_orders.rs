@@ -20,7 +20,7 @@ pub(crate) struct Census {
     pub(crate) open: i64,
     /// Changes when an order is confirmed or completed.
     pub(crate) confirmed_checksum: i64,
-    /// Open orders from the last minute. Older ones may be waiting for an operator, and delay no new order.
+    /// Open orders from the last minute. Older orders may be waiting for an operator, so they do not delay new orders.
     pub(crate) recent: i64,
     /// Open orders that existed at the previous census.
     pub(crate) still_open: i64,

@@ -102,7 +102,7 @@ pub(crate) async fn insert(
         .collect()
 }
 
-/// The order that was placed under `key`, with the fingerprint of its request.
+/// Returns the order with the idempotency key `key`, and the fingerprint of its request.
 pub(crate) async fn find_by_key(
     db: &impl ConnectionTrait,
     key: &str,
@@ -114,7 +114,6 @@ pub(crate) async fn find_by_key(
     Ok(with_lines(db, vec![row]).await?.pop().map(|order| (order, fingerprint)))
 }
 
-/// One order.
 pub(crate) async fn find(db: &impl ConnectionTrait, id: OrderId) -> Result<Option<Order>, DbErr> {
     let rows = Entity::find_by_id(id.0).all(db).await?;
     Ok(with_lines(db, rows).await?.pop())
@@ -129,7 +128,7 @@ pub(crate) async fn versions(
     rows.iter().map(|row| Ok((OrderId(row.try_get("", "id")?), row.try_get("", "version")?))).collect()
 }
 
-/// Orders with ids below `before`, newest first.
+/// Returns up to `limit` orders with ids below `before`, newest first.
 pub(crate) async fn list(
     db: &DatabaseConnection,
     customer: Option<&str>,
@@ -143,7 +142,7 @@ pub(crate) async fn list(
     if let Some(before) = before {
         query = query.filter(Column::Id.lt(before.0));
     }
-    // A generic plan could walk all orders to find a rare customer's.
+    // A generic plan could scan all orders when the customer has only a few.
     let tx = db.begin().await?;
     tx.execute_unprepared("set local plan_cache_mode = force_custom_plan").await?;
     let orders = with_lines(&tx, query.all(&tx).await?).await?;

@@ -23,7 +23,8 @@ const EXTEND_DEADLINES: &str = "
       from stalled
      where orders.id = stalled.id";
 
-/// Records that events are flowing now. If that ends a stall, pending orders get the lost time back, up to `max_wait`.
+/// Records that events are flowing now. If that ends a stall, extends the deadlines of pending orders by the stall's
+/// length, up to `max_wait` after their creation.
 pub(crate) async fn record_flowing(db: &DatabaseConnection, max_wait: Duration) -> Result<(), DbErr> {
     let tx = db.begin().await?;
     tx.execute_unprepared("select from pipeline_probe for update").await?;

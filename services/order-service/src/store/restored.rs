@@ -46,10 +46,10 @@ pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Resu
 }
 
 /// Skips order numbers if data was lost. After a clean restart, lets them continue without a gap.
-pub(crate) async fn settle_numbering(tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
-    let keep = "
+pub(crate) async fn update_numbering(tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
+    let resume = "
         update order_numbering set incarnation = database_incarnation()
          where split_part(incarnation, '@', 1) = split_part(database_incarnation(), '@', 1)";
     tx.execute_unprepared("lock table order_numbering in exclusive mode").await?;
-    tx.execute_unprepared(if data_lost { "select skip_order_numbers()" } else { keep }).await.map(drop)
+    tx.execute_unprepared(if data_lost { "select skip_order_numbers()" } else { resume }).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! The part of `orders` that moves, and table `order_history`.
+//! Reads and writes the saga state in table `orders`, and its transitions in table `order_history`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +13,14 @@ use crate::domain::{OrderStatus, PaymentAnswer, Saga, Step, StockAnswer};
 
 const LOCK: &str = "
 select id, total_minor, currency, status, stock, payment, cancel_reason, version, trace::text,
-       extract(epoch from clock_timestamp() - created_at)::float8
+       extract(epoch from clock_timestamp() - created_at)::float8 as age_s
   from orders where id = any ($1::bigint[]) order by id for update";
 
-/// Rows that another sweeper has are its own to expire; nobody is waited for, so the order is free. By when they are
-/// due, or the planner may look for them in all orders there ever were.
+/// Skips the rows that another sweeper has locked. The query never waits, so it need not lock in id order. It sorts by
+/// `answer_due_at`, because the planner might otherwise scan all orders.
 const LOCK_OVERDUE: &str = "
 select id, total_minor, currency, status, stock, payment, cancel_reason, version, trace::text,
-       extract(epoch from clock_timestamp() - created_at)::float8
+       extract(epoch from clock_timestamp() - created_at)::float8 as age_s
   from orders where status = 'pending' and answer_due_at < now()
        and (answer_due_at < (select flowing_at from pipeline_probe) or created_at <= now() - make_interval(secs => $2))
  order by answer_due_at limit $1 for update skip locked";
@@ -33,13 +33,14 @@ update orders
        as s(id, status, stock, payment, version, cancel_reason)
  where orders.id = s.id";
 
-const HISTORY: &str = "
+const INSERT_HISTORY: &str = "
 insert into order_history (order_id, version, from_status, to_status, cause, event_id)
 select h.order_id, h.version, h.from_status, h.to_status, h.cause, nullif(h.event_id, '')::uuid
   from unnest($1::bigint[], $2::bigint[], $3::text[], $4::text[], $5::text[], $6::text[])
        as h(order_id, version, from_status, to_status, cause, event_id)";
 
-/// Of each kind the oldest, by an index each. An order's wait for answers begins with it.
+/// Finds the oldest pending and the oldest confirmed order, each through an index. An order's deadline is set at its
+/// creation, so `answer_due_at` also sorts pending orders by age.
 const OLDEST_OPEN: &str = "
 select greatest(
        (select extract(epoch from now() - created_at) from orders
@@ -48,7 +49,7 @@ select greatest(
          where status = 'confirmed' order by created_at limit 1),
        0)::float8";
 
-/// A saga under its row's lock, with the trace that the order began in and how old it is.
+/// A saga whose row is locked, with the order's trace context and its age in seconds.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Locked {
     pub(crate) saga: Saga,
@@ -56,15 +57,15 @@ pub(crate) struct Locked {
     pub(crate) age_s: f64,
 }
 
-/// A step, with what caused it.
-pub(crate) struct Cause<'a> {
+/// A row of `order_history`: one transition and its cause.
+pub(crate) struct HistoryRow<'a> {
     pub(crate) step: &'a Step,
     pub(crate) order_id: OrderId,
     pub(crate) cause: String,
     pub(crate) event_id: Option<Uuid>,
 }
 
-/// Locks those of `orders` that there are, in the order of their ids.
+/// Locks the existing orders among `orders`, in id order.
 pub(crate) async fn lock(
     tx: &DatabaseTransaction,
     orders: BTreeSet<OrderId>,
@@ -74,10 +75,10 @@ pub(crate) async fn lock(
         .query_all_raw(statement(LOCK, [ids.into()]))
         .instrument(spans::statement("SELECT", "orders"))
         .await?;
-    rows.iter().map(locked).map(|locked| locked.map(|one| (one.saga.order_id, one))).collect()
+    rows.iter().map(read_locked).collect()
 }
 
-/// Locks at most `limit` pending orders that have waited too long.
+/// Locks up to `limit` pending orders that are past their deadline.
 pub(crate) async fn lock_overdue(
     tx: &DatabaseTransaction,
     limit: i64,
@@ -85,16 +86,16 @@ pub(crate) async fn lock_overdue(
 ) -> Result<BTreeMap<OrderId, Locked>, DbErr> {
     let rows =
         tx.query_all_raw(statement(LOCK_OVERDUE, [limit.into(), max_wait.as_secs_f64().into()])).await?;
-    rows.iter().map(locked).map(|locked| locked.map(|one| (one.saga.order_id, one))).collect()
+    rows.iter().map(read_locked).collect()
 }
 
-/// The age in seconds of the oldest order that is not final; 0 if there is none.
+/// Returns the age in seconds of the oldest open order, or 0 if there is none.
 pub(crate) async fn oldest_open_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     let row = db.query_one_raw(statement(OLDEST_OPEN, [])).await?;
     row.map_or(Ok(0.0), |row| row.try_get_by_index(0))
 }
 
-/// Stores `sagas`, whose rows are locked.
+/// Updates `sagas`. The caller must have locked their rows.
 pub(crate) async fn save(tx: &DatabaseTransaction, sagas: Vec<&Saga>) -> Result<(), DbErr> {
     if sagas.is_empty() {
         return Ok(());
@@ -104,7 +105,7 @@ pub(crate) async fn save(tx: &DatabaseTransaction, sagas: Vec<&Saga>) -> Result<
     let stocks: Vec<String> = sagas.iter().map(|saga| saga.stock.as_str().to_owned()).collect();
     let payments: Vec<String> = sagas.iter().map(|saga| saga.payment.as_str().to_owned()).collect();
     let versions: Vec<i64> = sagas.iter().map(|saga| saga.version).collect();
-    // The library's arrays hold no nulls: an empty text stands for one.
+    // sea-orm cannot bind an array with nulls, so an empty string represents null.
     let reasons: Vec<String> = sagas
         .iter()
         .map(|saga| saga.cancel_reason.map(|reason| reason.as_str().to_owned()).unwrap_or_default())
@@ -114,46 +115,46 @@ pub(crate) async fn save(tx: &DatabaseTransaction, sagas: Vec<&Saga>) -> Result<
     tx.execute_raw(statement(SAVE, values)).instrument(spans::statement("UPDATE", "orders")).await.map(drop)
 }
 
-/// Writes the steps down.
-pub(crate) async fn note(tx: &DatabaseTransaction, causes: &[Cause<'_>]) -> Result<(), DbErr> {
-    if causes.is_empty() {
+/// Inserts the transitions into `order_history`.
+pub(crate) async fn insert_history(tx: &DatabaseTransaction, rows: &[HistoryRow<'_>]) -> Result<(), DbErr> {
+    if rows.is_empty() {
         return Ok(());
     }
-    let orders: Vec<i64> = causes.iter().map(|one| one.order_id.0).collect();
-    let versions: Vec<i64> = causes.iter().map(|one| one.step.version).collect();
-    let from: Vec<String> = causes.iter().map(|one| one.step.from.as_str().to_owned()).collect();
-    let to: Vec<String> = causes.iter().map(|one| one.step.to.as_str().to_owned()).collect();
-    let why: Vec<String> = causes.iter().map(|one| one.cause.clone()).collect();
+    let orders: Vec<i64> = rows.iter().map(|one| one.order_id.0).collect();
+    let versions: Vec<i64> = rows.iter().map(|one| one.step.version).collect();
+    let from: Vec<String> = rows.iter().map(|one| one.step.from.as_str().to_owned()).collect();
+    let to: Vec<String> = rows.iter().map(|one| one.step.to.as_str().to_owned()).collect();
+    let causes: Vec<String> = rows.iter().map(|one| one.cause.clone()).collect();
     let events: Vec<String> =
-        causes.iter().map(|one| one.event_id.map(|id| id.to_string()).unwrap_or_default()).collect();
+        rows.iter().map(|one| one.event_id.map(|id| id.to_string()).unwrap_or_default()).collect();
     let values: [Value; 6] =
-        [orders.into(), versions.into(), from.into(), to.into(), why.into(), events.into()];
-    tx.execute_raw(statement(HISTORY, values))
+        [orders.into(), versions.into(), from.into(), to.into(), causes.into(), events.into()];
+    tx.execute_raw(statement(INSERT_HISTORY, values))
         .instrument(spans::statement("INSERT", "order_history"))
         .await
         .map(drop)
 }
 
-fn locked(row: &QueryResult) -> Result<Locked, DbErr> {
-    let order_id = OrderId(row.try_get_by_index(0)?);
+fn read_locked(row: &QueryResult) -> Result<(OrderId, Locked), DbErr> {
+    let order_id = OrderId(row.try_get("", "id")?);
     let unknown = |what: &str, found: &str| DbErr::Type(format!("{order_id} has the unknown {what} {found}"));
-    let text = |index: usize| row.try_get_by_index::<String>(index);
-    let (status, stock, payment) = (text(3)?, text(4)?, text(5)?);
-    let reason: Option<String> = row.try_get_by_index(6)?;
+    let text = |column: &str| row.try_get::<String>("", column);
+    let (status, stock, payment) = (text("status")?, text("stock")?, text("payment")?);
+    let reason: Option<String> = row.try_get("", "cancel_reason")?;
     let cancel_reason = reason
         .map(|reason| CancelReason::parse(&reason).ok_or_else(|| unknown("cancel reason", &reason)))
         .transpose()?;
     let saga = Saga {
         order_id,
-        total_minor: row.try_get_by_index(1)?,
-        currency: text(2)?,
+        total_minor: row.try_get("", "total_minor")?,
+        currency: text("currency")?,
         status: OrderStatus::parse(&status).ok_or_else(|| unknown("status", &status))?,
         stock: StockAnswer::parse(&stock).ok_or_else(|| unknown("stock", &stock))?,
         payment: PaymentAnswer::parse(&payment).ok_or_else(|| unknown("payment", &payment))?,
         cancel_reason,
-        version: row.try_get_by_index(7)?,
+        version: row.try_get("", "version")?,
     };
-    // Only this service writes it; a trace that cannot be read is worth no failure.
-    let trace = serde_json::from_str(&text(8)?).unwrap_or_default();
-    Ok(Locked { saga, trace, age_s: row.try_get_by_index(9)? })
+    // Only this service writes the column, and an unreadable trace must not fail the order.
+    let trace = serde_json::from_str(&text("trace")?).unwrap_or_default();
+    Ok((order_id, Locked { saga, trace, age_s: row.try_get("", "age_s")? }))
 }

@@ -1,9 +1,9 @@
-//! `PlaceOrder` with many open orders. SQL stands in for the rest of the pipeline.
+//! `PlaceOrder` with many open orders. SQL statements simulate the rest of the pipeline.
 
 use testkit::until;
 use tonic::Code;
 
-use crate::shop::{Shop, order};
+use crate::fixture::{Shop, order};
 
 const FINISH: &str = "update orders set status = 'cancelled', cancel_reason = 'requested'";
 
@@ -21,7 +21,7 @@ async fn a_stalled_shop_accepts_up_to_max_open() {
     assert_eq!(shop.rows().await, (3, 3, 3));
 
     shop.database.client().await.batch_execute(FINISH).await.unwrap();
-    until("room for an order", async || place().await.ok()).await;
+    until("an order to be accepted", async || place().await.ok()).await;
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn a_backlog_sheds_load_only_while_orders_move() {
     })
     .await;
     assert_eq!(status.code(), Code::ResourceExhausted);
-    until("the stall is noticed", async || place().await.ok()).await;
+    until("the stall to be detected", async || place().await.ok()).await;
 }
 
 #[tokio::test]

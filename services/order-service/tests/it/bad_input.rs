@@ -1,9 +1,9 @@
-//! What is wrong with a request is said by field, and nothing is stored.
+//! An invalid request gets an error that names the field, and stores nothing.
 
 use proto::order::v1::{GetOrderRequest, ListOrdersRequest, PlaceOrderRequest};
 use tonic::Code;
 
-use crate::shop::{Shop, order};
+use crate::fixture::{Shop, order};
 
 fn bad_orders() -> Vec<(&'static str, PlaceOrderRequest)> {
     let good = || order(&[("latte", 1)]);
@@ -40,7 +40,7 @@ async fn each_bad_field_is_named_and_nothing_is_stored() {
 }
 
 #[tokio::test]
-async fn ids_and_pages_are_checked_too() {
+async fn invalid_order_ids_and_page_parameters_are_rejected() {
     let mut shop = Shop::open().await;
     for order_id in ["", "42", "order-", "order-0", "order-1; drop table orders"] {
         let request = GetOrderRequest { order_id: order_id.to_owned() };

@@ -1,4 +1,4 @@
-//! Where the spans go is away, or takes them and never answers.
+//! Orders succeed while the trace collector is unreachable or never responds.
 
 use nix::sys::signal::Signal;
 use order_service::migrations;
@@ -6,27 +6,27 @@ use proto::order::v1::order_service_client::OrderServiceClient;
 use testkit::{Service, until};
 use tokio::net::TcpListener;
 
-use crate::{process::PROGRAM, shop::order};
+use crate::{fixture::order, process::PROGRAM};
 
-/// Each has several spans, far more in all than the exporter's queue has room for.
+/// Each order has several spans, so the total far exceeds the exporter's queue size.
 const ORDERS: i64 = 120;
-const ROOM: &str = "16";
+const QUEUE_SIZE: &str = "16";
 
-/// Callers at once.
+/// The number of concurrent clients.
 const CALLERS: i64 = 4;
 
-async fn orders_are_taken_with_spans_sent_to(collector: &str) {
+async fn assert_orders_succeed_with_collector(collector: &str) {
     let database = testkit::database(migrations()).await;
     let address = testkit::free_address();
     let settings = [
         ("BREW__DATABASE__URL", database.url.as_str()),
         ("BREW__GRPC__ADDRESS", &address),
         ("BREW__ORDERS__BACKGROUND", "false"),
-        // A call that waited for the collector would miss it.
+        // A call that waited for the collector would exceed this timeout.
         ("BREW__GRPC__TIMEOUT_MS", "5000"),
         ("OTEL_EXPORTER_OTLP_ENDPOINT", collector),
-        ("OTEL_BSP_MAX_QUEUE_SIZE", ROOM),
-        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", ROOM),
+        ("OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SIZE),
+        ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", QUEUE_SIZE),
         ("RUST_LOG", "error"),
     ];
     let service = Service::start(PROGRAM, &[], &settings);
@@ -38,7 +38,7 @@ async fn orders_are_taken_with_spans_sent_to(collector: &str) {
         tokio::spawn(async move {
             for _ in 0..ORDERS / CALLERS {
                 let placed = client.place_order(order(&[("latte", 1)])).await.unwrap();
-                assert!(placed.metadata().contains_key("trace-id"), "it is traced");
+                assert!(placed.metadata().contains_key("trace-id"), "the call is traced");
             }
         })
     });
@@ -47,24 +47,24 @@ async fn orders_are_taken_with_spans_sent_to(collector: &str) {
     }
     assert_eq!(database.number("select count(*) from outbox").await, ORDERS);
     service.signal(Signal::SIGTERM);
-    assert!(service.ended().await.success(), "it ends well, too");
+    assert!(service.ended().await.success(), "the service exits successfully");
 }
 
 #[tokio::test]
-async fn a_collector_that_is_away_stops_no_order() {
-    orders_are_taken_with_spans_sent_to(&format!("http://{}", testkit::free_address())).await;
+async fn unreachable_collector_does_not_block_orders() {
+    assert_orders_succeed_with_collector(&format!("http://{}", testkit::free_address())).await;
 }
 
 #[tokio::test]
-async fn a_collector_that_never_answers_stops_no_order() {
+async fn unresponsive_collector_does_not_block_orders() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let silent = format!("http://{}", listener.local_addr().unwrap());
-    let taking = tokio::spawn(async move {
-        let mut taken = Vec::new();
+    let unresponsive = format!("http://{}", listener.local_addr().unwrap());
+    let accepting = tokio::spawn(async move {
+        let mut connections = Vec::new();
         while let Ok((stream, _)) = listener.accept().await {
-            taken.push(stream);
+            connections.push(stream);
         }
     });
-    orders_are_taken_with_spans_sent_to(&silent).await;
-    taking.abort();
+    assert_orders_succeed_with_collector(&unresponsive).await;
+    accepting.abort();
 }

@@ -1,10 +1,10 @@
-//! What a fault in the middle leaves behind: nothing.
+//! Database failures and overload during `PlaceOrder`. A failed call must leave no rows behind.
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use secrecy::ExposeSecret;
 use tonic::Code;
 
-use crate::shop::{Shop, order};
+use crate::fixture::{Shop, order};
 
 #[tokio::test]
 async fn a_failing_outbox_insert_leaves_no_order() {
@@ -19,8 +19,7 @@ async fn a_failing_outbox_insert_leaves_no_order() {
     assert_eq!(shop.rows().await, (1, 1, 1));
 }
 
-/// The connection dies after the order is inserted and before its event is: a trigger ends the session that runs
-/// it.
+/// A trigger terminates the session after the order's insert and before the event's insert.
 #[tokio::test]
 async fn a_connection_that_dies_between_the_two_inserts_leaves_no_order() {
     let shop = Shop::open().await;
@@ -40,16 +39,16 @@ async fn a_connection_that_dies_between_the_two_inserts_leaves_no_order() {
 }
 
 #[tokio::test]
-async fn while_postgres_is_away_calls_are_unavailable_and_afterwards_they_work() {
+async fn calls_are_unavailable_during_a_postgres_outage_and_succeed_afterwards() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let name = shop.database.url.rsplit('/').next().unwrap().to_owned();
     let admin = testkit::database(Vec::new()).await.client().await;
-    let away = format!(
+    let outage = format!(
         "alter database {name} allow_connections false;
          select pg_terminate_backend(pid) from pg_stat_activity where datname = '{name}'"
     );
-    admin.batch_execute(&away).await.unwrap();
+    admin.batch_execute(&outage).await.unwrap();
     let status = shop.place(order(&[("latte", 1)])).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     assert!(!status.message().contains("postgres://"));
@@ -58,63 +57,63 @@ async fn while_postgres_is_away_calls_are_unavailable_and_afterwards_they_work()
     assert_eq!(shop.rows().await, (2, 2, 2));
 }
 
-/// As many calls as there is room for wait for the database; one more is told so at once, and stores nothing.
+/// `grpc.max_calls` calls wait for the database. One more call is rejected immediately and stores nothing.
 #[tokio::test]
-async fn calls_beyond_the_room_are_turned_away_while_the_others_are_served() {
-    const ROOM: usize = 4;
-    let shop = Shop::open_with(|settings| settings.grpc.max_calls = ROOM).await;
+async fn calls_beyond_max_calls_are_rejected_while_the_others_succeed() {
+    const MAX_CALLS: usize = 4;
+    let shop = Shop::open_with(|settings| settings.grpc.max_calls = MAX_CALLS).await;
     let mut client = shop.database.client().await;
     let lock = client.transaction().await.unwrap();
     lock.batch_execute("lock table orders in access exclusive mode").await.unwrap();
-    let waiting = (0..ROOM).map(|_| shop.place(order(&[("latte", 1)])));
+    let waiting = (0..MAX_CALLS).map(|_| shop.place(order(&[("latte", 1)])));
     let waiting = futures::future::join_all(waiting);
-    let turned_away = async {
-        // Watching from another session: all have got as far as the lock.
+    let rejected = async {
+        // Another session checks that all calls are waiting for the lock.
         let blocked = "select count(*) from pg_stat_activity
                        where datname = current_database() and wait_event_type = 'Lock'";
-        testkit::until("the room is full", async || {
-            (shop.database.number(blocked).await == i64::try_from(ROOM).unwrap()).then_some(())
+        testkit::until("all calls to wait for the lock", async || {
+            (shop.database.number(blocked).await == i64::try_from(MAX_CALLS).unwrap()).then_some(())
         })
         .await;
         let status = shop.place(order(&[("latte", 1)])).await.unwrap_err();
         lock.commit().await.unwrap();
         status
     };
-    let (served, status) = tokio::join!(waiting, turned_away);
+    let (served, status) = tokio::join!(waiting, rejected);
     assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
     assert!(served.iter().all(Result::is_ok), "{served:?}");
     shop.place(order(&[("latte", 1)])).await.unwrap();
-    let five = i64::try_from(ROOM + 1).unwrap();
+    let five = i64::try_from(MAX_CALLS + 1).unwrap();
     assert_eq!(shop.rows().await, (five, five, five));
 }
 
-/// A database that takes longer to connect to than a call waits: the calls give up, their connections do not, or none
-/// would ever be there while calls come.
+/// Connecting takes longer than a call waits. The calls time out, but their connection attempts must continue.
+/// Otherwise no connection would ever open under load.
 #[tokio::test]
-async fn connections_that_open_slowly_outlive_the_calls_that_wanted_them() {
+async fn slow_connection_attempts_continue_after_their_calls_time_out() {
     let proxy = testkit::Proxy::start().await;
     let shop = Shop::open_with(|settings| {
         settings.database = through(&proxy, settings.database.clone());
         settings.database.acquire_timeout_ms = 50;
     })
     .await;
-    let most = 10;
+    let max_connections = 10;
     for _ in 0..3 {
-        let calls = (0..2 * most).map(|_| shop.place(order(&[("latte", 1)])));
+        let calls = (0..2 * max_connections).map(|_| shop.place(order(&[("latte", 1)])));
         for refused in futures::future::join_all(calls).await {
             assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
         }
     }
-    // Nor is one begun for each call that comes meanwhile.
-    assert!((1..=most).contains(&proxy.connections()), "{}", proxy.connections());
+    // Calls that arrive meanwhile do not each start another connection attempt.
+    assert!((1..=max_connections).contains(&proxy.connections()), "{}", proxy.connections());
     proxy.lead_to(testkit::server_of(&shop.database.url));
-    testkit::until("a call is served", async || shop.place(order(&[("latte", 1)])).await.ok()).await;
-    assert!(proxy.connections() <= most, "{}", proxy.connections());
+    testkit::until("a call to succeed", async || shop.place(order(&[("latte", 1)])).await.ok()).await;
+    assert!(proxy.connections() <= max_connections, "{}", proxy.connections());
 }
 
-/// Calls that all hang in the database leave connections to the service's own work.
+/// Calls that are blocked in the database cannot use the connections reserved for background work.
 #[tokio::test]
-async fn calls_that_hang_leave_the_service_its_own_connections() {
+async fn blocked_calls_do_not_use_the_reserved_connections() {
     let shop = Shop::open_with(|settings| {
         settings.database.max_connections = 4;
         settings.database.acquire_timeout_ms = 300;
@@ -134,7 +133,7 @@ async fn calls_that_hang_leave_the_service_its_own_connections() {
     assert_eq!(shop.rows().await, (2, 2, 2));
 }
 
-/// `options`, but by way of `proxy`.
+/// Returns `options` with a URL that connects through `proxy`.
 fn through(proxy: &testkit::Proxy, options: database::Options) -> database::Options {
     let url = options
         .url

@@ -3,10 +3,10 @@
 use proto::order::v1::PlaceOrderRequest;
 use tonic::Code;
 
-use crate::shop::{Shop, order};
+use crate::fixture::{Shop, order};
 
 #[tokio::test]
-async fn the_same_key_and_body_is_the_same_order() {
+async fn same_key_and_body_return_the_same_order() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 2)]);
     let first = shop.place(request.clone()).await.unwrap();
@@ -35,7 +35,7 @@ async fn the_same_key_with_another_body_is_refused() {
 }
 
 #[tokio::test]
-async fn many_at_once_with_one_key_are_one_order() {
+async fn concurrent_requests_with_one_key_create_one_order() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 1)]);
     let calls = (0..20).map(|_| shop.place(request.clone()));
@@ -46,7 +46,7 @@ async fn many_at_once_with_one_key_are_one_order() {
 }
 
 #[tokio::test]
-async fn customers_who_share_a_key_each_get_their_own_order() {
+async fn idempotency_keys_are_scoped_per_customer() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 1)]);
     let customers = ["ada", "bob", "cy"].repeat(4);

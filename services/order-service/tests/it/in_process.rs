@@ -6,12 +6,12 @@ use testkit::{history, until};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::shop::order;
+use crate::fixture::order;
 
-/// Two instances side by side on one database, each of which looks by itself only every ten minutes: what is placed at
-/// either is published at once, in order, once. Nobody else keeps the table: they make its partitions.
+/// Two instances share a database, and each polls only every ten minutes. An order placed at either instance is still
+/// published immediately, in order and once. No other publisher runs, so the instances also create the partitions.
 #[tokio::test]
-async fn orders_are_published_by_the_instances_that_took_them() {
+async fn in_process_relays_publish_orders_and_create_partitions() {
     let database = testkit::database(migrations()).await;
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
@@ -42,7 +42,7 @@ async fn orders_are_published_by_the_instances_that_took_them() {
         .await;
     let days = "select count(*) from pg_inherits where inhparent = 'outbox'::regclass";
     // Today, two days ahead, and the default partition.
-    until("partitions to be made", async || (database.number(days).await == 4).then_some(())).await;
+    until("partitions to be created", async || (database.number(days).await == 4).then_some(())).await;
     shutdown.cancel();
     for (_, running) in instances {
         running.await.unwrap().unwrap();

@@ -1,11 +1,12 @@
 //! order-service over gRPC, on a real Postgres.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
-mod answers;
 mod backpressure;
 mod bad_input;
 mod collector;
+mod consumer_fixture;
 mod faults;
+mod fixture;
 mod idempotency;
 mod in_process;
 mod orders;
@@ -13,5 +14,4 @@ mod otlp;
 mod permutations;
 mod process;
 mod saga;
-mod shop;
 mod vanished_host;

@@ -1,4 +1,4 @@
-//! Placing, finding, listing, watching; health and reflection.
+//! Placing, getting, listing and watching orders, and the gRPC health and reflection services.
 
 use events::{Event, topic};
 use proto::order::v1::{GetOrderRequest, ListOrdersRequest, OrderStatus, WatchOrderRequest};
@@ -10,7 +10,7 @@ use tonic_reflection::pb::v1::{
     server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
 };
 
-use crate::shop::{Shop, order};
+use crate::fixture::{Shop, order};
 
 #[tokio::test]
 async fn an_order_its_lines_and_its_event_are_stored_together() {
@@ -32,7 +32,7 @@ async fn an_order_its_lines_and_its_event_are_stored_together() {
     let texts: Vec<&str> = (0..4).map(|column| row.get(column)).collect();
     assert_eq!(texts, ["order-1", topic::ORDERS, "order.created", "order-service"]);
     let Event::OrderCreated(event) = serde_json::from_str(row.get(4)).unwrap() else {
-        panic!("another event");
+        panic!("unexpected event type");
     };
     assert_eq!((event.order_id.to_string(), event.version, event.total_minor), (order.order_id, 1, 1120));
     assert!(!row.get::<_, &str>(4).contains("ada"), "an event carries no personal data");
@@ -61,8 +61,8 @@ async fn orders_are_found_and_listed_a_page_at_a_time() {
         }
     }
     assert_eq!(seen, ["order-5", "order-4", "order-3", "order-2", "order-1"]);
-    let nobody = ListOrdersRequest { customer: "bob".to_owned(), ..Default::default() };
-    assert!(shop.client.list_orders(nobody).await.unwrap().into_inner().orders.is_empty());
+    let other_customer = ListOrdersRequest { customer: "bob".to_owned(), ..Default::default() };
+    assert!(shop.client.list_orders(other_customer).await.unwrap().into_inner().orders.is_empty());
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn a_watch_sends_the_order_and_each_change_of_it() {
     shop.database.client().await.batch_execute("update orders set version = 2").await.unwrap();
     assert_eq!(version(changes.next().await), Some(2));
 
-    // The end of the service ends the watch with a reason, and does not wait for the caller.
+    // Shutdown ends the stream with an error status, and does not wait for the client.
     shop.shutdown.cancel();
     assert_eq!(changes.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
     drop((changes, shop.client, shop.channel));
@@ -86,7 +86,7 @@ async fn a_watch_sends_the_order_and_each_change_of_it() {
 }
 
 #[tokio::test]
-async fn health_and_reflection_answer() {
+async fn health_and_reflection_services_respond() {
     let shop = Shop::open().await;
     let check = HealthCheckRequest { service: "brew.order.v1.OrderService".to_owned() };
     let health = HealthClient::new(shop.channel.clone()).check(check).await.unwrap();
@@ -102,12 +102,12 @@ async fn health_and_reflection_answer() {
         .unwrap()
         .into_inner();
     let answer = answers.next().await.unwrap().unwrap().message_response.unwrap();
-    let MessageResponse::ListServicesResponse(list) = answer else { panic!("another answer") };
+    let MessageResponse::ListServicesResponse(list) = answer else { panic!("unexpected response") };
     assert!(list.service.iter().any(|service| service.name == "brew.order.v1.OrderService"));
 }
 
 #[tokio::test]
-async fn the_service_ends_while_somebody_watches_its_health() {
+async fn shutdown_completes_while_a_health_watch_is_open() {
     let shop = Shop::open().await;
     let check = HealthCheckRequest { service: String::new() };
     let mut health = HealthClient::new(shop.channel.clone()).watch(check).await.unwrap().into_inner();
@@ -127,7 +127,7 @@ async fn open_watches_have_a_limit() {
     assert_eq!(shop.client.watch_order(watch()).await.unwrap_err().code(), Code::ResourceExhausted);
     drop(first);
     let mut again = shop.client.clone();
-    testkit::until("room for another", async || again.watch_order(watch()).await.ok()).await;
+    testkit::until("another watch to be accepted", async || again.watch_order(watch()).await.ok()).await;
 }
 
 #[tokio::test]

@@ -5,14 +5,14 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
     trace_service_server::{TraceService, TraceServiceServer},
 };
 use proto::order::v1::order_service_client::OrderServiceClient;
-use testkit::{Service, asked, free_address, until};
+use testkit::{Service, free_address, http_get, until};
 use tokio::{io::AsyncWriteExt, net::TcpListener, sync::watch};
 use tonic::{
     Request, Response, Status,
     transport::{Identity, Server, ServerTlsConfig},
 };
 
-use crate::{process::PROGRAM, shop::order};
+use crate::{fixture::order, process::PROGRAM};
 
 struct Collector(watch::Sender<String>);
 
@@ -45,7 +45,7 @@ async fn place(variables: &[(&str, &str)]) -> (Service, bool) {
 }
 
 #[tokio::test]
-async fn spans_go_over_tls_and_failed_exports_are_counted() {
+async fn spans_are_exported_over_tls_and_failed_exports_are_counted() {
     let ours = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, ours.cert.pem()).unwrap();
@@ -71,7 +71,7 @@ async fn spans_go_over_tls_and_failed_exports_are_counted() {
 
     let _untrusting = place(&[endpoint, ("BREW__ADMIN__ADDRESS", &admin)]).await;
     until("a counted failure", async || {
-        let metrics = asked(&admin, "/metrics").await?;
+        let metrics = http_get(&admin, "/metrics").await?;
         metrics
             .lines()
             .any(|line| line.starts_with("brew_span_export_failures_total") && !line.ends_with(" 0"))
@@ -97,7 +97,7 @@ async fn a_drain_that_runs_out_of_time_still_sends_the_earlier_spans() {
     // The drain waits for the rest of this request.
     let mut unfinished = tokio::net::TcpStream::connect(&admin).await.unwrap();
     unfinished.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
-    asked(&admin, "/livez").await.unwrap();
+    http_get(&admin, "/livez").await.unwrap();
 
     service.signal(nix::sys::signal::Signal::SIGTERM);
     assert!(service.ended().await.success());

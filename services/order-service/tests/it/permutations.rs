@@ -1,23 +1,24 @@
-//! Every order of the saga's messages, each delivered twice, over a real Kafka and a real Postgres: the same end.
+//! Delivers the saga's events twice each and in every order, over a real Kafka and Postgres. The final status must not
+//! depend on the order.
 
 use std::collections::BTreeMap;
 
 use events::OrderId;
 
 use crate::{
-    answers::{Consuming, answer},
-    shop::order,
+    consumer_fixture::{ConsumingShop, answer},
+    fixture::order,
 };
 
-/// What the two other services can say about one order, and what it comes to.
-const WORLDS: [(&[&str], &str); 4] = [
+/// Each scenario lists the stock and payment events of one order, and its final status.
+const SCENARIOS: [(&[&str], &str); 4] = [
     (&["stock.reserved", "payment.authorized", "stock.committed", "payment.captured"], "completed"),
     (&["stock.rejected", "payment.authorized", "payment.voided"], "cancelled"),
     (&["stock.reserved", "payment.declined", "stock.released"], "cancelled"),
     (&["stock.reserved", "payment.authorized", "stock.committed", "payment.capture_failed"], "cancelled"),
 ];
 
-/// All orders of `items`.
+/// Returns all permutations of `items`.
 fn permutations<'a>(items: &[&'a str]) -> Vec<Vec<&'a str>> {
     if items.is_empty() {
         return vec![vec![]];
@@ -31,14 +32,14 @@ fn permutations<'a>(items: &[&'a str]) -> Vec<Vec<&'a str>> {
 }
 
 #[tokio::test]
-async fn every_order_of_every_message_with_repeats_comes_to_the_same_end() {
-    let mut shop = Consuming::open().await;
-    let (mut events, mut ends, mut number) = (Vec::new(), BTreeMap::new(), 0_u128);
-    for (world, end) in WORLDS {
-        for messages in permutations(world) {
+async fn every_permutation_with_duplicates_reaches_the_same_final_status() {
+    let mut shop = ConsumingShop::open().await;
+    let (mut events, mut expected, mut number) = (Vec::new(), BTreeMap::new(), 0_u128);
+    for (scenario, status) in SCENARIOS {
+        for messages in permutations(scenario) {
             let placed = shop.client.place_order(order(&[("latte", 1)])).await.unwrap().into_inner();
             let id: OrderId = placed.order.unwrap().order_id.parse().unwrap();
-            ends.insert(id.0, (end, messages.clone()));
+            expected.insert(id.0, (status, messages.clone()));
             let numbered: Vec<_> = messages
                 .iter()
                 .map(|message| {
@@ -46,16 +47,16 @@ async fn every_order_of_every_message_with_repeats_comes_to_the_same_end() {
                     (number, answer(id, message))
                 })
                 .collect();
-            // Each once more, at once or behind all others.
+            // Each event is sent twice. The duplicate follows either immediately or after the order's other events.
             let (now, later) = numbered.split_at(numbered.len() / 2);
             events.extend(now.iter().flat_map(|one| [one.clone(), one.clone()]));
             events.extend(later.iter().cloned());
             events.extend(later.iter().rev().cloned());
         }
     }
-    assert_eq!(ends.len(), 24 + 6 + 6 + 24);
+    assert_eq!(expected.len(), 24 + 6 + 6 + 24);
     shop.send(&events).await;
-    testkit::until("every answer to be applied", async || {
+    testkit::until("every event to be applied", async || {
         let applied = shop.database.number("select count(*) from processed_outbox_ids").await;
         (applied == i64::try_from(number).unwrap()).then_some(())
     })
@@ -64,17 +65,17 @@ async fn every_order_of_every_message_with_repeats_comes_to_the_same_end() {
     let client = shop.database.client().await;
     let rows = client.query("select id, status from orders", &[]).await.unwrap();
     for row in &rows {
-        let (end, messages) = &ends[&row.get::<_, i64>(0)];
-        assert_eq!(row.get::<_, &str>(1), *end, "after {messages:?}");
+        let (status, messages) = &expected[&row.get::<_, i64>(0)];
+        assert_eq!(row.get::<_, &str>(1), *status, "after {messages:?}");
     }
-    // One way through the graph, told of once each: the effects of the handlers, not what the keys let through.
+    // Each transition appends exactly one event. This checks the handlers' effects, not only the deduplication keys.
     let twice =
         "select count(*) from (select from outbox group by aggregate_id, event_type having count(*) > 1) t";
     assert_eq!(shop.database.number(twice).await, 0);
     let finals = "select count(*) from outbox where event_type in ('order.completed', 'order.cancelled')";
     assert_eq!(shop.database.number(finals).await, 60);
     let steps = "select count(*) from order_history";
-    let told = "select count(*) from outbox where event_type <> 'order.created'";
-    assert_eq!(shop.database.number(steps).await, shop.database.number(told).await);
+    let appended = "select count(*) from outbox where event_type <> 'order.created'";
+    assert_eq!(shop.database.number(steps).await, shop.database.number(appended).await);
     shop.close().await;
 }

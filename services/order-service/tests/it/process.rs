@@ -1,4 +1,4 @@
-//! The binary: its settings, its migrations, its end.
+//! The order-service binary: settings, migrations and shutdown.
 
 use database::Migration;
 use nix::sys::signal::Signal;
@@ -8,7 +8,7 @@ use testkit::{Service, free_address, run_to_end, until};
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_order-service");
 
 #[tokio::test]
-async fn misspelt_settings_stop_the_start_and_are_all_named() {
+async fn misspelt_settings_fail_startup_and_are_all_reported() {
     let output = run_to_end(
         PROGRAM,
         &[],
@@ -20,28 +20,28 @@ async fn misspelt_settings_stop_the_start_and_are_all_named() {
     )
     .await;
     assert!(!output.status.success());
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     for key in ["`database.ulr`", "`database.url`", "`grpc.addres`", "`drain_grace_ms`"] {
-        assert!(said.contains(key), "{key} not in {said}");
+        assert!(printed.contains(key), "{key} not in {printed}");
     }
-    assert!(!said.contains("hunter2"), "a secret is in {said}");
+    assert!(!printed.contains("hunter2"), "a secret is in {printed}");
 }
 
-/// It may hold a password: half of all that are random have a character that a URL must not have.
+/// An invalid URL may contain a password: half of all random passwords have a character that a URL does not allow.
 #[tokio::test]
-async fn a_url_that_is_none_is_not_said() {
+async fn invalid_database_url_is_not_printed() {
     for url in ["postgres://u:a@b/hunter2@h/d", "postgres://u:hunter2/d", "'postgres://u:hunter2@h/d'", ""] {
         for command in [&[][..], &["migrate"], &["await-schema"]] {
             let output = run_to_end(PROGRAM, command, &[("BREW__DATABASE__URL", url)]).await;
-            let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            assert!(!output.status.success() && said.contains("`database.url`"), "{url}: {said}");
-            assert!(!said.contains("hunter2"), "{said}");
+            let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(!output.status.success() && printed.contains("`database.url`"), "{url}: {printed}");
+            assert!(!printed.contains("hunter2"), "{printed}");
         }
     }
 }
 
 #[tokio::test]
-async fn the_migrate_subcommand_makes_the_schema_and_may_run_twice() {
+async fn migrate_creates_the_schema_and_can_run_twice() {
     let database = testkit::database(Vec::new()).await;
     for _ in 0..2 {
         let output = run_to_end(PROGRAM, &["migrate"], &[("BREW__DATABASE__URL", &database.url)]).await;
@@ -54,15 +54,15 @@ async fn the_migrate_subcommand_makes_the_schema_and_may_run_twice() {
     assert_eq!(database.number("select count(*) from menu").await, 8);
 }
 
-/// Whoever writes waits behind whoever waits for the whole table; so that must not be for long.
+/// Writers queue behind a migration that waits for a table lock, so the migration must not wait for long.
 #[tokio::test]
-async fn a_migration_that_waits_for_a_reader_lets_writers_through() {
+async fn migration_waiting_for_a_reader_does_not_block_writers() {
     let database = testkit::database(Vec::new()).await;
     let pool = database.pool().await;
-    let made = Migration::new("one", "create table t (id int)", "drop table t");
-    let changed =
+    let create_table = Migration::new("one", "create table t (id int)", "drop table t");
+    let add_column =
         Migration::new("two", "alter table t add column more int", "alter table t drop column more");
-    database::migrate(&pool, vec![made.clone()]).await.unwrap();
+    database::migrate(&pool, vec![create_table.clone()]).await.unwrap();
     let (mut reader, writer) = (database.client().await, database.client().await);
     let reads = reader.transaction().await.unwrap();
     reads.query("select from t", &[]).await.unwrap();
@@ -72,26 +72,26 @@ async fn a_migration_that_waits_for_a_reader_lets_writers_through() {
         writer.batch_execute("set lock_timeout = '30s'; insert into t values (1)").await.unwrap();
         reads.commit().await.unwrap();
     };
-    let (migrated, ()) = tokio::join!(database::migrate(&pool, vec![made, changed]), writes);
+    let (migrated, ()) = tokio::join!(database::migrate(&pool, vec![create_table, add_column]), writes);
     migrated.unwrap();
     assert_eq!(database.number("select count(*) from t where more is null").await, 1);
 }
 
-/// Started before the migration, as an init container is; and a later version's schema is as good.
+/// The command starts before the migration, as an init container does. It also accepts the schema of a later version.
 #[tokio::test]
 async fn await_schema_ends_when_another_process_has_migrated() {
     let database = testkit::database(Vec::new()).await;
     let settings = [("BREW__DATABASE__URL", database.url.as_str())];
     let waiting = Service::start(PROGRAM, &["await-schema"], &settings);
     let client = database.client().await;
-    let asks =
+    let other_sessions =
         "select 1 from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()";
-    until("it to look", async || client.query_opt(asks, &[]).await.unwrap()).await;
+    until("await-schema to connect", async || client.query_opt(other_sessions, &[]).await.unwrap()).await;
     let other = Service::start(PROGRAM, &["await-schema"], &settings);
-    let both = format!("{asks} offset 1");
-    until("the other", async || client.query_opt(&both, &[]).await.unwrap()).await;
+    let both = format!("{other_sessions} offset 1");
+    until("the second await-schema to connect", async || client.query_opt(&both, &[]).await.unwrap()).await;
     other.signal(Signal::SIGTERM);
-    assert_eq!(other.ended().await.code(), Some(143), "it has nothing to drain");
+    assert_eq!(other.ended().await.code(), Some(143), "await-schema exits on SIGTERM without a drain");
     assert!(run_to_end(PROGRAM, &["migrate"], &settings).await.status.success());
     assert!(waiting.ended().await.success());
     let later = "insert into seaql_migrations (version, applied_at) values ('order_service_9999_later', 0)";
@@ -100,16 +100,17 @@ async fn await_schema_ends_when_another_process_has_migrated() {
         let output = run_to_end(PROGRAM, &[command], &settings).await;
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    // After a rollback there may be another release.
+    // After a rollback, another release may bring a migration that sorts before the later version's.
     let more = Migration::new("order_service_0999_hotfix", "create table hotfix ()", "drop table hotfix");
     let all = migrations().into_iter().chain([more]).collect();
     database::migrate(&database.pool().await, all).await.unwrap();
     assert_eq!(database.number("select count(*) from hotfix").await, 0);
 }
 
-/// And without Kafka: orders are taken on, and their events wait.
+/// Kafka is unreachable here. The service stays ready, because it can accept orders while their events wait in the
+/// outbox.
 #[tokio::test]
-async fn it_is_ready_while_its_database_is_there() {
+async fn readiness_follows_database_availability() {
     let database = testkit::database(migrations()).await;
     let waits =
         "insert into outbox (aggregate_id, topic, payload) values ('order-1', 'brew.orders.v1', '{}')";
@@ -120,11 +121,11 @@ async fn it_is_ready_while_its_database_is_there() {
         ("BREW__KAFKA__BROKERS", "127.0.0.1:1"),
         ("BREW__RELAY__IN_PROCESS", "true"),
     ];
-    testkit::ready_while_the_database_is_there(PROGRAM, &database, &settings).await;
+    testkit::assert_readiness_follows_database(PROGRAM, &database, &settings).await;
 }
 
 #[tokio::test]
-async fn sigterm_ends_it_well() {
+async fn sigterm_exits_successfully() {
     let database = testkit::database(migrations()).await;
     let address = free_address();
     let service = Service::start(

@@ -1,4 +1,4 @@
-//! Answers, timeouts and cancels, on a real Postgres, and over a real Kafka where the consumer matters.
+//! Stock and payment events, timeouts and cancellations, on a real Postgres. The consumer test also uses a real Kafka.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    answers::{CONSUMER, Consuming, answer},
-    shop::{Shop, order},
+    consumer_fixture::{CONSUMER, ConsumingShop, answer},
+    fixture::{Shop, order},
 };
 
 const ID: OrderId = OrderId(1);
@@ -63,7 +63,7 @@ async fn apply(pool: &DatabaseConnection, number: u128, event: &Event) -> Result
     Ok(app::apply_answers(pool, "order-service", "orders", &batch).await?[0] == Accepted::New)
 }
 
-async fn told(database: &TestDatabase) -> Vec<String> {
+async fn outbox_event_types(database: &TestDatabase) -> Vec<String> {
     let client = database.client().await;
     let rows = client.query("select event_type from outbox order by id", &[]).await.unwrap();
     rows.iter().map(|row| row.get(0)).collect()
@@ -76,16 +76,19 @@ async fn status(shop: &Shop) -> (OrderStatus, String) {
 }
 
 #[tokio::test]
-async fn both_good_is_confirmed_then_completed_with_its_history() {
+async fn successful_order_is_confirmed_then_completed_with_history() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let pool = shop.database.pool().await;
     for (number, event) in [(1, authorized(420)), (2, reserved()), (3, committed()), (4, captured())] {
         assert!(apply(&pool, number, &event).await.unwrap());
-        assert!(!apply(&pool, number, &event).await.unwrap(), "delivered again");
+        assert!(!apply(&pool, number, &event).await.unwrap(), "a redelivery is skipped");
     }
     assert_eq!(status(&shop).await.0, OrderStatus::Completed);
-    assert_eq!(told(&shop.database).await, ["order.created", "order.confirmed", "order.completed"]);
+    assert_eq!(
+        outbox_event_types(&shop.database).await,
+        ["order.created", "order.confirmed", "order.completed"]
+    );
     let edges = "select count(*) from order_history where (version, from_status, to_status, cause) in
                      ((4, 'pending', 'confirmed', 'stock.reserved'),
                       (7, 'confirmed', 'completed', 'payment.captured'))";
@@ -93,16 +96,16 @@ async fn both_good_is_confirmed_then_completed_with_its_history() {
 }
 
 #[tokio::test]
-async fn either_bad_is_cancelled_with_its_reason() {
+async fn stock_or_payment_failure_cancels_with_its_reason() {
     for (bad, reason) in [(rejected(), "out_of_stock"), (declined(), "payment_declined")] {
         let shop = Shop::open().await;
         shop.place(order(&[("latte", 1)])).await.unwrap();
         let pool = shop.database.pool().await;
         apply(&pool, 1, &bad).await.unwrap();
         assert_eq!(status(&shop).await, (OrderStatus::Cancelled, reason.to_owned()));
-        // A late good answer is normal input.
+        // A late authorization is normal input.
         apply(&pool, 2, &authorized(420)).await.unwrap();
-        assert_eq!(told(&shop.database).await, ["order.created", "order.cancelled"]);
+        assert_eq!(outbox_event_types(&shop.database).await, ["order.created", "order.cancelled"]);
     }
 }
 
@@ -131,14 +134,14 @@ async fn overdue_orders_are_cancelled_once_by_any_number_of_sweepers() {
     let cancelled = "select count(*) from outbox where event_type = 'order.cancelled'";
     assert_eq!(shop.database.number(cancelled).await, 250);
 
-    // Answers after the timeout.
+    // Stock and payment events that arrive after the timeout leave the order cancelled.
     apply(&pool, 1, &reserved()).await.unwrap();
     apply(&pool, 2, &authorized(420)).await.unwrap();
     assert_eq!(status(&shop).await, (OrderStatus::Cancelled, "timed_out".to_owned()));
 }
 
 #[tokio::test]
-async fn a_cancel_racing_the_answers_ends_in_one_state() {
+async fn cancellation_racing_with_events_reaches_exactly_one_final_state() {
     for round in 0..10 {
         let mut shop = Shop::open().await;
         shop.place(order(&[("latte", 1)])).await.unwrap();
@@ -166,7 +169,7 @@ async fn a_cancel_racing_the_answers_ends_in_one_state() {
 }
 
 #[tokio::test]
-async fn a_cancel_says_what_it_cannot_do() {
+async fn cancel_rejects_bad_ids_and_is_idempotent() {
     let mut shop = Shop::open().await;
     let cancel = |id: &str| CancelOrderRequest { order_id: id.to_owned() };
     assert_eq!(shop.client.cancel_order(cancel("42")).await.unwrap_err().code(), Code::InvalidArgument);
@@ -176,11 +179,11 @@ async fn a_cancel_says_what_it_cannot_do() {
         let order = shop.client.cancel_order(cancel("order-1")).await.unwrap().into_inner().order.unwrap();
         assert_eq!((order.status(), order.cancel_reason.as_str()), (OrderStatus::Cancelled, "requested"));
     }
-    assert_eq!(told(&shop.database).await, ["order.created", "order.cancelled"]);
+    assert_eq!(outbox_event_types(&shop.database).await, ["order.created", "order.cancelled"]);
 }
 
 #[tokio::test]
-async fn answers_that_cannot_be_have_no_effect() {
+async fn events_with_wrong_amount_or_unknown_order_have_no_effect() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let pool = shop.database.pool().await;
@@ -191,15 +194,16 @@ async fn answers_that_cannot_be_have_no_effect() {
     assert_eq!(status(&shop).await.0, OrderStatus::Pending);
 }
 
-/// Over Kafka: what cannot be is a dead letter with its reason, and the answers around it take effect.
+/// An invalid event becomes a dead letter with its reason. The valid events around it are applied.
 #[tokio::test]
-async fn the_consumer_applies_answers_and_sets_aside_what_cannot_be() {
-    let mut shop = Consuming::open().await;
+async fn consumer_applies_valid_events_and_dead_letters_invalid_ones() {
+    let mut shop = ConsumingShop::open().await;
     shop.client.place_order(order(&[("latte", 1)])).await.unwrap();
     let unknown = answer(OrderId(99), "stock.committed");
     let good = |event_type| answer(ID, event_type);
-    let (reserved, held) = (good("stock.reserved"), good("payment.authorized"));
-    let events = [reserved, authorized(1), unknown, held, good("stock.committed"), good("payment.captured")];
+    let (reserved, payment) = (good("stock.reserved"), good("payment.authorized"));
+    let events =
+        [reserved, authorized(1), unknown, payment, good("stock.committed"), good("payment.captured")];
     shop.send(&(1..).zip(events).collect::<Vec<_>>()).await;
 
     testkit::until("the order to be completed", async || {
@@ -222,7 +226,7 @@ async fn the_consumer_applies_answers_and_sets_aside_what_cannot_be() {
 async fn the_deadline_comes_from_the_databases_clock() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
-    // Only one clock gives exactly this difference.
+    // The difference is exact only if both timestamps come from the same clock.
     let exact = "select count(*) from orders where answer_due_at = created_at + interval '60 seconds'";
     assert_eq!(shop.database.number(exact).await, 1);
 }

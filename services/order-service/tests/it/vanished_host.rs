@@ -14,7 +14,7 @@ async fn the_pool_replaces_connections_that_no_longer_respond() {
     let transactions = join_all((0..database.options().max_connections).map(|_| pool.begin())).await;
     assert!(transactions.iter().all(Result::is_ok));
 
-    // Every open connection goes silent. New ones work, as after a failover.
+    // The open connections stop responding. New connections work, as after a failover.
     proxy.hold(|_| true);
     drop(transactions);
     until("a working connection", async || pool.execute_unprepared("select").await.ok()).await;

@@ -1,4 +1,4 @@
-//! Every order of every message, with repeats, ends in an allowed state.
+//! Checks that the saga ends in an allowed state for any order of events, including repeats.
 
 use events::{
     PaymentCaptureFailed, PaymentDeclined, PaymentVoided, StockCommitted, StockRejected, StockReleased,
@@ -45,30 +45,30 @@ fn answer(event_type: &str) -> Event {
         "payment.refunded" => {
             Event::PaymentRefunded(PaymentRefunded { order_id, version, amount_minor, currency })
         }
-        other => panic!("no answer {other}"),
+        other => panic!("unknown event type {other}"),
     }
 }
 
-fn told(saga: &mut Saga, answers: &[&str]) -> Vec<&'static str> {
+fn emitted_events(saga: &mut Saga, answers: &[&str]) -> Vec<&'static str> {
     let steps = answers.iter().flat_map(|one| saga.apply(Input::Answer(&answer(one))).unwrap());
     steps.map(|step| step.event.event_type()).collect()
 }
 
 #[test]
-fn both_good_in_either_order_is_confirmed_then_completed() {
+fn reserved_stock_and_authorized_payment_confirm_in_either_order_and_then_complete() {
     let mut orders = [
         ["stock.reserved", "payment.authorized", "stock.committed", "payment.captured"],
         ["payment.authorized", "stock.reserved", "payment.captured", "stock.committed"],
     ];
     for answers in &mut orders {
         let mut saga = saga();
-        assert_eq!(told(&mut saga, answers), ["order.confirmed", "order.completed"]);
+        assert_eq!(emitted_events(&mut saga, answers), ["order.confirmed", "order.completed"]);
         assert_eq!(saga.status, OrderStatus::Completed);
     }
 }
 
 #[test]
-fn either_bad_cancels_and_later_answers_change_nothing() {
+fn stock_or_payment_failure_cancels_and_later_events_change_nothing() {
     let cases = [
         (vec!["stock.rejected", "payment.authorized", "payment.voided"], CancelReason::OutOfStock),
         (vec!["stock.reserved", "payment.declined", "stock.released"], CancelReason::PaymentDeclined),
@@ -79,41 +79,50 @@ fn either_bad_cancels_and_later_answers_change_nothing() {
     ];
     for (answers, reason) in cases {
         let mut saga = saga();
-        assert_eq!(told(&mut saga, &answers).last(), Some(&"order.cancelled"));
+        assert_eq!(emitted_events(&mut saga, &answers).last(), Some(&"order.cancelled"));
         assert_eq!((saga.status, saga.cancel_reason), (OrderStatus::Cancelled, Some(reason)));
-        assert!(told(&mut saga, &answers).is_empty(), "repeats");
+        assert!(emitted_events(&mut saga, &answers).is_empty(), "repeated events change nothing");
     }
 }
 
 #[test]
-fn a_timeout_cancels_only_what_is_pending() {
+fn timeout_cancels_only_pending_orders() {
     let mut saga = saga();
     assert_eq!(saga.apply(Input::TimedOut).unwrap().len(), 1);
     assert_eq!(saga.cancel_reason, Some(CancelReason::TimedOut));
-    assert!(told(&mut saga, &["stock.reserved", "payment.authorized"]).is_empty(), "late answers");
+    assert!(
+        emitted_events(&mut saga, &["stock.reserved", "payment.authorized"]).is_empty(),
+        "late events change nothing"
+    );
 
     let mut confirmed = self::saga();
-    told(&mut confirmed, &["stock.reserved", "payment.authorized"]);
+    emitted_events(&mut confirmed, &["stock.reserved", "payment.authorized"]);
     assert!(confirmed.apply(Input::TimedOut).unwrap().is_empty());
     assert_eq!(confirmed.status, OrderStatus::Confirmed);
 }
 
 #[test]
-fn a_cancel_works_until_completed() {
+fn order_can_be_cancelled_until_it_is_completed() {
     let mut confirmed = saga();
-    told(&mut confirmed, &["stock.reserved", "payment.authorized"]);
+    emitted_events(&mut confirmed, &["stock.reserved", "payment.authorized"]);
     assert_eq!(confirmed.apply(Input::CancelRequested).unwrap().len(), 1);
     assert!(confirmed.apply(Input::CancelRequested).unwrap().is_empty());
-    assert!(told(&mut confirmed, &["stock.committed", "payment.captured", "payment.refunded"]).is_empty());
+    assert!(
+        emitted_events(&mut confirmed, &["stock.committed", "payment.captured", "payment.refunded"])
+            .is_empty()
+    );
     assert_eq!(confirmed.status, OrderStatus::Cancelled);
 
     let mut completed = saga();
-    told(&mut completed, &["stock.reserved", "payment.authorized", "stock.committed", "payment.captured"]);
+    emitted_events(
+        &mut completed,
+        &["stock.reserved", "payment.authorized", "stock.committed", "payment.captured"],
+    );
     assert_eq!(completed.apply(Input::CancelRequested), Err(Refused::Completed(ID)));
 }
 
 #[test]
-fn another_amount_or_currency_is_refused_and_changes_nothing() {
+fn wrong_amount_or_currency_is_refused_and_changes_nothing() {
     for (amount_minor, currency) in [(99, "EUR"), (100, "USD"), (i64::MAX, "EUR"), (-100, "EUR")] {
         let mut saga = saga();
         let currency = currency.to_owned();
@@ -124,8 +133,8 @@ fn another_amount_or_currency_is_refused_and_changes_nothing() {
     }
 }
 
-/// The answers that the two other services can give together, each list in its own order.
-const WORLDS: [(&[&str], &[&str], &[OrderStatus]); 4] = [
+/// Each scenario lists the stock events, the payment events and the allowed final statuses.
+const SCENARIOS: [(&[&str], &[&str], &[OrderStatus]); 4] = [
     (
         &["stock.reserved", "stock.committed"],
         &["payment.authorized", "payment.captured"],
@@ -141,17 +150,17 @@ const WORLDS: [(&[&str], &[&str], &[OrderStatus]); 4] = [
 ];
 
 proptest! {
-    /// Any interleaving, any repeats, a cancel or a timeout anywhere: one way through the graph, versions without a
-    /// gap, and no step out of a final state.
+    /// Events are interleaved and repeated at random, with an optional cancellation or timeout. The transitions must
+    /// form one path with increasing versions, and none may leave a final state.
     #[test]
-    fn every_order_of_every_message_ends_in_an_allowed_state(
-        world in 0_usize..4,
+    fn any_event_order_ends_in_an_allowed_state(
+        scenario in 0_usize..4,
         picks in proptest::collection::vec(any::<prop::sample::Index>(), 0..40),
         disturbance in proptest::option::of((0_usize..40, any::<bool>())),
     ) {
-        let (stock, payment, ends) = WORLDS[world];
+        let (stock, payment, final_statuses) = SCENARIOS[scenario];
         let mut all: Vec<&str> = stock.iter().chain(payment).copied().collect();
-        // Repeats and stragglers first, in any order, then everything once so that nothing is missing.
+        // Random repeats come first. Every event then follows once, so that none is missing.
         let mut messages: Vec<&str> = picks.iter().map(|pick| *pick.get(&all)).collect();
         messages.append(&mut all);
 
@@ -167,7 +176,7 @@ proptest! {
         prop_assert!(edges.windows(2).all(|pair| pair[0].to == pair[1].from && pair[0].version < pair[1].version));
         prop_assert!(edges.iter().all(|edge| !matches!(edge.from, OrderStatus::Cancelled | OrderStatus::Completed)));
         if disturbance.is_none() {
-            prop_assert!(ends.contains(&saga.status), "{:?} after {messages:?}", saga.status);
+            prop_assert!(final_statuses.contains(&saga.status), "{:?} after {messages:?}", saga.status);
         }
         prop_assert!(matches!(saga.status, OrderStatus::Cancelled | OrderStatus::Completed));
         prop_assert_eq!(saga.status == OrderStatus::Cancelled, saga.cancel_reason.is_some());

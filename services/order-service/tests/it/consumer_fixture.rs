@@ -1,4 +1,4 @@
-//! A running order-service that consumes, and answers of the other services for it, over a real Kafka.
+//! Test fixture: an order-service that consumes from a real Kafka, and stock and payment events to send to it.
 
 use events::{
     Event, OrderId, PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined, PaymentVoided,
@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 pub(crate) const CONSUMER: &str = "order-service";
 
-pub(crate) struct Consuming {
+pub(crate) struct ConsumingShop {
     pub(crate) database: TestDatabase,
     pub(crate) topic: String,
     pub(crate) client: OrderServiceClient<Channel>,
@@ -24,7 +24,7 @@ pub(crate) struct Consuming {
     running: JoinHandle<Result<(), Error>>,
 }
 
-impl Consuming {
+impl ConsumingShop {
     pub(crate) async fn open() -> Self {
         let database = testkit::database(migrations()).await;
         let kafka = testkit::kafka();
@@ -43,7 +43,7 @@ impl Consuming {
         Self { database, topic, client, kafka, shutdown, running }
     }
 
-    /// Sends `events` in this order, each under its number.
+    /// Sends `events` in order. Each event's number serves as its outbox id and its event id.
     pub(crate) async fn send(&self, events: &[(u128, Event)]) {
         let parts: Vec<[Vec<u8>; 4]> = events
             .iter()
@@ -73,7 +73,7 @@ impl Consuming {
     }
 }
 
-/// An answer about an order over 4.20 EUR.
+/// Builds a stock or payment event for an order with a total of 4.20 EUR.
 pub(crate) fn answer(order_id: OrderId, event_type: &str) -> Event {
     let (version, amount_minor, currency, reason) = (1, 420, "EUR".to_owned(), "no".to_owned());
     match event_type {
@@ -92,6 +92,6 @@ pub(crate) fn answer(order_id: OrderId, event_type: &str) -> Event {
             Event::PaymentCaptureFailed(PaymentCaptureFailed { order_id, version, reason })
         }
         "payment.voided" => Event::PaymentVoided(PaymentVoided { order_id, version }),
-        other => panic!("no answer {other}"),
+        other => panic!("unknown event type {other}"),
     }
 }

@@ -1,4 +1,4 @@
-//! A running order-service, with a database of its own.
+//! Test fixture: a running order-service with its own database.
 
 use order_service::{migrations, serve_with, settings};
 use proto::order::v1::{
@@ -49,7 +49,7 @@ impl Shop {
         Ok(self.client.clone().place_order(request).await?.into_inner())
     }
 
-    /// Orders, lines, and outbox rows.
+    /// Returns the row counts of `orders`, `order_lines` and `outbox`.
     pub(crate) async fn rows(&self) -> (i64, i64, i64) {
         (
             self.database.number("select count(*) from orders").await,

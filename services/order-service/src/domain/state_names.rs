@@ -1,9 +1,9 @@
-//! Names of states, as they stand in the database.
+//! Converts the saga's states to and from the text that the database stores.
 
 use super::saga::{OrderStatus, PaymentAnswer, StockAnswer};
 
 impl OrderStatus {
-    /// As it stands in the database.
+    /// Returns the value for the column `orders.status`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -14,7 +14,7 @@ impl OrderStatus {
         }
     }
 
-    /// From the database.
+    /// Parses a value of the column `orders.status`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Pending, Self::Confirmed, Self::Cancelled, Self::Completed]
@@ -24,7 +24,7 @@ impl OrderStatus {
 }
 
 impl StockAnswer {
-    /// As it stands in the database.
+    /// Returns the value for the column `orders.stock`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -36,7 +36,7 @@ impl StockAnswer {
         }
     }
 
-    /// From the database.
+    /// Parses a value of the column `orders.stock`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::None, Self::Reserved, Self::Rejected, Self::Committed, Self::Released]
@@ -46,7 +46,7 @@ impl StockAnswer {
 }
 
 impl PaymentAnswer {
-    /// As it stands in the database.
+    /// Returns the value for the column `orders.payment`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -60,7 +60,7 @@ impl PaymentAnswer {
         }
     }
 
-    /// From the database.
+    /// Parses a value of the column `orders.payment`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [

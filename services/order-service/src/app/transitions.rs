@@ -1,0 +1,71 @@
+//! The last steps of every use case that changes an order's status: save it, record its history, append its events.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use events::OrderId;
+use opentelemetry::{
+    KeyValue,
+    metrics::{Counter, Histogram},
+};
+use sea_orm::DatabaseTransaction;
+use telemetry::{catalogue, metrics};
+use uuid::Uuid;
+
+use crate::{
+    Error,
+    domain::{Saga, Step},
+    store::sagas::{self, HistoryRow, Locked},
+};
+
+static STATUS_CHANGES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::ORDER_MOVES));
+
+static TIME_TO_FINAL: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::ORDER_FINAL));
+
+/// The state transitions of one order, with their cause and their trace context.
+pub(super) struct Transitions {
+    pub(super) order_id: OrderId,
+    pub(super) steps: Vec<Step>,
+    pub(super) cause: String,
+    pub(super) event_id: Option<Uuid>,
+    pub(super) trace: BTreeMap<String, String>,
+}
+
+/// Saves the orders that differ from `before`. Records each step in `order_history` and appends its event for `topic`.
+pub(super) async fn save_transitions(
+    tx: &DatabaseTransaction,
+    topic: &str,
+    before: &BTreeMap<OrderId, Locked>,
+    after: &BTreeMap<OrderId, Locked>,
+    transitions: &[Transitions],
+) -> Result<(), Error> {
+    let changed: Vec<&Saga> = after
+        .values()
+        .filter(|one| before.get(&one.saga.order_id) != Some(one))
+        .map(|one| &one.saga)
+        .collect();
+    sagas::save(tx, changed).await?;
+    let mut history = Vec::new();
+    let mut events = Vec::new();
+    for one in transitions {
+        for step in &one.steps {
+            let (order_id, cause, event_id) = (one.order_id, one.cause.clone(), one.event_id);
+            history.push(HistoryRow { step, order_id, cause, event_id });
+            events.push(shop_service::outbox_row(topic, &step.event, one.trace.clone())?);
+        }
+    }
+    sagas::insert_history(tx, &history).await?;
+    record_metrics(&history, before);
+    brew_outbox::append_already_locked(tx, events).await?;
+    Ok(())
+}
+
+/// Runs before the commit, so a transaction that is rolled back and retried is counted twice.
+fn record_metrics(history: &[HistoryRow<'_>], before: &BTreeMap<OrderId, Locked>) {
+    for row in history.iter().filter(|row| row.step.from != row.step.to) {
+        let status = [KeyValue::new("status", row.step.to.as_str())];
+        STATUS_CHANGES.add(1, &status);
+        if let (true, Some(locked)) = (row.step.to.is_final(), before.get(&row.order_id)) {
+            TIME_TO_FINAL.record(locked.age_s, &status);
+        }
+    }
+}
