@@ -1,4 +1,4 @@
-//! What the service can come to, and what that means for a batch of records.
+//! The service's error type, and its conversion to consumer errors and gRPC statuses.
 
 use events::Sku;
 use messaging::ApplyError;
@@ -7,43 +7,43 @@ use tonic::Status;
 
 use crate::domain::NotReserved;
 
-/// Why something was not done.
+/// An error from a use case or from running the service.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The database.
+    /// A database query failed.
     #[error("database error")]
     Database(#[from] DbErr),
-    /// The inbox.
+    /// An inbox operation failed.
     #[error("inbox error")]
     Inbox(#[from] inbox::Error),
-    /// The outbox.
+    /// An outbox operation failed.
     #[error("outbox error")]
     Outbox(#[from] outbox::Error),
-    /// An event that cannot be.
+    /// An event confirms an order that has no reserved stock.
     #[error(transparent)]
     NotReserved(#[from] NotReserved),
-    /// Another batch has begun with one of the same orders meanwhile; to be done again.
+    /// A concurrent batch has created a reservation for one of the same orders. The caller should retry the batch.
     #[error("a concurrent batch is processing the same order")]
     Overtaken,
-    /// There is no such thing on the shelf.
+    /// The SKU is not stocked.
     #[error("sku: `{0}` is not stocked")]
     NoSku(Sku),
-    /// The idempotency key belongs to something else; nothing was changed.
+    /// The idempotency key was used for a different request. Nothing was changed.
     #[error("idempotency_key: was already used for a different request")]
     KeyReused,
-    /// The gRPC server.
+    /// The gRPC server failed.
     #[error("the gRPC server failed")]
     Server(#[from] tonic::transport::Error),
-    /// Reflection cannot read the service's own description.
+    /// gRPC reflection cannot read the service's descriptors.
     #[error("failed to set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
-    /// A listener that cannot be bound.
+    /// A port cannot be bound.
     #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
-    /// The database's settings make no pool.
+    /// The connection pool cannot be created from the database settings.
     #[error(transparent)]
     Connect(#[from] database::Error),
-    /// Kafka.
+    /// A Kafka operation failed.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
     /// A task of the service failed.
@@ -65,7 +65,7 @@ impl From<Error> for ApplyError {
             },
             Error::Overtaken => Self::Conflict(text),
             Error::NotReserved(_) => Self::Data(text),
-            // What is too large now is too large later.
+            // A retry cannot fix an event that is too large or invalid.
             Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
             Error::Outbox(_)
             | Error::Connect(database::Error::NoSchema { .. } | database::Error::Url)

@@ -1,4 +1,4 @@
-//! gRPC: request to command, stock to message.
+//! The gRPC API: converts requests to use case calls, and stock levels to protobuf messages.
 
 use auth::Guard;
 use database::Gate;
@@ -17,7 +17,7 @@ use crate::{
 
 const MAX_QUANTITY: i32 = 1_000_000;
 
-/// The service's gRPC face.
+/// The implementation of the gRPC `InventoryService`.
 pub(crate) struct Inventory {
     pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
@@ -32,7 +32,7 @@ impl InventoryService for Inventory {
     ) -> Result<Response<GetStockResponse>, Status> {
         self.guard.caller(request.metadata()).await?;
         let sku = sku(request.into_inner().sku)?;
-        let _place = self.gate.enter().await.map_err(Error::from)?;
+        let _permit = self.gate.enter().await.map_err(Error::from)?;
         let available = get_stock(&self.db, &sku).await?;
         Ok(Response::new(GetStockResponse { level: Some(level(sku, available)) }))
     }
@@ -42,7 +42,7 @@ impl InventoryService for Inventory {
         request: Request<ListStockRequest>,
     ) -> Result<Response<ListStockResponse>, Status> {
         self.guard.caller(request.metadata()).await?;
-        let _place = self.gate.enter().await.map_err(Error::from)?;
+        let _permit = self.gate.enter().await.map_err(Error::from)?;
         let levels = list_stock(&self.db).await?;
         let levels = levels.into_iter().map(|(sku, available)| level(sku, available)).collect();
         Ok(Response::new(ListStockResponse { levels }))
@@ -62,7 +62,7 @@ impl InventoryService for Inventory {
                 "idempotency_key: must be 16 to 255 visible ASCII characters",
             ));
         }
-        let _place = self.gate.enter().await.map_err(Error::from)?;
+        let _permit = self.gate.enter().await.map_err(Error::from)?;
         let available =
             restock_as(caller.operator_name(), &self.db, &sku, body.quantity, &body.idempotency_key).await?;
         Ok(Response::new(RestockResponse { level: Some(level(sku, available)) }))

@@ -1,4 +1,5 @@
-//! inventory-service: sets stock aside for orders, commits or releases it, and tells what came of it, once each.
+//! inventory-service reserves stock for orders, then commits or releases it. Each order event takes effect once, and
+//! the result is published as a stock event.
 
 pub mod settings;
 

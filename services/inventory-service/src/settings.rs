@@ -6,11 +6,11 @@ use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use serde::Deserialize;
 
-/// Everything that can be set.
+/// The settings of inventory-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long a batch has at shutdown.
+    /// How long a batch in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
     /// The admin port.
     pub admin: AdminOptions,
@@ -18,11 +18,11 @@ pub struct Settings {
     pub grpc: Grpc,
     /// The service's own database.
     pub database: database::Options,
-    /// Where the events come from.
+    /// The Kafka connection.
     pub kafka: KafkaOptions,
-    /// How they are read.
+    /// The consumer of order events.
     pub consumer: ConsumerOptions,
-    /// How long it is remembered which were applied.
+    /// Retention and pruning of the deduplication rows.
     pub inbox: inbox::Options,
     /// Topic names.
     pub topics: Topics,
@@ -30,13 +30,13 @@ pub struct Settings {
     pub outbox: outbox::WakeOptions,
 }
 
-/// The gRPC port.
+/// The settings of the gRPC server.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grpc {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// A call that takes longer is ended.
+    /// The server cancels a call that takes longer than this.
     pub timeout_ms: u64,
 }
 
@@ -44,24 +44,24 @@ pub struct Grpc {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topics {
-    /// Where events of stock go.
+    /// The topic for stock events.
     pub inventory: String,
 }
 
 /// Loads the settings from the defaults, `file` and the environment.
 ///
 /// # Errors
-/// All misspelt keys and misfit values at once.
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     let (settings, security) = load_all(file)?;
     security.require_off()?;
     Ok(settings)
 }
 
-/// Like [`load`], with the `[auth]` and `[tls]` tables.
+/// Like [`load`], but also returns the `[auth]` and `[tls]` tables.
 ///
 /// # Errors
-/// As [`load`].
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
     auth::load(include_str!("../config/default.toml"), file)
 }

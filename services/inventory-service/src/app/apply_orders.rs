@@ -1,10 +1,11 @@
-//! Applies a batch of events of orders to the stock: inbox, reservations, stock and outbox in one transaction.
+//! Applies a batch of order events to the stock. The inbox, the reservations, the stock and the outbox change in one
+//! transaction.
 
 use std::collections::BTreeSet;
 
+use brew_outbox::NewEvent;
 use events::{Envelope, Event, Sku};
 use inbox::{Accepted, Arrival};
-use outbox::NewEvent;
 use recovery::restore::Fence;
 use runtime::seeded::{Bug, seeded};
 use sea_orm::{DatabaseConnection, DatabaseTransaction};
@@ -13,18 +14,21 @@ use telemetry::spans::statements_under;
 use crate::{
     Error,
     domain::{Decision, Reservation, decide},
-    store,
+    store::{self, stock},
 };
 
-/// Applies those of `batch` that `consumer` has not applied before, and appends an answer to each for `topic`.
-/// Returns, position by position, what became of the event.
+/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting stock events for
+/// `topic`. Returns the inbox's result for each event, in batch order.
 ///
-/// Locks in one order: letters that are waited behind, processed ids, orders by id, those that are known before the
-/// new, stock by sku; so two batches do not wait in a circle. Of two that begin with one order at the same time one has
-/// to come again; so it is where they do wait, since one has the stock from the beginning.
+/// Every batch takes its locks in the same order, so that batches do not deadlock: `dead_letter_waits`,
+/// `processed_outbox_ids`, existing reservations by order id, new reservations by order id, and the stock by SKU.
+///
+/// If two batches create the same order's reservation concurrently, one of them must be retried. The same applies if
+/// two batches do deadlock, which is possible when one of them has locked the stock first.
 ///
 /// # Errors
-/// The database's, an event that cannot be, or [`Error::Overtaken`]; nothing of the batch has any effect then.
+/// Returns [`Error::Overtaken`] if a concurrent batch has created one of the reservations. Also returns an error if a
+/// query fails or an event is invalid. The whole batch is then rolled back.
 pub async fn apply_orders(
     db: &DatabaseConnection,
     consumer: &str,
@@ -38,14 +42,14 @@ pub async fn apply_orders(
     apply_once(db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
 }
 
-/// None: others have changed the stock so that something else would be right; never if it is `held` from the first
-/// look on.
+/// Returns `None` if a concurrent change to the stock has invalidated the decision. That cannot happen with
+/// `lock_first`.
 async fn apply_once(
     db: &DatabaseConnection,
     consumer: &str,
     topic: &str,
     batch: &[(Arrival<'_>, &Event)],
-    held: bool,
+    lock_first: bool,
 ) -> Result<Option<Vec<Accepted>>, Error> {
     let tx = Fence::Optional.begin(db).await?;
     let arrivals: Vec<Arrival<'_>> = batch.iter().map(|(arrival, _)| *arrival).collect();
@@ -55,7 +59,7 @@ async fn apply_once(
     let events: Vec<(&Envelope, &Event)> =
         new.map(|((arrival, event), _)| (arrival.envelope, *event)).collect();
     if let Some((first, _)) = events.first()
-        && statements_under(&first.trace, apply(&tx, topic, &events, held)).await?.is_none()
+        && statements_under(&first.trace, apply(&tx, topic, &events, lock_first)).await?.is_none()
     {
         return Ok(None);
     }
@@ -63,40 +67,39 @@ async fn apply_once(
     Ok(Some(accepted))
 }
 
-/// Applies events that the inbox has accepted as new. Returns the number of events appended, or `None` if the
-/// stock changed meanwhile. That cannot happen if it is `held` from the start.
+/// Applies events that the inbox has accepted as new. Returns the number of events appended, or `None` if the stock
+/// changed meanwhile. That cannot happen with `lock_first`, which locks the stock before reading it.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
     events: &[(&Envelope, &Event)],
-    held: bool,
+    lock_first: bool,
 ) -> Result<Option<usize>, Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::reservations::lock(tx, orders).await?;
     let skus = skus(events, before.values());
-    let decided_on = |levels| decide(events.iter().map(|(_, event)| *event), &before, levels);
-    let seen =
-        if held { store::stock::lock(tx, &skus).await? } else { store::stock::look(tx, &skus).await? };
-    let Decision { reservations, answers, .. } = decided_on(seen)?;
-    let answers = rows(topic, events, answers)?;
+    let decide_with = |levels| decide(events.iter().map(|(_, event)| *event), &before, levels);
+    let read_levels = if lock_first { stock::lock(tx, &skus).await? } else { stock::read(tx, &skus).await? };
+    let Decision { reservations, answers, .. } = decide_with(read_levels)?;
+    let answers = outbox_rows(topic, events, answers)?;
     if !store::reservations::save(tx, &before, &reservations).await? {
         return Err(Error::Overtaken);
     }
-    // Not before: who holds what everybody orders holds up all others until the commit. What was decided on a look must
-    // be right for what is there now.
-    let levels = store::stock::lock(tx, &skus).await?;
-    let now = decided_on(levels.clone())?;
-    if now.reservations != reservations {
+    // The stock is locked as late as possible, because a lock on a popular SKU blocks every other batch until the
+    // commit. The decision from the unlocked read must therefore be checked against the locked levels.
+    let levels = stock::lock(tx, &skus).await?;
+    let rechecked = decide_with(levels.clone())?;
+    if rechecked.reservations != reservations {
         return Ok(None);
     }
     if !seeded(Bug::LeavesShelf) {
-        store::stock::set(tx, &levels, &now.levels).await?;
+        stock::set(tx, &levels, &rechecked.levels).await?;
     }
-    Ok(Some(outbox::append_all(tx, answers).await?.len()))
+    Ok(Some(brew_outbox::append_already_locked(tx, answers).await?.len()))
 }
 
-/// The answers as they are published, each in its event's trace.
-fn rows(
+/// Builds the outbox rows for `answers`. Each row continues the trace of the event that caused it.
+fn outbox_rows(
     topic: &str,
     events: &[(&Envelope, &Event)],
     answers: Vec<Option<Event>>,
@@ -104,7 +107,7 @@ fn rows(
     let mut rows = Vec::with_capacity(answers.len());
     for ((envelope, event), answer) in events.iter().zip(answers) {
         match answer {
-            Some(answer) => rows.push(NewEvent::of(topic, &answer, envelope.trace.clone())?),
+            Some(answer) => rows.push(shop_service::outbox_row(topic, &answer, envelope.trace.clone())?),
             None => {
                 tracing::debug!(
                     order = %event.order_id(), event = envelope.event_type,
@@ -119,7 +122,7 @@ fn rows(
     Ok(rows)
 }
 
-/// Every sku that the batch can touch: of the orders in it, and of what is set aside for them.
+/// Returns every SKU that the batch can change: the SKUs of its new orders and of its existing reservations.
 fn skus<'a>(
     events: &[(&Envelope, &Event)],
     reservations: impl Iterator<Item = &'a Reservation>,

@@ -1,22 +1,22 @@
-//! Tells what is on the shelf.
+//! Reads stock levels.
 
 use events::Sku;
 use sea_orm::DatabaseConnection;
 
 use crate::{Error, domain::Levels, store};
 
-/// How many of `sku` are available.
+/// Returns the available quantity of `sku`.
 ///
 /// # Errors
-/// [`Error::NoSku`], or the database.
+/// Returns [`Error::NoSku`] if the SKU is not stocked. Also returns an error if the query fails.
 pub async fn get_stock(db: &DatabaseConnection, sku: &Sku) -> Result<i64, Error> {
     store::stock::find(db, sku).await?.ok_or_else(|| Error::NoSku(sku.clone()))
 }
 
-/// How many of each sku are available.
+/// Returns the available quantity of every SKU.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the query fails.
 pub async fn list_stock(db: &DatabaseConnection) -> Result<Levels, Error> {
     Ok(store::stock::list(db).await?)
 }

@@ -1,4 +1,4 @@
-//! Rebuilds reservations and stock after the database has gone back in time.
+//! Rebuilds reservations and stock from Kafka after the database was restored to an earlier state.
 
 use events::{Envelope, Event};
 use messaging::Delivery;

@@ -5,17 +5,17 @@ use sea_orm::{DatabaseConnection, TransactionTrait};
 
 use crate::{Error, store};
 
-/// Adds `quantity` of `sku` and returns how many are available then. A key that was used before for the same
-/// changes nothing.
+/// Adds `quantity` of `sku` and returns the new available quantity. Repeating a request with the same `key` changes
+/// nothing.
 ///
 /// # Errors
-/// [`Error::NoSku`]; [`Error::KeyReused`] when the key was used for something else; the database. Nothing has
-/// changed then.
+/// Returns [`Error::NoSku`] if the SKU is not stocked, and [`Error::KeyReused`] if `key` was used for a different
+/// request. Also returns an error if a query fails. Nothing is changed after an error.
 pub async fn restock(db: &DatabaseConnection, sku: &Sku, quantity: i32, key: &str) -> Result<i64, Error> {
     restock_as(None, db, sku, quantity, key).await
 }
 
-/// Like [`restock`], and records the change in the audit trail if it names an `operator`.
+/// Like [`restock`], but also records the change in the audit trail if `operator` is set.
 pub(crate) async fn restock_as(
     operator: Option<&str>,
     db: &DatabaseConnection,
@@ -24,7 +24,7 @@ pub(crate) async fn restock_as(
     key: &str,
 ) -> Result<i64, Error> {
     let tx = db.begin().await?;
-    // The lock comes first, so that two calls with one key wait for each other.
+    // Locking the stock first serializes concurrent calls with the same key.
     let Some(available) = store::stock::lock(&tx, &[sku.clone()].into()).await?.get(sku).copied() else {
         return Err(Error::NoSku(sku.clone()));
     };

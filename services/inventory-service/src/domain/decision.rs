@@ -1,4 +1,4 @@
-//! What a batch of events comes to.
+//! Computes the effect of a batch of order events on reservations and stock.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,25 @@ use events::{Event, OrderId};
 
 use super::{Levels, NotReserved, Reservation};
 
-/// Reservations by order.
+/// Reservations by order id.
 pub type Reservations = BTreeMap<OrderId, Reservation>;
 
-/// What becomes of everything that a batch touches.
+/// The state that results from a batch of events.
 #[derive(Debug)]
 pub struct Decision {
-    /// Those there were, and those that are new.
+    /// The existing and the new reservations of the batch's orders.
     pub reservations: Reservations,
-    /// What is left of each sku.
+    /// The remaining quantity of each SKU.
     pub levels: Levels,
-    /// To each event, position by position; none to one that changes nothing.
+    /// The stock event to publish for each input event, in the same order. It is `None` if the input changed nothing.
     pub answers: Vec<Option<Event>>,
 }
 
-/// Applies `events` in their order, where `before` and `levels` are all that there is of their orders and skus.
+/// Applies `events` in order. `before` and `levels` must contain every existing reservation and SKU that the events
+/// refer to.
 ///
 /// # Errors
-/// [`NotReserved`].
+/// Returns [`NotReserved`] if an event confirms an order that has no reserved stock.
 pub fn decide<'e>(
     events: impl Iterator<Item = &'e Event>,
     before: &Reservations,

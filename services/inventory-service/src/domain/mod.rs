@@ -1,4 +1,4 @@
-//! What can be set aside. Pure: no waiting, no database, no network.
+//! The rules for reserving stock. This module does no I/O.
 
 mod decision;
 mod reservation;

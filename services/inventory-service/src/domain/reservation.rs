@@ -1,5 +1,7 @@
-//! What becomes of an order's stock. Reserve all lines or none; commit what was confirmed; give back what was
-//! cancelled, also when the cancel comes first.
+//! The state machine of an order's stock reservation.
+//!
+//! A new order reserves all its lines or none. A confirmation commits the reservation. A cancellation releases it, even
+//! if the cancellation arrives before the order.
 
 use std::collections::BTreeMap;
 
@@ -8,28 +10,28 @@ use events::{
     StockReleased, StockReserved,
 };
 
-/// How many of each sku are available. A sku that is not here is none.
+/// The available quantity of each SKU. A missing SKU counts as zero.
 pub type Levels = BTreeMap<Sku, i64>;
 
-/// Where a reservation stands.
+/// The status of a reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// Nothing is known of the order. Never committed to the database.
+    /// No event of the order has been applied yet. This status is never committed to the database.
     New,
-    /// All lines are set aside.
+    /// All lines are reserved.
     Reserved,
-    /// None is, since at least one could not be.
+    /// Nothing is reserved, because at least one line could not be.
     Rejected,
-    /// What was set aside has left the shelf for good.
+    /// The order is confirmed, and the reserved stock is sold.
     Committed,
-    /// What was set aside is back, or will never be: an order that comes after its cancel finds this.
+    /// The order is cancelled, and any reserved stock is available again. A late `order.created` reserves nothing.
     Released,
 }
 
 impl Status {
     const ALL: [Self; 5] = [Self::New, Self::Reserved, Self::Rejected, Self::Committed, Self::Released];
 
-    /// As it stands in the database.
+    /// Returns the value for the column `reservations.status`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -41,7 +43,7 @@ impl Status {
         }
     }
 
-    /// From the database.
+    /// Parses a value of the column `reservations.status`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|status| status.as_str() == text)
@@ -51,17 +53,17 @@ impl Status {
 /// One order's reservation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
-    /// For which order.
+    /// The order's id.
     pub order_id: OrderId,
-    /// Where it stands.
+    /// The reservation's status.
     pub status: Status,
-    /// Grows by one with each change.
+    /// The version, which increases by one with each change.
     pub version: i64,
-    /// What is set aside, or was.
+    /// The reserved lines. They remain here after a commit or a release.
     pub lines: Vec<ReservedLine>,
 }
 
-/// What cannot be: a confirmation of an order whose stock was never reserved.
+/// The error for a confirmation of an order whose stock was never reserved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{order_id} is confirmed, but its reservation is {}", .status.as_str())]
 pub struct NotReserved {
@@ -70,17 +72,17 @@ pub struct NotReserved {
 }
 
 impl Reservation {
-    /// A reservation of which nothing is known.
+    /// Creates an empty reservation with the status [`Status::New`].
     #[must_use]
     pub fn new(order_id: OrderId) -> Self {
         Self { order_id, status: Status::New, version: 0, lines: Vec::new() }
     }
 
-    /// What `event` does to the reservation and to `levels`, and the answer that tells of it; none if it changes
-    /// nothing.
+    /// Applies `event` to the reservation and to `levels`. Returns the stock event to publish, or `None` if nothing
+    /// changed.
     ///
     /// # Errors
-    /// [`NotReserved`].
+    /// Returns [`NotReserved`] if `event` confirms an order that has no reserved stock.
     pub fn apply(&mut self, event: &Event, levels: &mut Levels) -> Result<Option<Event>, NotReserved> {
         match event {
             Event::OrderCreated(order) => Ok(self.reserve(order, levels)),
@@ -121,9 +123,9 @@ impl Reservation {
         if self.status != Status::New {
             return None;
         }
-        let short = short(order, levels);
+        let short = short_lines(order, levels);
         if !short.is_empty() || order.lines.is_empty() {
-            let version = self.become_(Status::Rejected);
+            let version = self.transition_to(Status::Rejected);
             return Some(Event::StockRejected(StockRejected { order_id: self.order_id, version, short }));
         }
         for line in &order.lines {
@@ -134,7 +136,7 @@ impl Reservation {
         let lines = order.lines.iter();
         self.lines =
             lines.map(|line| ReservedLine { sku: line.sku.clone(), quantity: line.quantity }).collect();
-        let version = self.become_(Status::Reserved);
+        let version = self.transition_to(Status::Reserved);
         let lines = self.lines.clone();
         Some(Event::StockReserved(StockReserved { order_id: self.order_id, version, lines }))
     }
@@ -142,7 +144,7 @@ impl Reservation {
     fn commit(&mut self) -> Result<Option<Event>, NotReserved> {
         match self.status {
             Status::Reserved => {
-                let version = self.become_(Status::Committed);
+                let version = self.transition_to(Status::Committed);
                 Ok(Some(Event::StockCommitted(StockCommitted { order_id: self.order_id, version })))
             }
             Status::Committed | Status::Released => Ok(None),
@@ -159,18 +161,18 @@ impl Reservation {
         for line in &lines {
             *levels.entry(line.sku.clone()).or_default() += i64::from(line.quantity);
         }
-        let version = self.become_(Status::Released);
+        let version = self.transition_to(Status::Released);
         Some(Event::StockReleased(StockReleased { order_id: self.order_id, version, lines }))
     }
 
-    fn become_(&mut self, status: Status) -> i64 {
+    fn transition_to(&mut self, status: Status) -> i64 {
         self.status = status;
         self.version += 1;
         self.version
     }
 }
 
-fn short(order: &OrderCreated, levels: &Levels) -> Vec<RejectedLine> {
+fn short_lines(order: &OrderCreated, levels: &Levels) -> Vec<RejectedLine> {
     let missing = |line: &events::OrderLine| {
         let available = levels.get(&line.sku).copied().unwrap_or(0);
         let missing = available < i64::from(line.quantity) || line.quantity < 1;
@@ -221,7 +223,7 @@ mod tests {
         of.iter().map(|(sku, count)| (Sku((*sku).to_owned()), *count)).collect()
     }
 
-    fn types(events: &[Event], stock: &mut Levels) -> Vec<&'static str> {
+    fn emitted_events(events: &[Event], stock: &mut Levels) -> Vec<&'static str> {
         let mut reservation = Reservation::new(ID);
         events
             .iter()
@@ -231,49 +233,49 @@ mod tests {
     }
 
     #[test]
-    fn all_lines_or_none() {
+    fn order_reserves_all_lines_or_none() {
         let mut stock = levels(&[("latte", 5), ("mocha", 1)]);
-        assert_eq!(types(&[created(&[("latte", 2), ("mocha", 2)])], &mut stock), ["stock.rejected"]);
+        assert_eq!(emitted_events(&[created(&[("latte", 2), ("mocha", 2)])], &mut stock), ["stock.rejected"]);
         assert_eq!(stock, levels(&[("latte", 5), ("mocha", 1)]));
-        assert_eq!(types(&[created(&[("latte", 5)])], &mut stock), ["stock.reserved"]);
+        assert_eq!(emitted_events(&[created(&[("latte", 5)])], &mut stock), ["stock.reserved"]);
         assert_eq!(stock[&Sku("latte".to_owned())], 0);
-        assert_eq!(types(&[created(&[("latte", 1)])], &mut stock), ["stock.rejected"]);
+        assert_eq!(emitted_events(&[created(&[("latte", 1)])], &mut stock), ["stock.rejected"]);
     }
 
     #[test]
-    fn what_is_not_stocked_or_makes_no_sense_is_rejected() {
+    fn unknown_skus_invalid_quantities_and_empty_orders_are_rejected() {
         let mut stock = levels(&[("latte", 5)]);
         for lines in [&[("tea", 1)][..], &[("latte", 0)], &[("latte", -3)], &[]] {
-            assert_eq!(types(&[created(lines)], &mut stock), ["stock.rejected"], "{lines:?}");
+            assert_eq!(emitted_events(&[created(lines)], &mut stock), ["stock.rejected"], "{lines:?}");
         }
         assert_eq!(stock, levels(&[("latte", 5)]));
     }
 
     #[test]
-    fn repeats_change_nothing() {
+    fn repeated_events_change_nothing() {
         let mut stock = levels(&[("latte", 5)]);
         let order = || created(&[("latte", 2)]);
         let events = [order(), order(), confirmed(), confirmed(), order()];
-        assert_eq!(types(&events, &mut stock), ["stock.reserved", "stock.committed"]);
+        assert_eq!(emitted_events(&events, &mut stock), ["stock.reserved", "stock.committed"]);
         assert_eq!(stock, levels(&[("latte", 3)]));
     }
 
     #[test]
-    fn a_cancel_gives_back_also_what_was_committed_and_once() {
+    fn cancellation_releases_reserved_or_committed_stock_once() {
         let order = || created(&[("latte", 2)]);
         for events in
             [vec![order(), cancelled(), cancelled()], vec![order(), confirmed(), cancelled(), confirmed()]]
         {
             let mut stock = levels(&[("latte", 5)]);
-            assert_eq!(types(&events, &mut stock).last(), Some(&"stock.released"));
+            assert_eq!(emitted_events(&events, &mut stock).last(), Some(&"stock.released"));
             assert_eq!(stock, levels(&[("latte", 5)]));
         }
     }
 
     #[test]
-    fn a_cancel_that_comes_first_leaves_a_tombstone() {
+    fn cancellation_before_creation_leaves_a_tombstone() {
         let mut stock = levels(&[("latte", 5)]);
-        assert_eq!(types(&[cancelled(), created(&[("latte", 2)])], &mut stock), ["stock.released"]);
+        assert_eq!(emitted_events(&[cancelled(), created(&[("latte", 2)])], &mut stock), ["stock.released"]);
         assert_eq!(stock, levels(&[("latte", 5)]));
     }
 

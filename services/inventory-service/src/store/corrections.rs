@@ -1,4 +1,4 @@
-//! Table `stock_corrections`.
+//! Table `stock_corrections`, which sums up the stock changes per SKU during a rebuild.
 
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 
@@ -6,7 +6,7 @@ use super::statement;
 use crate::domain::Levels;
 use events::Sku;
 
-/// Adds `changes` to the sums.
+/// Adds `changes` to the sum of each SKU.
 pub(crate) async fn add(tx: &DatabaseTransaction, changes: Levels) -> Result<(), DbErr> {
     let sql = "
         insert into stock_corrections (sku, change) select * from unnest($1::text[], $2::bigint[])

@@ -8,7 +8,7 @@ pub(crate) mod stock;
 use database::Migration;
 use sea_orm::{DbBackend, Statement, Value};
 
-/// Every migration of this service's database.
+/// Returns all migrations of this service's database.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
     let mut all = outbox::migrations("inventory-service");

@@ -33,7 +33,7 @@ const SAVE_LINES: &str = "
 insert into reservation_lines (order_id, sku, quantity)
 select * from unnest($1::text[], $2::text[], $3::integer[])";
 
-/// Locks those reservations of `orders` that there are, in one order for every batch.
+/// Locks the existing reservations of `orders`. Every batch locks them in the same order, which prevents deadlocks.
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Reservations, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
     let mut found = Reservations::new();
@@ -42,11 +42,11 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) ->
         .instrument(spans::statement("SELECT", "reservations"))
         .await?
     {
-        let order_id = parse_id(&row.try_get_by_index::<String>(0)?)?;
-        let status: String = row.try_get_by_index(1)?;
+        let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
+        let status: String = row.try_get("", "status")?;
         let status = Status::parse(&status)
             .ok_or_else(|| DbErr::Type(format!("{order_id} has the unknown status {status}")))?;
-        let version = row.try_get_by_index(2)?;
+        let version = row.try_get("", "version")?;
         found.insert(order_id, Reservation { order_id, status, version, lines: Vec::new() });
     }
     if found.is_empty() {
@@ -58,25 +58,25 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) ->
         .instrument(spans::statement("SELECT", "reservation_lines"))
         .await?
     {
-        let order_id = parse_id(&row.try_get_by_index::<String>(0)?)?;
+        let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
         if let Some(reservation) = found.get_mut(&order_id) {
-            let (sku, quantity) = (Sku(row.try_get_by_index(1)?), row.try_get_by_index(2)?);
+            let (sku, quantity) = (Sku(row.try_get("", "sku")?), row.try_get("", "quantity")?);
             reservation.lines.push(ReservedLine { sku, quantity });
         }
     }
     Ok(found)
 }
 
-/// Stores what differs from `before`, which is locked, and what is new. False: another transaction has made one of the
-/// new ones meanwhile, and this one can only be rolled back.
+/// Stores the reservations of `after` that are new or differ from `before`, which is the result of [`lock`]. Returns
+/// false if another transaction has inserted one of the new reservations meanwhile. The caller must then roll back.
 pub(crate) async fn save(
     tx: &DatabaseTransaction,
     before: &Reservations,
     after: &Reservations,
 ) -> Result<bool, DbErr> {
-    let moved = |now: &&Reservation| now.status != Status::New && before.get(&now.order_id) != Some(now);
+    let changed = |now: &&Reservation| now.status != Status::New && before.get(&now.order_id) != Some(now);
     let (known, new): (Vec<&Reservation>, Vec<&Reservation>) =
-        after.values().filter(moved).partition(|now| before.contains_key(&now.order_id));
+        after.values().filter(changed).partition(|now| before.contains_key(&now.order_id));
     if !known.is_empty() {
         let update = spans::statement("UPDATE", "reservations");
         tx.execute_raw(statement(SAVE, columns(&known))).instrument(update).await?;
@@ -85,26 +85,26 @@ pub(crate) async fn save(
         let insert = spans::statement("INSERT", "reservations");
         match tx.execute_raw(statement(INSERT, columns(&new))).instrument(insert).await {
             Ok(_) => {}
-            // ON CONFLICT DO NOTHING would look for each row before it writes it.
+            // Handling the error is cheaper than ON CONFLICT DO NOTHING, which looks up each row before inserting it.
             Err(error) if matches!(error.sql_err(), Some(SqlErr::UniqueConstraintViolation(_))) => {
                 return Ok(false);
             }
             Err(error) => return Err(error),
         }
     }
-    let (mut of, mut skus, mut quantities) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut order_ids, mut skus, mut quantities) = (Vec::new(), Vec::new(), Vec::new());
     for now in known.into_iter().chain(new) {
         for line in
-            now.lines.iter().filter(|_| before.get(&now.order_id).is_none_or(|was| was.lines.is_empty()))
+            now.lines.iter().filter(|_| before.get(&now.order_id).is_none_or(|old| old.lines.is_empty()))
         {
-            of.push(now.order_id.to_string());
+            order_ids.push(now.order_id.to_string());
             skus.push(line.sku.0.clone());
             quantities.push(line.quantity);
         }
     }
-    if !of.is_empty() {
+    if !order_ids.is_empty() {
         let insert = spans::statement("INSERT", "reservation_lines");
-        tx.execute_raw(statement(SAVE_LINES, [of.into(), skus.into(), quantities.into()]))
+        tx.execute_raw(statement(SAVE_LINES, [order_ids.into(), skus.into(), quantities.into()]))
             .instrument(insert)
             .await?;
     }

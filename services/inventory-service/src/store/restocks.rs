@@ -10,7 +10,7 @@ insert into restocks (idempotency_key, sku, quantity) values ($1, $2, $3) on con
 
 const FIND: &str = "select sku, quantity from restocks where idempotency_key = $1";
 
-/// Notes a delivery of goods; false if its key is taken.
+/// Records a restock. Returns false if its idempotency key has already been used.
 pub(crate) async fn insert(
     tx: &DatabaseTransaction,
     key: &str,
@@ -21,8 +21,8 @@ pub(crate) async fn insert(
     Ok(tx.execute_raw(statement(INSERT, values)).await?.rows_affected() > 0)
 }
 
-/// What was delivered under `key`.
+/// Returns the SKU and quantity of the restock with the idempotency key `key`.
 pub(crate) async fn find(tx: &DatabaseTransaction, key: &str) -> Result<Option<(Sku, i32)>, DbErr> {
     let Some(row) = tx.query_one_raw(statement(FIND, [key.into()])).await? else { return Ok(None) };
-    Ok(Some((Sku(row.try_get_by_index(0)?), row.try_get_by_index(1)?)))
+    Ok(Some((Sku(row.try_get("", "sku")?), row.try_get("", "quantity")?)))
 }

@@ -13,7 +13,7 @@ use super::statement;
 
 const LOCK: &str = "select sku, available from stock where sku = any ($1::text[]) order by sku for update";
 
-const LOOK: &str = "select sku, available from stock where sku = any ($1::text[])";
+const READ: &str = "select sku, available from stock where sku = any ($1::text[])";
 
 const SET: &str = "
 update stock
@@ -27,29 +27,29 @@ const FIND: &str = "select available from stock where sku = $1";
 
 const ADD: &str = "update stock set available = available + $2 where sku = $1";
 
-/// How many there are of each.
+/// Returns the available quantity of every SKU.
 pub(crate) async fn list(db: &impl ConnectionTrait) -> Result<Levels, DbErr> {
     let rows = db.query_all_raw(statement(LIST, [])).await?;
-    rows.iter().map(|row| Ok((Sku(row.try_get_by_index(0)?), row.try_get_by_index(1)?))).collect()
+    rows.iter().map(|row| Ok((Sku(row.try_get("", "sku")?), row.try_get("", "available")?))).collect()
 }
 
-/// How many there are of one.
+/// Returns the available quantity of `sku`, or `None` if it is not stocked.
 pub(crate) async fn find(db: &impl ConnectionTrait, sku: &Sku) -> Result<Option<i64>, DbErr> {
     let row = db.query_one_raw(statement(FIND, [sku.0.clone().into()])).await?;
     row.map(|row| row.try_get_by_index(0)).transpose()
 }
 
-/// Puts more on the shelf.
+/// Increases the available quantity of `sku`.
 pub(crate) async fn add(tx: &DatabaseTransaction, sku: &Sku, quantity: i32) -> Result<(), DbErr> {
     tx.execute_raw(statement(ADD, [sku.0.clone().into(), i64::from(quantity).into()])).await.map(drop)
 }
 
-/// How many there are of each of `skus`; that can change at any time.
-pub(crate) async fn look(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
-    levels(tx, LOOK, skus).await
+/// Reads the levels of `skus` without locking them, so they can change at any time.
+pub(crate) async fn read(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
+    levels(tx, READ, skus).await
 }
 
-/// Locks the rows of `skus`, in the order of sku, and returns how many there are of each.
+/// Locks the rows of `skus` in SKU order, and returns their levels.
 pub(crate) async fn lock(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
     levels(tx, LOCK, skus).await
 }
@@ -60,10 +60,10 @@ async fn levels(tx: &DatabaseTransaction, sql: &str, skus: &BTreeSet<Sku>) -> Re
         .query_all_raw(statement(sql, [skus.into()]))
         .instrument(spans::statement("SELECT", "stock"))
         .await?;
-    rows.iter().map(|row| Ok((Sku(row.try_get_by_index(0)?), row.try_get_by_index(1)?))).collect()
+    rows.iter().map(|row| Ok((Sku(row.try_get("", "sku")?), row.try_get("", "available")?))).collect()
 }
 
-/// Stores those levels that differ from `before`. The rows are locked by the caller.
+/// Stores the levels that differ from `before`. The caller must have locked their rows.
 pub(crate) async fn set(tx: &DatabaseTransaction, before: &Levels, after: &Levels) -> Result<(), DbErr> {
     let (skus, levels): (Vec<String>, Vec<i64>) = after
         .iter()

@@ -1,4 +1,5 @@
-//! Rows locked in one order: batches never wait in a circle; and if somebody else makes one, the batch is repeated.
+//! Batches lock rows in a fixed order, so they do not deadlock. If another session causes a deadlock, the batch is
+//! retried.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +12,7 @@ use inventory_service::{Error, app::apply_orders};
 use sea_orm::DatabaseConnection;
 use uuid::Uuid;
 
-use crate::shelf::{CONSUMER, Shelf, order};
+use crate::fixture::{CONSUMER, Inventory, order};
 
 const ROUNDS: i64 = 100;
 
@@ -44,7 +45,7 @@ async fn apply<const N: usize>(pool: &DatabaseConnection, events: [Event; N]) {
     let envelopes: Vec<Envelope> = events.iter().map(envelope).collect();
     let arrived = |envelope| Arrival { envelope, first_place: None };
     let batch: Vec<(Arrival<'_>, &Event)> = envelopes.iter().map(arrived).zip(&events).collect();
-    // Not through the consumer, which repeats a batch that lost in a circle, too: here none may.
+    // This bypasses the consumer, which would retry a deadlocked batch and so hide the deadlock.
     let accepted = loop {
         match apply_orders(pool, CONSUMER, "answers", &batch).await {
             Err(Error::Overtaken) => {}
@@ -54,12 +55,12 @@ async fn apply<const N: usize>(pool: &DatabaseConnection, events: [Event; N]) {
     assert!(accepted.iter().all(|one| *one == Accepted::New));
 }
 
-/// Each round, four batches at once over the same orders and skus, each in an order of its own.
+/// Each round runs four concurrent batches over the same orders and SKUs, each in a different sequence.
 #[tokio::test]
-async fn batches_with_opposite_orders_never_wait_in_a_circle() {
-    let shelf = Shelf::new().await;
-    let pool = shelf.database.pool().await;
-    let before = (shelf.available("latte").await, shelf.available("mocha").await);
+async fn batches_in_opposite_order_do_not_deadlock() {
+    let inventory = Inventory::new().await;
+    let pool = inventory.database.pool().await;
+    let before = (inventory.available("latte").await, inventory.available("mocha").await);
     for round in 0..ROUNDS {
         let (one, two) = (round * 2 + 1, round * 2 + 2);
         tokio::join!(
@@ -69,42 +70,44 @@ async fn batches_with_opposite_orders_never_wait_in_a_circle() {
             apply(&pool, [cancelled(one), cancelled(two)]),
         );
     }
-    assert_eq!((shelf.available("latte").await, shelf.available("mocha").await), before);
+    assert_eq!((inventory.available("latte").await, inventory.available("mocha").await), before);
     let released = "select count(*) from reservations where status = 'released'";
-    assert_eq!(shelf.database.number(released).await, ROUNDS * 2);
+    assert_eq!(inventory.database.number(released).await, ROUNDS * 2);
 }
 
-/// What is decided before the stock is locked is right for what is there then. Five panettoni are enough for five.
+/// A decision from an unlocked read must still hold once the stock is locked. The stock of five panettoni serves
+/// exactly five orders.
 #[tokio::test]
-async fn batches_that_want_the_same_last_ones_get_what_there_is() {
-    let shelf = Shelf::new().await;
-    let pool = shelf.database.pool().await;
+async fn concurrent_batches_do_not_oversell_the_last_items() {
+    let inventory = Inventory::new().await;
+    let pool = inventory.database.pool().await;
     let orders =
         (1..=10).map(|n| apply(&pool, [created(n * 2, ["panettone"]), created(n * 2 + 1, ["panettone"])]));
     join_all(orders).await;
-    assert_eq!(shelf.available("panettone").await, 0);
-    assert_eq!(shelf.effects().await, (20, 5, 20));
+    assert_eq!(inventory.available("panettone").await, 0);
+    assert_eq!(inventory.effects().await, (20, 5, 20));
     let answers = "select count(*) from outbox where event_type = 'stock.reserved'";
-    assert_eq!(shelf.database.number(answers).await, 5);
+    assert_eq!(inventory.database.number(answers).await, 5);
 }
 
-/// A person at a prompt locks the other way round, and the database ends the consumer's transaction.
+/// An operator's session locks the rows in the opposite order, and Postgres aborts the consumer's transaction.
 #[tokio::test]
-async fn a_batch_that_the_database_ends_for_a_deadlock_is_repeated_whole() {
-    let shelf = Shelf::new().await;
-    let mut person = shelf.database.client().await;
-    let tx = person.transaction().await.unwrap();
-    // Asks after this long whether it waits in a circle; the consumer, by the default, after a second.
+async fn batch_aborted_by_a_deadlock_is_retried_in_full() {
+    let inventory = Inventory::new().await;
+    let mut operator = inventory.database.client().await;
+    let tx = operator.transaction().await.unwrap();
+    // This session checks for a deadlock after 60 seconds. The consumer checks after the default of one second, so
+    // Postgres aborts the consumer's transaction.
     tx.batch_execute("set local deadlock_timeout = '60s'").await.unwrap();
     tx.batch_execute("select from stock where sku = 'mocha' for update").await.unwrap();
 
-    shelf.send(&[order(1, &[("latte", 1), ("mocha", 1)]), order(2, &[("latte", 1)])]).await;
-    let before = shelf.available("latte").await;
-    let circle = async {
+    inventory.send(&[order(1, &[("latte", 1), ("mocha", 1)]), order(2, &[("latte", 1)])]).await;
+    let before = inventory.available("latte").await;
+    let deadlock = async {
         let waits = "select count(*) from pg_locks l join pg_stat_activity a using (pid)
                       where a.datname = current_database() and not l.granted";
         testkit::until("the consumer to wait for mocha", async || {
-            (shelf.database.number(waits).await > 0).then_some(())
+            (inventory.database.number(waits).await > 0).then_some(())
         })
         .await;
         tokio::time::timeout(
@@ -112,12 +115,12 @@ async fn a_batch_that_the_database_ends_for_a_deadlock_is_repeated_whole() {
             tx.batch_execute("select from stock where sku = 'latte' for update"),
         )
         .await
-        .expect("the consumer to give way")
+        .expect("Postgres to abort the consumer's transaction")
         .unwrap();
         tx.commit().await.unwrap();
     };
-    let (sums, ()) = tokio::join!(shelf.consume("a"), circle);
-    assert_eq!(sums, (2, 0, 0));
-    assert_eq!(shelf.available("latte").await, before - 2);
-    assert_eq!(shelf.effects().await, (2, 2, 2));
+    let (counts, ()) = tokio::join!(inventory.consume("a"), deadlock);
+    assert_eq!(counts, (2, 0, 0));
+    assert_eq!(inventory.available("latte").await, before - 2);
+    assert_eq!(inventory.effects().await, (2, 2, 2));
 }

@@ -1,62 +1,63 @@
-//! The binary: its crash, its output, its settings.
+//! The inventory-service binary: crash recovery, output and settings.
 
 use std::os::unix::process::ExitStatusExt;
 
 use inventory_service::migrations;
 use testkit::run_to_end;
 
-use crate::shelf::{Shelf, order};
+use crate::fixture::{Inventory, order};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_inventory-service");
 
-/// Killed between its commit and its offset commit: everything is delivered again, and takes effect once.
+/// The process is killed after its database commit and before its offset commit. Every event is redelivered and takes
+/// effect once.
 #[tokio::test]
 async fn a_consumer_killed_between_commit_and_offset_repeats_no_effect() {
-    let shelf = Shelf::new().await;
+    let inventory = Inventory::new().await;
     let orders: Vec<_> = (1..=30).map(|n| order(n, &[("latte", 1)])).collect();
-    shelf.send(&orders).await;
-    let before = shelf.available("latte").await;
+    inventory.send(&orders).await;
+    let before = inventory.available("latte").await;
     let brokers = testkit::kafka().brokers;
-    let group = format!("{}-a", shelf.topic);
+    let group = format!("{}-a", inventory.topic);
     let mut settings = vec![
-        ("BREW__DATABASE__URL", shelf.database.url.as_str()),
+        ("BREW__DATABASE__URL", inventory.database.url.as_str()),
         ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
         ("BREW__KAFKA__BROKERS", brokers.as_str()),
         ("BREW__CONSUMER__GROUP", group.as_str()),
-        ("BREW__CONSUMER__TOPICS", shelf.topic.as_str()),
+        ("BREW__CONSUMER__TOPICS", inventory.topic.as_str()),
     ];
     settings.push(("BREW_FAULT_INJECTION", "after-commit-before-offset"));
     let crash = run_to_end(PROGRAM, &["--exit-when-idle", "--print-records"], &settings).await;
     assert_eq!(crash.status.signal(), Some(nix::sys::signal::Signal::SIGABRT as i32));
     assert!(String::from_utf8(crash.stdout).unwrap().starts_with("CRASH "));
-    let applied = shelf.database.number("select count(*) from processed_outbox_ids").await;
-    assert!(applied > 0, "it died too early to prove anything");
+    let applied = inventory.database.number("select count(*) from processed_outbox_ids").await;
+    assert!(applied > 0, "the crash must come after a commit");
 
     settings.pop();
     let run = run_to_end(PROGRAM, &["--exit-when-idle", "--print-records"], &settings).await;
-    let said = String::from_utf8(run.stdout).unwrap();
-    let sums = format!("processed=30 inserted={} skipped={applied}", 30 - applied);
-    assert_eq!(said.lines().last(), Some(sums.as_str()));
-    assert_eq!(said.lines().filter(|line| line.starts_with("DUP ")).count() as i64, applied);
-    assert_eq!(shelf.available("latte").await, before - 30);
-    assert_eq!(shelf.effects().await, (30, 30, 30));
+    let printed = String::from_utf8(run.stdout).unwrap();
+    let counts = format!("processed=30 inserted={} skipped={applied}", 30 - applied);
+    assert_eq!(printed.lines().last(), Some(counts.as_str()));
+    assert_eq!(printed.lines().filter(|line| line.starts_with("DUP ")).count() as i64, applied);
+    assert_eq!(inventory.available("latte").await, before - 30);
+    assert_eq!(inventory.effects().await, (30, 30, 30));
 }
 
 #[tokio::test]
-async fn it_is_ready_while_its_database_is_there() {
-    let shelf = Shelf::new().await;
+async fn readiness_follows_database_availability() {
+    let inventory = Inventory::new().await;
     let brokers = testkit::kafka().brokers;
     let settings = [
         ("BREW__GRPC__ADDRESS", "127.0.0.1:0"),
         ("BREW__KAFKA__BROKERS", &brokers),
-        ("BREW__CONSUMER__GROUP", &shelf.topic),
-        ("BREW__CONSUMER__TOPICS", &shelf.topic),
+        ("BREW__CONSUMER__GROUP", &inventory.topic),
+        ("BREW__CONSUMER__TOPICS", &inventory.topic),
     ];
-    testkit::ready_while_the_database_is_there(PROGRAM, &shelf.database, &settings).await;
+    testkit::assert_readiness_follows_database(PROGRAM, &inventory.database, &settings).await;
 }
 
 #[tokio::test]
-async fn misspelt_settings_and_unknown_crash_points_stop_the_start() {
+async fn misspelt_settings_and_unknown_crash_points_fail_startup() {
     let typo = run_to_end(PROGRAM, &[], &[("BREW__CONSUMER__GRUOP", "x")]).await;
     assert!(!typo.status.success());
     assert!(String::from_utf8(typo.stderr).unwrap().contains("`consumer.gruop`"));
@@ -66,7 +67,7 @@ async fn misspelt_settings_and_unknown_crash_points_stop_the_start() {
 }
 
 #[tokio::test]
-async fn migrations_go_down_and_up_again() {
+async fn migrations_can_be_reverted_and_reapplied() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     database::revert(&pool, migrations()).await.unwrap();

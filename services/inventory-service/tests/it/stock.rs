@@ -1,28 +1,31 @@
-//! Stock: all lines or none, and never below zero; an answer to each order, in its trace.
+//! An order reserves all its lines or none, and stock never falls below zero. Each order gets a stock event in its own
+//! trace.
 
-use crate::shelf::{Shelf, order};
+use crate::fixture::{Inventory, order};
 
 #[tokio::test]
-async fn what_is_short_is_rejected_whole() {
-    let shelf = Shelf::new().await;
-    let before = shelf.available("latte").await;
+async fn order_with_insufficient_stock_is_rejected_entirely() {
+    let inventory = Inventory::new().await;
+    let before = inventory.available("latte").await;
     let orders: Vec<_> = (1..=10).map(|n| order(n, &[("latte", 1), ("panettone", 2)])).collect();
-    shelf.send(&orders).await;
-    assert_eq!(shelf.consume("a").await, (10, 0, 0));
+    inventory.send(&orders).await;
+    assert_eq!(inventory.consume("a").await, (10, 0, 0));
     // Five panettoni are enough for two orders.
-    assert_eq!(shelf.available("panettone").await, 1);
-    assert_eq!(shelf.available("latte").await, before - 2);
-    assert_eq!(shelf.effects().await, (10, 2, 10));
+    assert_eq!(inventory.available("panettone").await, 1);
+    assert_eq!(inventory.available("latte").await, before - 2);
+    assert_eq!(inventory.effects().await, (10, 2, 10));
     let lines = "select sum(quantity) from reservation_lines where sku = 'panettone'";
-    assert_eq!(shelf.database.number(lines).await, 4);
+    assert_eq!(inventory.database.number(lines).await, 4);
 }
 
 #[tokio::test]
 async fn each_order_is_answered_in_its_own_trace() {
-    let shelf = Shelf::new().await;
-    shelf.send(&[order(1, &[("latte", 1)]), order(2, &[("panettone", 6)]), order(3, &[("tea", 1)])]).await;
-    shelf.consume("a").await;
-    let answers = shelf
+    let inventory = Inventory::new().await;
+    inventory
+        .send(&[order(1, &[("latte", 1)]), order(2, &[("panettone", 6)]), order(3, &[("tea", 1)])])
+        .await;
+    inventory.consume("a").await;
+    let answers = inventory
         .database
         .client()
         .await

@@ -1,10 +1,10 @@
-//! The spans of an event's way through a service, captured in a process of their own: where none are captured, a row
-//! carries another context.
+//! Checks the spans that an event produces in a service. These tests need their own process, because capturing spans
+//! changes the trace context that outbox rows carry.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
-#[path = "../it/shelf.rs"]
+#[path = "../it/fixture.rs"]
 #[expect(dead_code, reason = "the other tests use the rest")]
-mod shelf;
+mod fixture;
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -13,22 +13,22 @@ use opentelemetry::trace::{SpanId, SpanKind, TraceId};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SpanData};
 use uuid::Uuid;
 
-use shelf::{Order, Shelf, order};
+use fixture::{Inventory, Order, order};
 
-/// What all tests of this process have made.
+/// The spans that all tests in this process have recorded.
 static SPANS: LazyLock<InMemorySpanExporter> = LazyLock::new(|| {
     let exporter = InMemorySpanExporter::default();
     telemetry::init_traces_to(exporter.clone(), "tester").unwrap();
     exporter
 });
 
-/// Which span of another process has created an event.
+/// Identifies the span in another process that created an event.
 struct Created {
     trace: TraceId,
     span: SpanId,
 }
 
-/// An order whose creation is in a trace of its own.
+/// Builds an order record with a new trace id.
 fn traced(number: i64, flags: &str) -> (Order, Created) {
     let (trace, span) = (Uuid::new_v4().simple().to_string(), &Uuid::new_v4().simple().to_string()[..16]);
     let order = order(number, &[("latte", 1)])
@@ -52,7 +52,7 @@ fn attributes(span: &SpanData) -> BTreeMap<&str, String> {
     span.attributes.iter().map(|pair| (pair.key.as_str(), pair.value.to_string())).collect()
 }
 
-/// The process spans of `order`, whichever trace they are in.
+/// Returns the `process` spans of `order` from all traces.
 fn processed(order: &Order) -> Vec<SpanData> {
     let id = &order.headers[header::EVENT_ID];
     let all = SPANS.get_finished_spans().unwrap().into_iter();
@@ -63,30 +63,33 @@ fn processed(order: &Order) -> Vec<SpanData> {
 }
 
 #[tokio::test]
-async fn an_events_way_has_its_names_kinds_parents_links_and_attributes() {
+async fn event_spans_have_the_expected_names_kinds_parents_links_and_attributes() {
     LazyLock::force(&SPANS);
-    let shelf = Shelf::new().await;
+    let inventory = Inventory::new().await;
     let answers = testkit::topic(&testkit::kafka(), None).await;
-    let mut settings = shelf.settings("a");
+    let mut settings = inventory.settings("a");
     settings.topics.inventory.clone_from(&answers);
     let (order, created) = traced(1, "01");
-    shelf.send(&[order.clone(), order.clone()]).await;
-    assert_eq!(shelf.consume_with(settings).await, (1, 1, 0));
-    testkit::drain(&shelf.database.url, &testkit::kafka()).await;
+    inventory.send(&[order.clone(), order.clone()]).await;
+    assert_eq!(inventory.consume_with(settings).await, (1, 1, 0));
+    testkit::drain(&inventory.database.url, &testkit::kafka()).await;
 
     let spans = of_trace(created.trace);
-    let process = named(&spans, &format!("process {}", shelf.topic));
+    let process = named(&spans, &format!("process {}", inventory.topic));
     let [first, again] = process.as_slice() else { panic!("{process:#?}") };
     for span in [first, again] {
         assert_eq!((span.parent_span_id, &span.span_kind), (created.span, &SpanKind::Consumer));
         assert!(span.links.iter().any(|link| link.span_context.span_id() == created.span), "{span:#?}");
         assert_eq!(span.span_context.trace_state().header(), "shop=1");
     }
-    process_says(&attributes(first), &shelf.topic, &order);
-    let (told, told_again) = (attributes(first), attributes(again));
-    assert_eq!(told_again["brew.message.duplicate"], "true");
-    assert!(told["messaging.kafka.offset"] < told_again["messaging.kafka.offset"]);
-    assert!(!spans.iter().any(|span| span.parent_span_id == again.span_context.span_id()), "no effect");
+    assert_process_attributes(&attributes(first), &inventory.topic, &order);
+    let (found, found_again) = (attributes(first), attributes(again));
+    assert_eq!(found_again["brew.message.duplicate"], "true");
+    assert!(found["messaging.kafka.offset"] < found_again["messaging.kafka.offset"]);
+    assert!(
+        !spans.iter().any(|span| span.parent_span_id == again.span_context.span_id()),
+        "a duplicate has no child spans"
+    );
 
     let statement = named(&spans, "INSERT reservations");
     assert_eq!(statement[0].parent_span_id, first.span_context.span_id());
@@ -104,47 +107,47 @@ async fn an_events_way_has_its_names_kinds_parents_links_and_attributes() {
     let [send] = send.as_slice() else { panic!("{send:#?}") };
     assert_eq!((send.parent_span_id, &send.span_kind), (create.span_context.span_id(), &SpanKind::Client));
     assert!(send.links.iter().any(|link| link.span_context.span_id() == create.span_context.span_id()));
-    let told = attributes(send);
-    assert_eq!(told["brew.outbox.attempt"], "1");
-    assert!(told.contains_key("messaging.kafka.offset") && told.contains_key("brew.outbox.wait_ms"));
+    let found = attributes(send);
+    assert_eq!(found["brew.outbox.attempt"], "1");
+    assert!(found.contains_key("messaging.kafka.offset") && found.contains_key("brew.outbox.wait_ms"));
     assert!(
         !spans.iter().any(|span| attributes(span).contains_key("error.type")),
         "success has no error.type"
     );
 
-    // Row and record carry the create span's context, byte for byte.
+    // The outbox row and the Kafka record both carry exactly the `create` span's context.
     let context = &create.span_context;
     let parent = format!("00-{}-{}-01", context.trace_id(), context.span_id());
-    let row = traceparent_of_the_row(&shelf).await;
+    let row = outbox_traceparent(&inventory).await;
     let records = testkit::read(&answers).await;
     assert_eq!(
         (row.as_str(), records[0].header(header::TRACEPARENT)),
         (parent.as_str(), Some(parent.as_str()))
     );
     assert_eq!(records[0].header(header::TRACESTATE), Some("shop=1"));
-    spans.iter().for_each(in_the_docs);
+    spans.iter().for_each(assert_documented);
 }
 
 #[tokio::test]
-async fn a_duplicate_at_the_head_of_a_batch_shows_no_effect() {
+async fn statements_are_traced_under_the_new_event_when_a_batch_starts_with_duplicates() {
     LazyLock::force(&SPANS);
-    let shelf = Shelf::new().await;
-    // These cover every partition, so a new group reads one of them first.
+    let inventory = Inventory::new().await;
+    // These orders cover every partition, so a new consumer group reads one of them first.
     let old: Vec<Order> = (1..=40).map(|number| traced(number, "01").0).collect();
-    shelf.send(&old).await;
-    assert_eq!(shelf.consume("a").await, (40, 0, 0));
+    inventory.send(&old).await;
+    assert_eq!(inventory.consume("a").await, (40, 0, 0));
     let (new, created) = traced(41, "01");
-    shelf.send(&[new]).await;
-    assert_eq!(shelf.consume("b").await, (1, 40, 0));
+    inventory.send(&[new]).await;
+    assert_eq!(inventory.consume("b").await, (1, 40, 0));
     assert_eq!(named(&of_trace(created.trace), "INSERT reservations").len(), 1);
 }
 
-async fn traceparent_of_the_row(shelf: &Shelf) -> String {
-    let client = shelf.database.client().await;
+async fn outbox_traceparent(inventory: &Inventory) -> String {
+    let client = inventory.database.client().await;
     client.query_one("select headers->>'traceparent' from outbox", &[]).await.unwrap().get(0)
 }
 
-fn process_says(told: &BTreeMap<&str, String>, topic: &str, order: &Order) {
+fn assert_process_attributes(found: &BTreeMap<&str, String>, topic: &str, order: &Order) {
     for (key, value) in [
         ("messaging.system", "kafka"),
         ("messaging.operation.name", "process"),
@@ -155,14 +158,14 @@ fn process_says(told: &BTreeMap<&str, String>, topic: &str, order: &Order) {
         ("messaging.kafka.message.key", "order-1"),
         ("brew.message.duplicate", "false"),
     ] {
-        assert_eq!(told.get(key).map(String::as_str), Some(value), "{key}");
+        assert_eq!(found.get(key).map(String::as_str), Some(value), "{key}");
     }
 }
 
 #[tokio::test]
-async fn a_missing_or_malformed_context_makes_a_root_and_the_event_is_applied() {
+async fn missing_or_malformed_context_starts_a_new_trace_and_the_event_is_applied() {
     LazyLock::force(&SPANS);
-    let shelf = Shelf::new().await;
+    let inventory = Inventory::new().await;
     let mut without = order(1, &[("latte", 1)]);
     without.headers.remove(header::TRACEPARENT);
     let malformed = [
@@ -177,8 +180,8 @@ async fn a_missing_or_malformed_context_makes_a_root_and_the_event_is_applied() 
     let number = |at: usize| i64::try_from(at).unwrap() + 2;
     let of = |(at, text): (usize, &&str)| order(number(at), &[("latte", 1)]).with(header::TRACEPARENT, text);
     let orders: Vec<Order> = [without].into_iter().chain(malformed.iter().enumerate().map(of)).collect();
-    shelf.send(&orders).await;
-    assert_eq!(shelf.consume("a").await, (orders.len() as u64, 0, 0));
+    inventory.send(&orders).await;
+    assert_eq!(inventory.consume("a").await, (orders.len() as u64, 0, 0));
     let mut traces = Vec::new();
     for order in &orders {
         let parent = order.headers.get(header::TRACEPARENT);
@@ -190,42 +193,42 @@ async fn a_missing_or_malformed_context_makes_a_root_and_the_event_is_applied() 
     }
     traces.sort_by_key(|trace| trace.to_bytes());
     traces.dedup();
-    assert_eq!(traces.len(), orders.len(), "a trace each");
+    assert_eq!(traces.len(), orders.len(), "each event has its own trace");
 }
 
 #[tokio::test]
-async fn what_is_not_sampled_stays_so_through_the_outbox() {
+async fn unsampled_trace_stays_unsampled_through_the_outbox() {
     LazyLock::force(&SPANS);
-    let shelf = Shelf::new().await;
+    let inventory = Inventory::new().await;
     let (order, created) = traced(1, "00");
-    shelf.send(&[order]).await;
-    assert_eq!(shelf.consume("a").await, (1, 0, 0));
+    inventory.send(&[order]).await;
+    assert_eq!(inventory.consume("a").await, (1, 0, 0));
     assert!(of_trace(created.trace).is_empty());
-    let row = traceparent_of_the_row(&shelf).await;
+    let row = outbox_traceparent(&inventory).await;
     assert!(row.starts_with(&format!("00-{}-", created.trace)) && row.ends_with("-00"), "{row}");
 }
 
 #[tokio::test]
 async fn a_dead_letter_is_in_its_orders_trace() {
     LazyLock::force(&SPANS);
-    let shelf = Shelf::new().await;
+    let inventory = Inventory::new().await;
     let (order, created) = traced(1, "01");
-    shelf.send(&[Order { payload: b"{".to_vec(), ..order }]).await;
-    assert_eq!(shelf.consume("a").await, (0, 0, 1));
+    inventory.send(&[Order { payload: b"{".to_vec(), ..order }]).await;
+    assert_eq!(inventory.consume("a").await, (0, 0, 1));
     let spans = of_trace(created.trace);
-    let [letter] = spans.as_slice() else { panic!("{spans:#?}") };
-    assert_eq!(letter.name, format!("send {}.inventory-service.dlq", shelf.topic));
-    assert_eq!((letter.parent_span_id, &letter.span_kind), (created.span, &SpanKind::Client));
-    in_the_docs(letter);
+    let [dead_letter] = spans.as_slice() else { panic!("{spans:#?}") };
+    assert_eq!(dead_letter.name, format!("send {}.inventory-service.dlq", inventory.topic));
+    assert_eq!((dead_letter.parent_span_id, &dead_letter.span_kind), (created.span, &SpanKind::Client));
+    assert_documented(dead_letter);
 }
 
 #[tokio::test]
-async fn nothing_but_work_for_somebody_begins_a_trace() {
+async fn only_server_and_consumer_spans_start_a_trace() {
     LazyLock::force(&SPANS);
-    let shelf = Shelf::new().await;
-    // Joins, waits, finds nothing, and looks into an empty outbox.
-    assert_eq!(shelf.consume("a").await, (0, 0, 0));
-    testkit::drain(&shelf.database.url, &testkit::kafka()).await;
+    let inventory = Inventory::new().await;
+    // The consumer joins its group and finds no records. The relay then polls an empty outbox.
+    assert_eq!(inventory.consume("a").await, (0, 0, 0));
+    testkit::drain(&inventory.database.url, &testkit::kafka()).await;
     for span in SPANS.get_finished_spans().unwrap() {
         if span.parent_span_id == SpanId::INVALID {
             let begins = matches!(span.span_kind, SpanKind::Server | SpanKind::Consumer);
@@ -234,8 +237,8 @@ async fn nothing_but_work_for_somebody_begins_a_trace() {
     }
 }
 
-/// Fails unless docs/operations/telemetry.md has the span.
-fn in_the_docs(span: &SpanData) {
+/// Fails unless docs/operations/telemetry.md documents the span.
+fn assert_documented(span: &SpanData) {
     let attributes = attributes(span);
     let operation = attributes.get("messaging.operation.name").map(String::as_str);
     let keys: Vec<&str> = attributes.keys().copied().collect();

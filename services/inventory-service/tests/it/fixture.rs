@@ -1,4 +1,4 @@
-//! An inventory with its database and topic, and orders to feed it.
+//! Test fixture: an inventory-service with its own database and topic, and order records to send to it.
 
 use std::{
     collections::BTreeMap,
@@ -14,15 +14,15 @@ use uuid::Uuid;
 
 pub(crate) const CONSUMER: &str = "inventory-service";
 
-pub(crate) struct Shelf {
+pub(crate) struct Inventory {
     pub(crate) database: TestDatabase,
     pub(crate) topic: String,
 }
 
-/// Inserted, skipped, dead letters.
-pub(crate) type Sums = (u64, u64, u64);
+/// The numbers of applied events, skipped duplicates and dead letters.
+pub(crate) type Counts = (u64, u64, u64);
 
-impl Shelf {
+impl Inventory {
     pub(crate) async fn new() -> Self {
         let database = testkit::database(migrations()).await;
         let topic = testkit::topic(&testkit::kafka(), Some(CONSUMER)).await;
@@ -41,11 +41,11 @@ impl Shelf {
     }
 
     /// Consumes to the end of the topic, as a member of `group`.
-    pub(crate) async fn consume(&self, group: &str) -> Sums {
+    pub(crate) async fn consume(&self, group: &str) -> Counts {
         self.consume_with(self.settings(group)).await
     }
 
-    pub(crate) async fn consume_with(&self, settings: settings::Settings) -> Sums {
+    pub(crate) async fn consume_with(&self, settings: settings::Settings) -> Counts {
         let tally = Arc::new(Tally::default());
         let options = Options { exit_when_idle: true, print_records: false };
         let shutdown = CancellationToken::new();
@@ -63,7 +63,7 @@ impl Shelf {
         self.database.number(&format!("select available from stock where sku = '{sku}'")).await
     }
 
-    /// Reservations, reserved among them, outbox rows.
+    /// Returns the numbers of reservations, of reservations with the status `reserved`, and of outbox rows.
     pub(crate) async fn effects(&self) -> (i64, i64, i64) {
         (
             self.database.number("select count(*) from reservations").await,
@@ -73,7 +73,7 @@ impl Shelf {
     }
 }
 
-/// An `order.created` as order-service's relay would send it.
+/// An `order.created` record, as order-service's relay would send it.
 #[derive(Clone)]
 pub(crate) struct Order {
     pub(crate) key: String,
