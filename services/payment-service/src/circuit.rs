@@ -1,8 +1,8 @@
-//! Limits the calls to the provider by how it has been answering.
+//! A circuit breaker and an adaptive concurrency limit for provider calls.
 //!
-//! The concurrency limit grows by one with each answer, and shrinks by a quarter with each call that gets none. A slow
-//! provider therefore gets many calls at once, and an overloaded one gets few. After `circuit_failures` consecutive
-//! calls without an answer, the circuit opens and only trial calls are made.
+//! The concurrency limit grows by one with each response, and shrinks by a quarter with each call that gets none. A
+//! slow provider therefore gets many concurrent calls, and an overloaded one gets few. After `circuit_failures`
+//! consecutive calls without a response, the circuit opens and only trial calls are sent.
 
 use std::time::Duration;
 
@@ -36,10 +36,10 @@ impl Circuit {
         }
     }
 
-    /// Which calls may start now, and how many.
+    /// Returns which calls may start now and how many, or `None` if no call may start.
     pub(crate) fn admit(&mut self, in_flight: usize) -> Option<(Pick, usize)> {
-        let room = self.concurrency.checked_sub(in_flight).filter(|room| *room > 0)?;
-        let Some(next_trial) = &mut self.next_trial else { return Some((Pick::LongestDue, room)) };
+        let free = self.concurrency.checked_sub(in_flight).filter(|free| *free > 0)?;
+        let Some(next_trial) = &mut self.next_trial else { return Some((Pick::LongestDue, free)) };
         (*next_trial <= Instant::now()).then(|| {
             *next_trial = Instant::now() + self.open_for;
             (Pick::Newest, 1)

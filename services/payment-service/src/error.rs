@@ -1,4 +1,4 @@
-//! What the service can come to, and what that means for a batch of records and for a caller.
+//! The service's error type, and its conversion to consumer errors and gRPC statuses.
 
 use events::OrderId;
 use messaging::ApplyError;
@@ -7,43 +7,43 @@ use tonic::Status;
 
 use crate::domain::Impossible;
 
-/// Why something was not done.
+/// An error from a use case or from running the service.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The database.
+    /// A database query failed.
     #[error("database error")]
     Database(#[from] DbErr),
-    /// The inbox.
+    /// An inbox operation failed.
     #[error("inbox error")]
     Inbox(#[from] inbox::Error),
-    /// The outbox.
+    /// An outbox operation failed.
     #[error("outbox error")]
     Outbox(#[from] outbox::Error),
-    /// An event or an answer that cannot be.
+    /// An event or a provider response is invalid for the payment.
     #[error(transparent)]
     Impossible(#[from] Impossible),
     /// There is no such payment.
     #[error("order_id: there is no payment for `{0}`")]
     NoPayment(OrderId),
-    /// The database's settings make no pool.
+    /// The connection pool cannot be created from the database settings.
     #[error(transparent)]
     Connect(#[from] database::Error),
-    /// The provider's settings make no client.
+    /// The HTTP client for the payment provider cannot be created.
     #[error("failed to create the payment gateway client")]
     Gateway(#[from] reqwest::Error),
-    /// Kafka.
+    /// A Kafka operation failed.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
     /// A task of the service failed.
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
-    /// The gRPC server.
+    /// The gRPC server failed.
     #[error("the gRPC server failed")]
     Server(#[from] tonic::transport::Error),
-    /// Reflection cannot read the service's own description.
+    /// gRPC reflection cannot read the service's descriptors.
     #[error("failed to set up gRPC reflection")]
     Reflection(#[from] tonic_reflection::server::Error),
-    /// A listener that cannot be bound.
+    /// A port cannot be bound.
     #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
 }
@@ -60,7 +60,7 @@ impl From<Error> for ApplyError {
                 database::Failure::Data => Self::Data(text),
             },
             Error::Impossible(_) => Self::Data(text),
-            // What is too large now is too large later.
+            // A retry cannot fix an event that is too large or invalid.
             Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
             Error::Outbox(_)
             | Error::Inbox(_)

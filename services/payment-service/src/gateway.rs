@@ -1,4 +1,4 @@
-//! The provider's API, and what its answers mean.
+//! The HTTP client for the payment provider, and the classification of its responses.
 
 use std::time::Duration;
 
@@ -14,28 +14,28 @@ use crate::{
     store::calls::{Call, Leased},
 };
 
-/// The provider.
+/// A client for the payment provider's API.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     client: reqwest::Client,
     url: String,
-    /// Of the URL, which may have a password, too.
+    /// The host name for spans. The full URL may contain a password.
     host: String,
     key_retention: Duration,
 }
 
-/// What a call came to.
+/// The result of one attempt at a provider call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Definite.
+    /// The provider definitely executed or refused the operation.
     Settled(Outcome),
-    /// None, or one that says nothing: the same call again, later.
+    /// There was no response, or it does not show whether the operation ran. The call is retried later.
     Unclear(String),
-    /// These credentials may not do this, whatever else they may: the same call again, later.
+    /// The credentials do not permit this call, though they may permit others. The call is retried later.
     Denied(String),
-    /// Definite and senseless: a person must look.
-    Senseless(String),
-    /// The order is cancelled, and the provider holds nothing for it.
+    /// The response is definite but unexpected. An operator must resolve the call.
+    Unexpected(String),
+    /// The order is cancelled, and the provider has no authorization for it.
     NotNeeded,
 }
 
@@ -47,12 +47,12 @@ struct Body {
 }
 
 #[derive(Deserialize)]
-struct Found {
-    authorizations: Vec<Held>,
+struct LookupResponse {
+    authorizations: Vec<Authorization>,
 }
 
 #[derive(Deserialize)]
-struct Held {
+struct Authorization {
     authorization_id: Uuid,
     status: String,
     amount_minor: Option<i64>,
@@ -60,12 +60,12 @@ struct Held {
 }
 
 impl Answer {
-    /// In a word, for the metric.
+    /// Returns the value of the metric's `outcome` label.
     pub(crate) fn outcome(&self) -> &'static str {
         match self {
             Self::Settled(_) | Self::NotNeeded => "settled",
             Self::Unclear(_) | Self::Denied(_) => "unclear",
-            Self::Senseless(_) => "senseless",
+            Self::Unexpected(_) => "senseless",
         }
     }
 }
@@ -78,28 +78,28 @@ impl Gateway {
         Ok(Self { client, url, host: host.unwrap_or_default(), key_retention })
     }
 
-    /// Makes `call`, unless the provider has executed it already. The idempotency key normally ensures that. After a
-    /// restore (`ask_provider`), or once the key may have expired, the payment is looked up first.
-    pub(crate) async fn make(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
+    /// Sends `call`, unless the provider has executed it already. The idempotency key normally prevents a second
+    /// execution. After a restore (`ask_provider`), or once the key may have expired, the payment is looked up first.
+    pub(crate) async fn execute(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
         let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
         if !ask_provider && !key_may_have_expired {
             return self.post(call).await;
         }
-        let held = match self.look_up(call).await {
-            Ok(Some(held)) => held,
+        let known = match self.look_up(call).await {
+            Ok(Some(known)) => known,
             Ok(None) if *unwanted => return Answer::NotNeeded,
             Ok(None) => return self.post(call).await,
             Err(why) => return Answer::Unclear(why),
         };
-        let done = Answer::Settled(Outcome::Done(held.authorization_id));
-        match (call.operation, held.status.as_str()) {
+        let done = Answer::Settled(Outcome::Done(known.authorization_id));
+        match (call.operation, known.status.as_str()) {
             (Operation::Authorize, _) | (Operation::Capture, "refunded") => done,
-            (operation, status) if status == reached(operation) => done,
+            (operation, status) if status == status_after(operation) => done,
             (Operation::Capture, "voided") => {
                 Answer::Settled(Outcome::Refused("authorization_voided".to_owned()))
             }
             _ if call.authorization_id().is_some() => self.post(call).await,
-            _ => self.post(&call.with_authorization(held.authorization_id)).await,
+            _ => self.post(&call.with_authorization(known.authorization_id)).await,
         }
     }
 
@@ -121,12 +121,12 @@ impl Gateway {
         };
         let status = answer.status();
         match answer.json::<Body>().await {
-            Ok(body) => read(call, status, body),
+            Ok(body) => classify(call, status, body),
             Err(error) => Answer::Unclear(error.without_url().to_string()),
         }
     }
 
-    /// Sends `request` in the current trace; `template` is its path without ids.
+    /// Sends `request` in the current trace. `template` is the request's path without ids.
     async fn send(
         &self,
         method: &'static str,
@@ -145,25 +145,26 @@ impl Gateway {
         sent
     }
 
-    /// The authorization that `call` is about, or the newest one of its order if the call names none.
-    async fn look_up(&self, call: &Call) -> Result<Option<Held>, String> {
+    /// Fetches the authorization that `call` refers to. If the call names none, fetches the order's newest matching
+    /// authorization.
+    async fn look_up(&self, call: &Call) -> Result<Option<Authorization>, String> {
         let request = self.client.get(format!("{}/v1/references/{}", self.url, call.order_id));
         let answer = self.send("GET", "/v1/references/{reference}", request).await;
         let answer = answer.map_err(|error| error.without_url().to_string())?;
-        let found: Found = answer.json().await.map_err(|error| error.without_url().to_string())?;
-        let is_ours = |held: &Held| match call.authorization_id() {
-            Some(id) => id == held.authorization_id,
+        let found: LookupResponse = answer.json().await.map_err(|error| error.without_url().to_string())?;
+        let is_ours = |known: &Authorization| match call.authorization_id() {
+            Some(id) => id == known.authorization_id,
             None => {
-                held.amount_minor.is_none_or(|amount| call.request["amount_minor"] == amount)
-                    && held.currency.as_deref().is_none_or(|currency| call.request["currency"] == currency)
+                known.amount_minor.is_none_or(|amount| call.request["amount_minor"] == amount)
+                    && known.currency.as_deref().is_none_or(|currency| call.request["currency"] == currency)
             }
         };
         Ok(found.authorizations.into_iter().rfind(is_ours))
     }
 }
 
-/// The provider's word for what an operation leads to.
-fn reached(operation: Operation) -> &'static str {
+/// Returns the status that the provider reports after `operation` has succeeded.
+fn status_after(operation: Operation) -> &'static str {
     match operation {
         Operation::Authorize => "authorized",
         Operation::Capture => "captured",
@@ -172,28 +173,30 @@ fn reached(operation: Operation) -> &'static str {
     }
 }
 
-fn read(call: &Call, status: StatusCode, body: Body) -> Answer {
+fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
     let error = body.error.unwrap_or_default();
     match (status.as_u16(), body.authorization_id) {
         (200 | 201, Some(id)) => Answer::Settled(Outcome::Done(id)),
-        // A definite no is never asked again; but money that we hold must not stay with us.
+        // A definite refusal is never retried. A refused void or refund needs an operator, because the customer must
+        // get the money back.
         (402, _) => match call.operation {
             Operation::Authorize | Operation::Capture => Answer::Settled(Outcome::Refused(error)),
-            Operation::Void | Operation::Refund => Answer::Senseless(format!("{status}: {error}")),
+            Operation::Void | Operation::Refund => Answer::Unexpected(format!("{status}: {error}")),
         },
-        // "It is there already": the effect that we wanted, by an earlier try whose key the provider has forgotten.
-        (409, _) if body.status.as_deref() == Some(reached(call.operation)) => {
+        // The authorization already has the target status. An earlier attempt succeeded, and the provider has since
+        // expired its key.
+        (409, _) if body.status.as_deref() == Some(status_after(call.operation)) => {
             match call.authorization_id() {
                 Some(id) => Answer::Settled(Outcome::Done(id)),
-                None => Answer::Senseless(format!("{status}: {error}")),
+                None => Answer::Unexpected(format!("{status}: {error}")),
             }
         }
         (409, _) if error == "in_flight" => Answer::Unclear(error),
         (403, _) => Answer::Denied(format!("{status}: {error}")),
-        // Wrong credentials, or somebody between us and the provider: no word on the call.
+        // These come from wrong credentials or from a proxy, for example. They do not show whether the operation ran.
         (401 | 408 | 425 | 429 | 500..=599, _) => Answer::Unclear(format!("{status}: {error}")),
         _ if error.is_empty() => Answer::Unclear(status.to_string()),
-        _ => Answer::Senseless(format!("{status}: {error}")),
+        _ => Answer::Unexpected(format!("{status}: {error}")),
     }
 }
 
@@ -216,27 +219,27 @@ mod tests {
             age: Duration::ZERO,
         };
         let body = Body { authorization_id: None, status: None, error: error.map(str::to_owned) };
-        read(&call, StatusCode::from_u16(status).unwrap(), body)
+        classify(&call, StatusCode::from_u16(status).unwrap(), body)
     }
 
     #[test]
-    fn only_the_providers_own_word_on_a_call_ends_it() {
+    fn only_a_definite_provider_response_ends_a_call() {
         assert!(matches!(answer(Operation::Refund, 403, Some("no")), Answer::Denied(_)));
         for status in [401, 408, 429, 500, 503] {
             assert!(matches!(answer(Operation::Refund, status, Some("no")), Answer::Unclear(_)), "{status}");
         }
         assert!(
             matches!(answer(Operation::Refund, 404, None), Answer::Unclear(_)),
-            "a proxy knows no such path"
+            "a 404 without an error may come from a proxy"
         );
         assert!(matches!(
             answer(Operation::Refund, 404, Some("no such authorization")),
-            Answer::Senseless(_)
+            Answer::Unexpected(_)
         ));
         assert_eq!(
             answer(Operation::Capture, 402, Some("card_declined")),
             Answer::Settled(Outcome::Refused("card_declined".to_owned()))
         );
-        assert!(matches!(answer(Operation::Refund, 402, Some("too late")), Answer::Senseless(_)));
+        assert!(matches!(answer(Operation::Refund, 402, Some("too late")), Answer::Unexpected(_)));
     }
 }

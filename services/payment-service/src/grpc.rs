@@ -1,4 +1,4 @@
-//! gRPC: payment to message.
+//! The gRPC API: converts payments to protobuf messages.
 
 use auth::Guard;
 use database::Gate;
@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{Error, app::get_payment};
 
-/// The service's gRPC face.
+/// The implementation of the gRPC `PaymentService`.
 pub(crate) struct Payments {
     pub(crate) guard: Guard,
     pub(crate) db: DatabaseConnection,
@@ -30,7 +30,7 @@ impl PaymentService for Payments {
             .order_id
             .parse()
             .map_err(|error: events::IdError| Status::invalid_argument(format!("order_id: {error}")))?;
-        let _place = self.gate.enter().await.map_err(Error::from)?;
+        let _permit = self.gate.enter().await.map_err(Error::from)?;
         let payment = get_payment(&self.db, id).await?;
         Ok(Response::new(GetPaymentResponse {
             payment: Some(pb::Payment {

@@ -1,5 +1,5 @@
-//! payment-service: holds, takes and gives back the money of orders, through a provider that is outside of every
-//! transaction.
+//! payment-service authorizes, captures, voids and refunds the payments of orders. It calls the payment provider
+//! outside of any database transaction.
 
 pub mod settings;
 
@@ -9,6 +9,7 @@ pub mod app;
 mod store;
 
 mod circuit;
+mod compat;
 mod consumer;
 mod error;
 mod gateway;

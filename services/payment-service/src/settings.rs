@@ -6,11 +6,11 @@ use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use serde::Deserialize;
 
-/// Everything that can be set.
+/// The settings of payment-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long batches and calls have at shutdown.
+    /// How long batches and calls in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
     /// The admin port.
     pub admin: AdminOptions,
@@ -18,13 +18,13 @@ pub struct Settings {
     pub grpc: Grpc,
     /// The service's own database.
     pub database: database::Options,
-    /// Where the events come from.
+    /// The Kafka connection.
     pub kafka: KafkaOptions,
-    /// How they are read.
+    /// The consumer of order events.
     pub consumer: ConsumerOptions,
-    /// How long it is remembered which were applied.
+    /// Retention and pruning of the deduplication rows.
     pub inbox: inbox::Options,
-    /// The provider.
+    /// Calls to the payment provider.
     pub gateway: Gateway,
     /// Topic names.
     pub topics: Topics,
@@ -32,37 +32,37 @@ pub struct Settings {
     pub outbox: outbox::WakeOptions,
 }
 
-/// The gRPC port.
+/// The settings of the gRPC server.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grpc {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// A call that takes longer is ended.
+    /// The server cancels a call that takes longer than this.
     pub timeout_ms: u64,
 }
 
-/// The provider.
+/// The settings for calls to the payment provider.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gateway {
-    /// Its API.
+    /// The base URL of the provider's API.
     pub url: String,
-    /// Calls at once.
+    /// Maximum number of concurrent calls.
     pub workers: usize,
-    /// For one call.
+    /// The timeout of one call.
     pub timeout_ms: u64,
-    /// First wait between two tries.
+    /// The delay before the first retry.
     pub retry_min_ms: u64,
-    /// Longest wait between two tries.
+    /// The maximum delay between retries.
     pub retry_max_ms: u64,
-    /// How long the provider remembers a key.
+    /// How long the provider retains an idempotency key.
     pub key_retention_ms: u64,
-    /// How many calls in a row without an answer open the circuit.
+    /// The number of consecutive calls without a definite response that opens the circuit breaker.
     pub circuit_failures: u32,
-    /// For how long.
+    /// How long the circuit breaker stays open before a trial call.
     pub circuit_open_ms: u64,
-    /// How often due calls are looked for.
+    /// How often to poll the database for due calls.
     pub poll_ms: NonZeroU64,
 }
 
@@ -70,24 +70,24 @@ pub struct Gateway {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topics {
-    /// Where events of payments go.
+    /// The topic for payment events.
     pub payments: String,
 }
 
 /// Loads the settings from the defaults, `file` and the environment.
 ///
 /// # Errors
-/// All misspelt keys and misfit values at once.
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     let (settings, security) = load_all(file)?;
     security.require_off()?;
     Ok(settings)
 }
 
-/// Like [`load`], with the `[auth]` and `[tls]` tables.
+/// Like [`load`], but also returns the `[auth]` and `[tls]` tables.
 ///
 /// # Errors
-/// As [`load`].
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
     auth::load(include_str!("../config/default.toml"), file)
 }

@@ -1,7 +1,7 @@
-//! Makes the stored provider calls. Each replica runs one worker.
+//! Sends the stored provider calls. Each replica runs one worker.
 //!
-//! The worker leases due calls in batches, makes them concurrently, and stores the answers in batches. A call holds no
-//! database connection while it waits for the provider.
+//! The worker leases due calls in batches, sends them concurrently, and stores the responses in batches. A call holds
+//! no database connection while it waits for the provider.
 
 use std::{
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
@@ -9,7 +9,7 @@ use std::{
 };
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use database::Failure;
+use database::{Failure, with_timeout};
 use opentelemetry::{KeyValue, metrics::Histogram};
 use outbox::Wake;
 use recovery::restore::Fence;
@@ -34,14 +34,15 @@ use crate::{
 
 static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::GATEWAY_CALLS));
 
-/// A lease outlasts the call's timeout by this much, which leaves time to store the answer.
+/// A lease outlasts the call's timeout by this much, which leaves time to store the response.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 const RETRY_DATABASE_AFTER: Duration = Duration::from_secs(1);
-/// An answer waits this long for each other call in flight, so that their answers share its transaction.
+/// A response waits this long for each other call in flight, so that their responses can share its transaction.
 const GATHER_PER_CALL: Duration = Duration::from_millis(2);
 const GATHER_MAX: Duration = Duration::from_millis(50);
 
-/// A locked payment or a dead connection holds up only one of these transactions.
+/// Maximum number of concurrent transactions that store responses. A locked payment or a dead connection blocks only
+/// one of them.
 const MAX_STORES: usize = 3;
 
 type InFlight = JoinSet<(Call, Answer)>;
@@ -60,13 +61,14 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Whether calls are waiting although the provider is answering. That delay is Brew's own.
+    /// Whether calls are waiting although the provider is responding. Such a delay counts as a stall of Brew's own
+    /// pipeline.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
         let is_open = self.circuit().is_open();
-        Ok(!is_open && database::answered(calls::is_backlogged(&self.db)).await?)
+        Ok(!is_open && with_timeout(calls::is_backlogged(&self.db)).await?)
     }
 
-    /// Makes calls until `shutdown`, then finishes those in flight. Fails only if a call panics.
+    /// Sends calls until `shutdown`, then finishes the calls in flight. Fails only if a call panics.
     pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), JoinError> {
         let (mut in_flight, mut new_calls) = (InFlight::new(), self.new_calls.subscribe());
         let mut stores = JoinSet::new();
@@ -114,15 +116,15 @@ impl Worker {
     async fn start_due_calls(&self, in_flight: &mut InFlight) -> Result<bool, sea_orm::DbErr> {
         let Some((pick, limit)) = self.circuit().admit(in_flight.len()) else { return Ok(true) };
         let lease = Duration::from_millis(self.settings.timeout_ms) + LEASE_MARGIN;
-        let due = database::answered(calls::take(Fence::Required, &self.db, pick, lease, limit)).await?;
+        let due = with_timeout(calls::lease_due(Fence::Required, &self.db, pick, lease, limit)).await?;
         let more_due = due.len() == limit;
         for leased in due {
-            in_flight.spawn(make_call(self.gateway.clone(), leased));
+            in_flight.spawn(execute_call(self.gateway.clone(), leased));
         }
         Ok(more_due)
     }
 
-    /// If an answer cannot be stored, its call is made again when the lease ends.
+    /// Stores a batch of responses. If one cannot be stored, its call is sent again when the lease ends.
     async fn store(self, mut answers: Vec<(Call, Answer)>) {
         let mut definite = Vec::new();
         for (call, answer) in &answers {
@@ -131,18 +133,19 @@ impl Worker {
                     self.circuit().record_answer();
                     definite.push((call, outcome));
                 }
-                Answer::Senseless(_) => self.circuit().record_answer(),
+                Answer::Unexpected(_) => self.circuit().record_answer(),
                 Answer::Unclear(_) => self.circuit().record_failure(),
-                // These do not show whether other calls would succeed.
+                // These results do not show whether other calls would succeed.
                 Answer::Denied(_) | Answer::NotNeeded => {}
             }
         }
-        // A failed batch is stored one by one, so that a bad or locked payment does not stop the others.
-        if definite.len() > 1 && database::answered(self.settle(&definite)).await.is_ok() {
+        // If the batch fails, its responses are stored one by one, so that a bad or locked payment does not block the
+        // others.
+        if definite.len() > 1 && with_timeout(self.settle(&definite)).await.is_ok() {
             answers.retain(|(_, answer)| !matches!(answer, Answer::Settled(_)));
         }
         for (call, answer) in &answers {
-            let Err(error) = database::answered(self.store_one(call, answer)).await else { continue };
+            let Err(error) = with_timeout(self.store_one(call, answer)).await else { continue };
             tracing::warn!(
                 error = telemetry::chain(&error), order = %call.order_id,
                 "failed to store the provider's response; the call will be retried"
@@ -163,7 +166,7 @@ impl Worker {
                 settled => settled,
             },
             Answer::NotNeeded => withdraw_call(&self.db, call).await,
-            Answer::Senseless(why) => self.give_up(call, why).await,
+            Answer::Unexpected(why) => self.give_up(call, why).await,
             Answer::Denied(why) | Answer::Unclear(why) => self.postpone(call, why).await,
         }
     }
@@ -211,11 +214,11 @@ impl Worker {
     }
 }
 
-async fn make_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
+async fn execute_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
     let span = spans::step("call provider");
     telemetry::context::set_parent(&span, &leased.call.trace);
     let began = Instant::now();
-    let answer = gateway.make(&leased).instrument(span).await;
+    let answer = gateway.execute(&leased).instrument(span).await;
     let labels = [
         KeyValue::new("operation", leased.call.operation.as_str()),
         KeyValue::new("outcome", answer.outcome()),
@@ -224,7 +227,7 @@ async fn make_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
     (leased.call, answer)
 }
 
-/// Returns `first` and the answers that arrive soon after it.
+/// Returns `first` and the responses that arrive soon after it.
 async fn gather(first: (Call, Answer), in_flight: &mut InFlight) -> Result<Vec<(Call, Answer)>, JoinError> {
     let until = Instant::now() + GATHER_MAX.min(GATHER_PER_CALL * in_flight.len() as u32);
     let mut answers = vec![first];

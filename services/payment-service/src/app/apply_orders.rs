@@ -1,5 +1,5 @@
-//! Applies a batch of events of orders to the payments: inbox, payments and the intents to call, in one
-//! transaction. No call is made here.
+//! Applies a batch of order events to the payments. The inbox, the payments and the stored provider calls change in one
+//! transaction. The worker sends the calls later.
 
 use std::collections::btree_map::Entry;
 
@@ -15,14 +15,14 @@ use crate::{
     store::{self, calls::NewCall, payments::Payments},
 };
 
-/// Applies those of `batch` that `consumer` has not applied before. Returns, position by position, what
-/// became of the event.
+/// Applies the events in `batch` that `consumer` has not applied yet. Returns the inbox's result for each event, in
+/// batch order.
 ///
-/// Locks in one order: letters that are waited behind, processed ids, payments by order; so two batches
-/// never wait in a circle.
+/// Every batch takes its locks in the same order, so two batches cannot deadlock: first `dead_letter_waits`, then
+/// `processed_outbox_ids`, then the payments by order id.
 ///
 /// # Errors
-/// The database's, or an event that cannot be; nothing of the batch has any effect then.
+/// Returns an error if a query fails or an event is invalid. The whole batch is then rolled back.
 pub async fn apply_orders(
     db: &DatabaseConnection,
     consumer: &str,
@@ -48,7 +48,7 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
     let (mut after, mut calls) = (before.clone(), Vec::new());
     for (envelope, event) in events {
         let (next, payment) = match after.entry(event.order_id()) {
-            Entry::Occupied(mut known) => (known.get_mut().hear(event)?, known.into_mut()),
+            Entry::Occupied(mut known) => (known.get_mut().apply(event)?, known.into_mut()),
             Entry::Vacant(new) => {
                 let Some((payment, next)) = Payment::begin(event)? else { continue };
                 (next, new.insert(payment))

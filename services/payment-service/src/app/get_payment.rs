@@ -5,10 +5,10 @@ use sea_orm::DatabaseConnection;
 
 use crate::{Error, domain::Payment, store};
 
-/// The payment as it is now.
+/// Returns the current state of the payment for order `id`.
 ///
 /// # Errors
-/// [`Error::NoPayment`], or the database.
+/// Returns [`Error::NoPayment`] if the order has no payment. Also returns an error if the query fails.
 pub async fn get_payment(db: &DatabaseConnection, id: OrderId) -> Result<Payment, Error> {
     store::payments::find(db, id).await?.ok_or(Error::NoPayment(id))
 }

@@ -1,4 +1,4 @@
-//! The use cases, one a file, each with the same steps: begin, load, decide, store and append, commit.
+//! The use cases, one per file. Each has the same steps: begin, load, decide, store and append, commit.
 
 mod apply_orders;
 mod get_payment;

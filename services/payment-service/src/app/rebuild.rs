@@ -1,8 +1,8 @@
-//! Rebuilds payments after the database has gone back in time.
+//! Rebuilds payments from Kafka after the database was restored to an earlier state.
 //!
 //! The provider may have executed calls whose results never reached Kafka. An idempotency key does not cover them,
-//! because providers expire keys and the first release used random ones. Every payment that the check touches is
-//! therefore marked, and the workers look a marked payment up at the provider before each call.
+//! because providers expire keys and the first release used random ones. Every payment that the restore check touches
+//! therefore gets the flag `ask_provider`. The worker looks up a flagged payment at the provider before each call.
 
 use events::{Envelope, Event};
 use messaging::Delivery;
@@ -31,9 +31,9 @@ impl Rebuild for Rebuilder {
             return Ok(false);
         };
         store::payments::save(tx, &before, &[(order_id, payment.clone())].into()).await?;
-        // A payment has one open call at most, and this event is its answer.
+        // A payment has at most one open call, and this event is its result.
         store::calls::close_all(tx, order_id).await?;
-        store::payments::distrust(tx, Some(vec![order_id.to_string()])).await?;
+        store::payments::force_lookup(tx, Some(vec![order_id.to_string()])).await?;
         if let Some(operation) = next_call {
             store::calls::insert(tx, &[NewCall::new(&payment, operation, None, &lost.envelope.trace)])
                 .await?;
@@ -42,16 +42,17 @@ impl Rebuild for Rebuilder {
     }
 
     async fn after_adoption(&self, tx: &DatabaseTransaction, _data_lost: bool) -> Result<(), DbErr> {
-        store::payments::distrust(tx, None).await
+        store::payments::force_lookup(tx, None).await
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        // One at a time, so that a new payment is marked before a cancellation can withdraw its call.
+        // Events are applied one at a time, so that a new payment is flagged before a cancellation can withdraw its
+        // call.
         for &(envelope, event) in events {
             apply(tx, &[(envelope, event)]).await?;
-            store::payments::distrust(tx, Some(vec![event.order_id().to_string()])).await?;
+            store::payments::force_lookup(tx, Some(vec![event.order_id().to_string()])).await?;
             if let Event::OrderCreated(order) = event {
-                store::payments::complete(tx, order).await?;
+                store::payments::fill_in_from_order(tx, order).await?;
             }
         }
         Ok(())

@@ -1,8 +1,7 @@
-//! What the provider answered, in a transaction of its own.
+//! Stores the result of a provider call, in a separate transaction after the call.
 
 use std::time::Duration;
 
-use outbox::NewEvent;
 use recovery::restore::Fence;
 use sea_orm::DatabaseConnection;
 
@@ -15,11 +14,11 @@ use crate::{
     },
 };
 
-/// Applies the provider's definite answer to `call`: the payment, the next call if there is one, and the event
-/// for `topic`. False if another worker has applied it before.
+/// Applies the provider's definite response to `call`. Updates the payment, stores any follow-up call, and appends the
+/// payment event for `topic`. Returns false if another worker has already applied a response.
 ///
 /// # Errors
-/// The database's; an answer that cannot be. Nothing has changed then.
+/// Returns an error if a query fails, or if the provider refused a void or a refund. Nothing is changed after an error.
 pub async fn settle_call(
     db: &DatabaseConnection,
     topic: &str,
@@ -29,14 +28,14 @@ pub async fn settle_call(
     Ok(settle_calls(Fence::Optional, db, topic, &[(call, outcome)]).await?.answers > 0)
 }
 
-/// What [`settle_calls`] has stored.
+/// The numbers of responses and follow-up calls that [`settle_calls`] has stored.
 pub(crate) struct Settled {
     answers: usize,
     /// Calls that undo the payments of orders that were cancelled meanwhile.
     pub(crate) new_calls: usize,
 }
 
-/// Like [`settle_call`], for many answers in one transaction.
+/// Like [`settle_call`], but stores many responses in one transaction.
 pub(crate) async fn settle_calls(
     fence: Fence,
     db: &DatabaseConnection,
@@ -46,7 +45,7 @@ pub(crate) async fn settle_calls(
     let tx = fence.begin(db).await?;
     let before = store::payments::lock(&tx, answers.iter().map(|(call, _)| call.order_id).collect()).await?;
     let keys = answers.iter().map(|(call, _)| call.idempotency_key.clone()).collect();
-    let mut pending = store::calls::done(&tx, keys).await?;
+    let mut pending = store::calls::finish(&tx, keys).await?;
     let applied = pending.len();
 
     let (mut after, mut calls, mut events) = (before.clone(), Vec::new(), Vec::new());
@@ -58,20 +57,20 @@ pub(crate) async fn settle_calls(
         let next = payment.settle(outcome)?;
         calls.extend(next.call.map(|operation| NewCall::new(payment, operation, None, &call.trace)));
         if let Some(event) = next.event {
-            events.push(NewEvent::of(topic, &event, call.trace.clone())?);
+            events.push(shop_service::outbox_row(topic, &event, call.trace.clone())?);
         }
     }
     store::payments::save(&tx, &before, &after).await?;
     store::calls::insert(&tx, &calls).await?;
-    outbox::append_all(&tx, events).await?;
+    brew_outbox::append_already_locked(&tx, events).await?;
     tx.commit().await?;
     Ok(Settled { answers: applied, new_calls: calls.len() })
 }
 
-/// Puts `call` off by `delay`: the provider gave no definite answer.
+/// Schedules a retry of `call` after `delay`, because the provider gave no definite response.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the query fails.
 pub async fn postpone_call(
     db: &DatabaseConnection,
     call: &Call,
@@ -81,15 +80,17 @@ pub async fn postpone_call(
     Ok(store::calls::postpone(db, &call.idempotency_key, delay, why).await?)
 }
 
-/// Sets `call` aside for a person: the provider's answer makes no sense, and asking again gives the same.
+/// Marks `call` as stuck, for an operator to resolve. The provider's response was unexpected, and a retry would get the
+/// same one.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the query fails.
 pub async fn give_up_call(db: &DatabaseConnection, call: &Call, why: &str) -> Result<(), Error> {
-    Ok(store::calls::stick(db, &call.idempotency_key, why).await?)
+    Ok(store::calls::mark_stuck(db, &call.idempotency_key, why).await?)
 }
 
-/// Drops the authorization of a cancelled order, now that the provider has confirmed that it never got one.
+/// Deletes the authorization call of a cancelled order, after the provider has confirmed that it has no authorization
+/// for the order.
 pub(crate) async fn withdraw_call(db: &DatabaseConnection, call: &Call) -> Result<(), Error> {
     let tx = Fence::Required.begin(db).await?;
     let before = store::payments::lock(&tx, [call.order_id].into()).await?;

@@ -1,4 +1,4 @@
-//! Takes the next call that is due.
+//! Leases the next provider call that is due.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use crate::{Error, store};
 
 pub use store::calls::{Call, Pick};
 
-/// Takes the call that is due and `pick` says, for at least `lease`: after that another worker makes it again, with the
-/// same key and bytes. None if none is due.
+/// Leases one due call, chosen by `pick`, for at least `lease`. Returns `None` if no call is due. When the lease ends,
+/// another worker may repeat the call with the same idempotency key and body.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the query fails.
 pub async fn take_call(db: &DatabaseConnection, pick: Pick, lease: Duration) -> Result<Option<Call>, Error> {
-    Ok(store::calls::take(recovery::restore::Fence::Optional, db, pick, lease, 1)
+    Ok(store::calls::lease_due(recovery::restore::Fence::Optional, db, pick, lease, 1)
         .await?
         .pop()
         .map(|leased| leased.call))

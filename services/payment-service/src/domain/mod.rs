@@ -1,4 +1,4 @@
-//! What becomes of an order's money. Pure: no waiting, no database, no network.
+//! The rules for an order's payment. This module does no I/O.
 
 mod payment;
 

@@ -1,5 +1,7 @@
-//! The state graph of a payment. One call to the provider at a time; a cancel that meets a call under way is
-//! remembered and undoes what the call has done.
+//! The state machine of a payment.
+//!
+//! A payment has at most one provider call in progress. A cancellation that arrives during a call is recorded, and the
+//! call's effect is undone once its response arrives.
 
 use events::{
     Event, OrderId, PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined,
@@ -7,30 +9,30 @@ use events::{
 };
 use uuid::Uuid;
 
-/// Where a payment stands.
+/// The status of a payment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// The provider is asked to hold the amount.
+    /// An authorization call is pending.
     Authorizing,
-    /// The provider holds it.
+    /// The provider has authorized the amount.
     Authorized,
-    /// The provider will not.
+    /// The provider has declined the authorization.
     Declined,
-    /// The provider is asked for the amount.
+    /// A capture call is pending.
     Capturing,
-    /// It is ours.
+    /// The amount is captured.
     Captured,
-    /// It cannot be had.
+    /// The provider has declined the capture.
     CaptureFailed,
-    /// The provider is asked to let go.
+    /// A void call is pending.
     Voiding,
-    /// It has.
+    /// The authorization is voided.
     Voided,
-    /// The provider is asked to give back.
+    /// A refund call is pending.
     Refunding,
-    /// It has.
+    /// The captured amount is refunded.
     Refunded,
-    /// Cancelled before anything was asked.
+    /// The order was cancelled before any provider call was sent.
     Cancelled,
 }
 
@@ -49,7 +51,7 @@ impl Status {
         Self::Cancelled,
     ];
 
-    /// As it stands in the database.
+    /// Returns the value for the column `payments.status`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -67,28 +69,28 @@ impl Status {
         }
     }
 
-    /// From the database.
+    /// Parses a value of the column `payments.status`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|status| status.as_str() == text)
     }
 }
 
-/// What the provider is asked to do.
+/// An operation of the payment provider's API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// Hold the amount.
+    /// Places a hold on the amount.
     Authorize,
-    /// Take what is held.
+    /// Collects the authorized amount.
     Capture,
-    /// Let go of what is held.
+    /// Releases an authorization.
     Void,
-    /// Give back what was taken.
+    /// Returns a captured amount to the customer.
     Refund,
 }
 
 impl Operation {
-    /// As it stands in the database and in the provider's API.
+    /// Returns the operation's name in the database and in the provider's API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -99,7 +101,7 @@ impl Operation {
         }
     }
 
-    /// From the database.
+    /// Parses a value of the column `gateway_calls.operation`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Authorize, Self::Capture, Self::Void, Self::Refund]
@@ -108,34 +110,34 @@ impl Operation {
     }
 }
 
-/// The provider's definite answer.
+/// The provider's definite response to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done, under this authorization.
+    /// The operation succeeded. The value is the authorization id.
     Done(Uuid),
-    /// Refused for good.
+    /// The provider refused the operation permanently. The value is its reason.
     Refused(String),
 }
 
-/// What follows: a call to make, an event to tell.
+/// The effects of a payment's state transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Next {
-    /// To be made.
+    /// The provider call to store.
     pub call: Option<Operation>,
-    /// To be told.
+    /// The event to append to the outbox.
     pub event: Option<Event>,
 }
 
-/// What cannot be.
+/// An event or a provider response that is invalid for the payment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Impossible {
-    /// A confirmation of an order whose money was never held.
+    /// An order was confirmed although its payment was never authorized.
     #[error("{0} is confirmed, but its payment is {found}", found = .1.as_str())]
     NotAuthorized(OrderId, Status),
-    /// An order without an amount.
+    /// An order's total is zero or negative.
     #[error("{0} has the invalid amount {1}")]
     Amount(OrderId, i64),
-    /// The provider refuses to undo.
+    /// The provider refused a void or a refund.
     #[error("the provider refused to reverse the payment for {0}: {1}")]
     NotUndone(OrderId, String),
 }
@@ -143,30 +145,32 @@ pub enum Impossible {
 /// One order's payment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Payment {
-    /// For which order.
+    /// The order's id.
     pub order_id: OrderId,
-    /// Minor units.
+    /// The amount in minor units, such as cents.
     pub amount_minor: i64,
-    /// ISO 4217.
+    /// The ISO 4217 currency code.
     pub currency: String,
-    /// The provider's name for the means of payment.
+    /// The provider's token for the payment method.
     pub token: String,
-    /// Where it stands.
+    /// The payment's status.
     pub status: Status,
-    /// A cancel came while a call was under way.
+    /// True if the order was cancelled while a provider call was in progress.
     pub cancel_requested: bool,
-    /// The provider's name for what it holds.
+    /// The provider's id for the authorization.
     pub authorization_id: Option<Uuid>,
-    /// Grows by one with each change of status.
+    /// The version, which increases by one with each change of status.
     pub version: i64,
 }
 
 impl Payment {
-    /// What an event of an order begins when there is no payment yet: a payment to be held, or, for a cancel,
-    /// one that never will be. Others begin nothing.
+    /// Creates the payment for an order that has none yet. `order.created` creates a payment that needs an
+    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. Other events return
+    /// `None`.
     ///
     /// # Errors
-    /// [`Impossible::Amount`]; [`Impossible::NotAuthorized`] for a confirmation.
+    /// Returns [`Impossible::Amount`] if the order's total is not positive, and [`Impossible::NotAuthorized`] if the
+    /// event is a confirmation.
     pub fn begin(event: &Event) -> Result<Option<(Self, Next)>, Impossible> {
         let payment = |order_id, amount_minor, currency: &str, token: &str, status| Self {
             order_id,
@@ -195,11 +199,11 @@ impl Payment {
         }
     }
 
-    /// What an event of the order does to the payment.
+    /// Applies an order event to the payment.
     ///
     /// # Errors
-    /// [`Impossible::NotAuthorized`].
-    pub fn hear(&mut self, event: &Event) -> Result<Next, Impossible> {
+    /// Returns [`Impossible::NotAuthorized`] if the event confirms an order whose payment is not authorized.
+    pub fn apply(&mut self, event: &Event) -> Result<Next, Impossible> {
         match event {
             Event::OrderConfirmed(_) => match self.status {
                 Status::Authorized => Ok(self.call(Status::Capturing, Operation::Capture)),
@@ -216,12 +220,12 @@ impl Payment {
                 | Status::Cancelled => Ok(Next::default()),
             },
             Event::OrderCancelled(_) => Ok(self.cancel()),
-            // Repeats of the beginning, and what is not about money.
+            // A repeated `order.created` and all other events leave the payment unchanged.
             _ => Ok(Next::default()),
         }
     }
 
-    /// Restores the provider's answer that payment-service announced in `event`. Returns `None` if `stored` reflects
+    /// Restores the provider's response that payment-service announced in `event`. Returns `None` if `stored` reflects
     /// the event already. Otherwise returns the payment and the call that has to follow.
     pub(crate) fn adopt(stored: Option<Self>, event: &Event) -> Option<(Self, Option<Operation>)> {
         let (status, version, amount) = match event {
@@ -275,52 +279,52 @@ impl Payment {
         }
     }
 
-    /// The call under way, if all it does is to be undone.
+    /// Returns the pending call if it would only have to be undone. That is the authorization of a cancelled order.
     #[must_use]
     pub fn wasted(&self) -> Option<Operation> {
         (self.status == Status::Authorizing && self.cancel_requested).then_some(Operation::Authorize)
     }
 
-    /// The [wasted](Self::wasted) call was taken back before it was made.
+    /// Cancels the payment after its [wasted](Self::wasted) call was deleted without being sent.
     pub fn withdraw(&mut self) {
         if self.wasted().is_some() {
             self.cancel_requested = false;
-            self.become_(Status::Cancelled);
+            self.transition_to(Status::Cancelled);
         }
     }
 
-    /// What the provider's answer to the call under way does to the payment. An answer to no call changes nothing.
+    /// Applies the provider's response to the pending call. If no call is pending, nothing changes.
     ///
     /// # Errors
-    /// [`Impossible::NotUndone`]: a person must look.
+    /// Returns [`Impossible::NotUndone`] if the provider refused a void or a refund. An operator must resolve that.
     pub fn settle(&mut self, outcome: &Outcome) -> Result<Next, Impossible> {
         let (order_id, amount_minor, currency) = (self.order_id, self.amount_minor, self.currency.clone());
         let event = match (self.status, outcome) {
             (Status::Authorizing, Outcome::Done(id)) => {
                 self.authorization_id = Some(*id);
-                let version = self.become_(Status::Authorized);
+                let version = self.transition_to(Status::Authorized);
                 Event::PaymentAuthorized(PaymentAuthorized { order_id, version, amount_minor, currency })
             }
             (Status::Authorizing, Outcome::Refused(reason)) => {
-                let (version, reason) = (self.become_(Status::Declined), reason.clone());
+                let (version, reason) = (self.transition_to(Status::Declined), reason.clone());
                 Event::PaymentDeclined(PaymentDeclined { order_id, version, reason })
             }
             (Status::Capturing, Outcome::Done(id)) => {
                 // A restored payment learns its authorization only now.
                 self.authorization_id.get_or_insert(*id);
-                let version = self.become_(Status::Captured);
+                let version = self.transition_to(Status::Captured);
                 Event::PaymentCaptured(PaymentCaptured { order_id, version, amount_minor, currency })
             }
             (Status::Capturing, Outcome::Refused(reason)) => {
-                let (version, reason) = (self.become_(Status::CaptureFailed), reason.clone());
+                let (version, reason) = (self.transition_to(Status::CaptureFailed), reason.clone());
                 Event::PaymentCaptureFailed(PaymentCaptureFailed { order_id, version, reason })
             }
             (Status::Voiding, Outcome::Done(_)) => {
-                let version = self.become_(Status::Voided);
+                let version = self.transition_to(Status::Voided);
                 Event::PaymentVoided(PaymentVoided { order_id, version })
             }
             (Status::Refunding, Outcome::Done(_)) => {
-                let version = self.become_(Status::Refunded);
+                let version = self.transition_to(Status::Refunded);
                 Event::PaymentRefunded(PaymentRefunded { order_id, version, amount_minor, currency })
             }
             (Status::Voiding | Status::Refunding, Outcome::Refused(reason)) => {
@@ -333,11 +337,11 @@ impl Payment {
     }
 
     fn call(&mut self, status: Status, operation: Operation) -> Next {
-        self.become_(status);
+        self.transition_to(status);
         Next { call: Some(operation), event: None }
     }
 
-    fn become_(&mut self, status: Status) -> i64 {
+    fn transition_to(&mut self, status: Status) -> i64 {
         self.status = status;
         self.version += 1;
         self.version

@@ -1,4 +1,4 @@
-//! Table `gateway_calls`: the second outbox.
+//! Table `gateway_calls`, which works as an outbox for calls to the payment provider.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,34 +17,34 @@ use crate::domain::{Operation, Payment};
 
 use super::{parse_id, statement};
 
-/// A call to make, or to make again: always with this key and these bytes.
+/// A stored provider call. Every attempt sends the same idempotency key and body.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The row.
+    /// The id of the row in `gateway_calls`.
     pub id: i64,
-    /// Whose payment.
+    /// The order that the payment belongs to.
     pub order_id: OrderId,
-    /// What is asked.
+    /// The operation to request from the provider.
     pub operation: Operation,
-    /// Stored before the first try.
+    /// The idempotency key, which is stored before the first attempt.
     pub idempotency_key: String,
-    /// The body.
+    /// The JSON request body.
     pub request: Json,
-    /// Of the event that caused it.
+    /// The trace context of the event that caused the call.
     pub trace: BTreeMap<String, String>,
-    /// This try counted.
+    /// The number of attempts, including the current one.
     pub attempts: i32,
-    /// Since the first try.
+    /// The time since the first attempt.
     pub age: Duration,
 }
 
-/// Which of the calls that are due is taken.
+/// Selects which due call to lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pick {
-    /// Each in its turn.
+    /// The call that has been due the longest.
     LongestDue,
-    /// One that was not tried yet, or else the last that was begun with. For a trial whether the provider is back:
-    /// those that it never answers come up again and again, and would have every trial fail.
+    /// A call that has never been attempted, or else the call with the latest first attempt. The circuit breaker uses
+    /// this for trial calls. Old calls that never get a response would otherwise make every trial fail.
     Newest,
 }
 
@@ -52,7 +52,8 @@ const INSERT: &str = "
 insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
 select order_id, operation, idempotency_key, request, trace from jsonb_populate_recordset(null::gateway_calls, $1)";
 
-/// A worker that takes the call meanwhile has noted its try before it makes it, and then it stays.
+/// A worker sets `first_tried_at` before it sends a call, so this never deletes a call that a worker has leased
+/// meanwhile.
 const WITHDRAW: &str = "
 delete from gateway_calls c
  where order_id = any ($1::text[]) and operation = 'authorize' and state not in ('done', 'stuck')
@@ -60,8 +61,8 @@ delete from gateway_calls c
 returning order_id";
 
 /// Calls are found by key. After a restore, the id that a worker holds may belong to another call.
-/// Lookups by key spell "pending" in a form that keeps the planner from scanning a partial index instead.
-const DONE: &str = "
+/// Lookups by key write "pending" as `not in ('done', 'stuck')`, so that the planner does not scan a partial index.
+const FINISH: &str = "
 update gateway_calls set state = 'done', last_error = null
  where idempotency_key = any ($1::text[]) and state not in ('done', 'stuck')
 returning idempotency_key";
@@ -75,7 +76,7 @@ update gateway_calls
    set due_at = clock_timestamp() + $2 * interval '1 millisecond', last_error = $3
  where idempotency_key = $1 and state not in ('done', 'stuck')";
 
-const STICK: &str = "update gateway_calls set state = 'stuck', last_error = $2
+const MARK_STUCK: &str = "update gateway_calls set state = 'stuck', last_error = $2
                       where idempotency_key = $1 and state not in ('done', 'stuck')";
 
 /// The same call gets the same key in every replay. `origin` is the id of the `order.created` event for an
@@ -99,12 +100,12 @@ impl Call {
     }
 }
 
-/// A call that a worker has taken.
+/// A call that a worker has leased.
 pub(crate) struct Leased {
     pub(crate) call: Call,
     /// The provider may have executed the call before a restore.
     pub(crate) ask_provider: bool,
-    /// The first attempt to authorize an order that is cancelled already.
+    /// True on the first attempt to authorize an order that is already cancelled.
     pub(crate) unwanted: bool,
 }
 
@@ -119,7 +120,7 @@ pub(crate) struct NewCall {
 }
 
 impl NewCall {
-    /// `cause` is the id of the event that asked for the call.
+    /// `cause` is the id of the event that caused the call.
     pub(crate) fn new(
         payment: &Payment,
         operation: Operation,
@@ -147,7 +148,7 @@ impl NewCall {
     }
 }
 
-/// Stores calls that are due at once.
+/// Stores `calls`, which are due immediately.
 pub(crate) async fn insert(tx: &DatabaseTransaction, calls: &[NewCall]) -> Result<(), DbErr> {
     if calls.is_empty() {
         return Ok(());
@@ -158,7 +159,7 @@ pub(crate) async fn insert(tx: &DatabaseTransaction, calls: &[NewCall]) -> Resul
         .map(drop)
 }
 
-/// Deletes the authorizations of `orders` that have never been tried, and returns their orders.
+/// Deletes the authorization calls of `orders` that have never been attempted. Returns the affected orders.
 pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> Result<Vec<OrderId>, DbErr> {
     let rows = tx
         .query_all_raw(statement(WITHDRAW, [orders.into()]))
@@ -168,7 +169,7 @@ pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> R
 }
 
 /// Leases up to `limit` calls that are due. They become due again when the lease ends.
-pub(crate) async fn take(
+pub(crate) async fn lease_due(
     fence: Fence,
     db: &DatabaseConnection,
     pick: Pick,
@@ -220,22 +221,22 @@ fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
     })
 }
 
-/// Since the first try of the call that has waited the longest for an answer, in seconds; 0 if there is none.
+/// Returns the seconds since the first attempt of the oldest pending call, or 0 if there is none.
 pub(crate) async fn oldest_age_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     let row = db.query_one_raw(statement(OLDEST, [])).await?;
     row.map_or(Ok(0.0), |row| row.try_get_by_index(0))
 }
 
-/// Marks calls as answered. Returns the keys of those that were still pending.
-pub(crate) async fn done(tx: &DatabaseTransaction, keys: Vec<String>) -> Result<BTreeSet<String>, DbErr> {
+/// Marks calls as done. Returns the keys of the calls that were still pending.
+pub(crate) async fn finish(tx: &DatabaseTransaction, keys: Vec<String>) -> Result<BTreeSet<String>, DbErr> {
     let rows = tx
-        .query_all_raw(statement(DONE, [keys.into()]))
+        .query_all_raw(statement(FINISH, [keys.into()]))
         .instrument(spans::statement("UPDATE", "gateway_calls"))
         .await?;
     rows.iter().map(|row| row.try_get("", "idempotency_key")).collect()
 }
 
-/// Makes the call due again after `delay`.
+/// Schedules the call's next attempt after `delay`.
 pub(crate) async fn postpone(
     db: &DatabaseConnection,
     key: &str,
@@ -247,19 +248,19 @@ pub(crate) async fn postpone(
     db.execute_raw(statement(POSTPONE, values)).await.map(drop)
 }
 
-/// Sets the call aside for a person.
-pub(crate) async fn stick(db: &DatabaseConnection, key: &str, why: &str) -> Result<(), DbErr> {
-    db.execute_raw(statement(STICK, [key.into(), why.into()])).await.map(drop)
+/// Marks the call as stuck, for an operator to resolve.
+pub(crate) async fn mark_stuck(db: &DatabaseConnection, key: &str, why: &str) -> Result<(), DbErr> {
+    db.execute_raw(statement(MARK_STUCK, [key.into(), why.into()])).await.map(drop)
 }
 
-/// Marks the open calls of an order as answered.
+/// Marks all open calls of an order as done.
 pub(crate) async fn close_all(tx: &DatabaseTransaction, order_id: OrderId) -> Result<(), DbErr> {
     let sql =
         "update gateway_calls set state = 'done', last_error = null where order_id = $1 and state <> 'done'";
     tx.execute_raw(statement(sql, [order_id.to_string().into()])).await.map(drop)
 }
 
-/// Whether a call has been due for five seconds without a worker taking it.
+/// Whether a call has been due for five seconds without being leased.
 pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr> {
     let sql = "
         select 1 from gateway_calls
@@ -267,7 +268,7 @@ pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr
     Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
 }
 
-/// Deletes a call that this worker has taken and not made. Returns false if another worker has taken it since.
+/// Deletes a call that this worker has leased but not sent. Returns false if another worker has leased it since.
 pub(crate) async fn withdraw_leased(tx: &DatabaseTransaction, call: &Call) -> Result<bool, DbErr> {
     let sql = "
         delete from gateway_calls where idempotency_key = $1 and state not in ('done', 'stuck') and attempts = 1";

@@ -6,7 +6,7 @@ pub(crate) mod payments;
 use database::Migration;
 use sea_orm::{DbBackend, DbErr, Statement, Value};
 
-/// Every migration of this service's database.
+/// Returns all migrations of this service's database.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
     let mut all = outbox::migrations("payment-service");

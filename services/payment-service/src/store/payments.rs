@@ -12,8 +12,13 @@ use crate::domain::{Payment, Status};
 
 use super::{parse_id, statement};
 
-const COLUMNS: &str =
-    "order_id, amount_minor, currency, token, status, cancel_requested, authorization_id, version";
+const LOCK: &str = "
+select order_id, amount_minor, currency, token, status, cancel_requested, authorization_id, version
+  from payments where order_id = any ($1::text[]) order by order_id for update";
+
+const FIND: &str = "
+select order_id, amount_minor, currency, token, status, cancel_requested, authorization_id, version
+  from payments where order_id = $1";
 
 const UPDATE: &str = "
 update payments
@@ -29,23 +34,18 @@ select order_id, amount_minor, currency, token, status, cancel_requested, versio
 
 pub(crate) type Payments = BTreeMap<OrderId, Payment>;
 
-/// Locks those of `orders` that have a payment, in one order for every batch.
+/// Locks the existing payments of `orders`. Every batch locks them in the same order, which prevents deadlocks.
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Payments, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
-    let sql = format!(
-        "select {COLUMNS} from payments where order_id = any ($1::text[]) order by order_id for update"
-    );
     let rows = tx
-        .query_all_raw(statement(&sql, [ids.into()]))
+        .query_all_raw(statement(LOCK, [ids.into()]))
         .instrument(spans::statement("SELECT", "payments"))
         .await?;
     rows.iter().map(payment).map(|payment| payment.map(|one| (one.order_id, one))).collect()
 }
 
-/// One order's payment.
 pub(crate) async fn find(db: &impl ConnectionTrait, id: OrderId) -> Result<Option<Payment>, DbErr> {
-    let sql = format!("select {COLUMNS} from payments where order_id = $1");
-    let row = db.query_one_raw(statement(&sql, [id.to_string().into()])).await?;
+    let row = db.query_one_raw(statement(FIND, [id.to_string().into()])).await?;
     row.as_ref().map(payment).transpose()
 }
 
@@ -80,23 +80,24 @@ fn row(payment: &Payment) -> Json {
 }
 
 fn payment(row: &QueryResult) -> Result<Payment, DbErr> {
-    let order_id = parse_id(&row.try_get_by_index::<String>(0)?)?;
-    let status: String = row.try_get_by_index(4)?;
+    let order_id = parse_id(&row.try_get::<String>("", "order_id")?)?;
+    let status: String = row.try_get("", "status")?;
     Ok(Payment {
         order_id,
-        amount_minor: row.try_get_by_index(1)?,
-        currency: row.try_get_by_index(2)?,
-        token: row.try_get_by_index(3)?,
+        amount_minor: row.try_get("", "amount_minor")?,
+        currency: row.try_get("", "currency")?,
+        token: row.try_get("", "token")?,
         status: Status::parse(&status)
             .ok_or_else(|| DbErr::Type(format!("{order_id} has the unknown status {status}")))?,
-        cancel_requested: row.try_get_by_index(5)?,
-        authorization_id: row.try_get_by_index(6)?,
-        version: row.try_get_by_index(7)?,
+        cancel_requested: row.try_get("", "cancel_requested")?,
+        authorization_id: row.try_get("", "authorization_id")?,
+        version: row.try_get("", "version")?,
     })
 }
 
-/// Makes the workers ask the provider about every payment of `orders`, or with an open call if `orders` is `None`.
-pub(crate) async fn distrust(tx: &DatabaseTransaction, orders: Option<Vec<String>>) -> Result<(), DbErr> {
+/// Sets `ask_provider` on the payments of `orders`, so that workers look them up at the provider before each call. If
+/// `orders` is `None`, sets it on every payment with a pending call.
+pub(crate) async fn force_lookup(tx: &DatabaseTransaction, orders: Option<Vec<String>>) -> Result<(), DbErr> {
     let sql = "
         update payments set ask_provider = true
          where not ask_provider
@@ -104,8 +105,8 @@ pub(crate) async fn distrust(tx: &DatabaseTransaction, orders: Option<Vec<String
     tx.execute_raw(statement(sql, [orders.into()])).await.map(drop)
 }
 
-/// Fills in what a payment that was restored from payment events lacks.
-pub(crate) async fn complete(tx: &DatabaseTransaction, order: &OrderCreated) -> Result<(), DbErr> {
+/// Copies the amount, currency and token from `order` to a payment that was restored from payment events alone.
+pub(crate) async fn fill_in_from_order(tx: &DatabaseTransaction, order: &OrderCreated) -> Result<(), DbErr> {
     let sql = "
         update payments set amount_minor = $2, currency = $3, token = $4
          where order_id = $1 and ask_provider and token = '' and amount_minor in (0, $2) and status <> 'cancelled'";

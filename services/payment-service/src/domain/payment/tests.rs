@@ -1,4 +1,4 @@
-//! The way of the money, with cancels at every point.
+//! Tests the payment state machine, with a cancellation in every state.
 
 use events::{CancelReason, OrderCancelled, OrderConfirmed, OrderCreated};
 
@@ -27,7 +27,7 @@ fn cancelled() -> Event {
     Event::OrderCancelled(OrderCancelled { order_id: ID, version: 2, reason: CancelReason::Requested })
 }
 
-fn begun() -> Payment {
+fn new_payment() -> Payment {
     Payment::begin(&created(100)).unwrap().unwrap().0
 }
 
@@ -39,85 +39,95 @@ fn refused() -> Outcome {
     Outcome::Refused("no".to_owned())
 }
 
-fn told(next: Next) -> (Option<&'static str>, Option<Operation>) {
+fn effects(next: Next) -> (Option<&'static str>, Option<Operation>) {
     (next.event.map(|event| event.event_type()), next.call)
 }
 
 #[test]
-fn the_good_way() {
-    let mut payment = begun();
-    assert_eq!(told(payment.settle(&done()).unwrap()), (Some("payment.authorized"), None));
-    assert_eq!(told(payment.hear(&confirmed()).unwrap()), (None, Some(Operation::Capture)));
-    assert_eq!(told(payment.hear(&confirmed()).unwrap()), (None, None), "a repeat makes no second call");
-    assert_eq!(told(payment.settle(&done()).unwrap()), (Some("payment.captured"), None));
-    assert_eq!(told(payment.settle(&done()).unwrap()), (None, None), "a repeat tells nothing again");
+fn payment_is_authorized_then_captured_once() {
+    let mut payment = new_payment();
+    assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.authorized"), None));
+    assert_eq!(effects(payment.apply(&confirmed()).unwrap()), (None, Some(Operation::Capture)));
+    assert_eq!(effects(payment.apply(&confirmed()).unwrap()), (None, None), "a repeat stores no second call");
+    assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.captured"), None));
+    assert_eq!(effects(payment.settle(&done()).unwrap()), (None, None), "a repeat emits no second event");
     assert_eq!(payment.status, Status::Captured);
 }
 
 #[test]
-fn a_cancel_undoes_whatever_was_done_at_whatever_point() {
+fn cancellation_undoes_the_payment_in_every_state() {
     // Authorized, then cancelled.
-    let mut payment = begun();
+    let mut payment = new_payment();
     payment.settle(&done()).unwrap();
-    assert_eq!(told(payment.hear(&cancelled()).unwrap()), (None, Some(Operation::Void)));
-    assert_eq!(told(payment.settle(&done()).unwrap()), (Some("payment.voided"), None));
+    assert_eq!(effects(payment.apply(&cancelled()).unwrap()), (None, Some(Operation::Void)));
+    assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.voided"), None));
 
-    // Cancelled while the authorization is under way.
-    let mut payment = begun();
-    assert_eq!(told(payment.hear(&cancelled()).unwrap()), (None, None));
-    assert_eq!(told(payment.settle(&done()).unwrap()), (Some("payment.authorized"), Some(Operation::Void)));
+    // Cancelled while the authorization is in progress.
+    let mut payment = new_payment();
+    assert_eq!(effects(payment.apply(&cancelled()).unwrap()), (None, None));
+    assert_eq!(
+        effects(payment.settle(&done()).unwrap()),
+        (Some("payment.authorized"), Some(Operation::Void))
+    );
     assert_eq!(payment.status, Status::Voiding);
-    let mut payment = begun();
-    payment.hear(&cancelled()).unwrap();
-    assert_eq!(told(payment.settle(&refused()).unwrap()), (Some("payment.declined"), None));
+    let mut payment = new_payment();
+    payment.apply(&cancelled()).unwrap();
+    assert_eq!(effects(payment.settle(&refused()).unwrap()), (Some("payment.declined"), None));
 
-    // Cancelled while the capture is under way.
-    let mut payment = begun();
+    // Cancelled while the capture is in progress.
+    let mut payment = new_payment();
     payment.settle(&done()).unwrap();
-    payment.hear(&confirmed()).unwrap();
-    payment.hear(&cancelled()).unwrap();
-    assert_eq!(told(payment.settle(&done()).unwrap()), (Some("payment.captured"), Some(Operation::Refund)));
-    assert_eq!(told(payment.settle(&done()).unwrap()), (Some("payment.refunded"), None));
-    assert_eq!(told(payment.hear(&cancelled()).unwrap()), (None, None), "and once only");
+    payment.apply(&confirmed()).unwrap();
+    payment.apply(&cancelled()).unwrap();
+    assert_eq!(
+        effects(payment.settle(&done()).unwrap()),
+        (Some("payment.captured"), Some(Operation::Refund))
+    );
+    assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.refunded"), None));
+    assert_eq!(
+        effects(payment.apply(&cancelled()).unwrap()),
+        (None, None),
+        "a repeat causes no second refund"
+    );
 
-    // The capture is refused for good, and the order cancelled for it.
-    let mut payment = begun();
+    // The provider refuses the capture, and the order is cancelled as a result.
+    let mut payment = new_payment();
     payment.settle(&done()).unwrap();
-    payment.hear(&confirmed()).unwrap();
-    assert_eq!(told(payment.settle(&refused()).unwrap()), (Some("payment.capture_failed"), None));
-    assert_eq!(told(payment.hear(&cancelled()).unwrap()), (None, Some(Operation::Void)));
+    payment.apply(&confirmed()).unwrap();
+    assert_eq!(effects(payment.settle(&refused()).unwrap()), (Some("payment.capture_failed"), None));
+    assert_eq!(effects(payment.apply(&cancelled()).unwrap()), (None, Some(Operation::Void)));
 }
 
 #[test]
-fn only_an_authorization_that_is_to_be_undone_is_wasted() {
-    let mut payment = begun();
+fn only_the_pending_authorization_of_a_cancelled_order_is_wasted() {
+    let mut payment = new_payment();
     assert_eq!(payment.wasted(), None);
     payment.withdraw();
     assert_eq!(payment.status, Status::Authorizing);
-    payment.hear(&cancelled()).unwrap();
+    payment.apply(&cancelled()).unwrap();
     assert_eq!(payment.wasted(), Some(Operation::Authorize));
     payment.withdraw();
     assert_eq!((payment.status, payment.wasted()), (Status::Cancelled, None));
-    assert_eq!(payment.settle(&done()).unwrap(), Next::default(), "an answer to no call");
+    assert_eq!(payment.settle(&done()).unwrap(), Next::default(), "no call is pending");
 }
 
 #[test]
-fn a_cancel_that_comes_first_leaves_a_payment_that_never_begins() {
+fn cancellation_before_creation_prevents_the_authorization() {
     let (mut payment, next) = Payment::begin(&cancelled()).unwrap().unwrap();
     assert_eq!(next, Next::default());
-    assert_eq!(payment.hear(&created(100)).unwrap(), Next::default());
+    assert_eq!(payment.apply(&created(100)).unwrap(), Next::default());
     assert_eq!(payment.status, Status::Cancelled);
 }
 
 #[test]
-fn what_cannot_be_is_an_error() {
+fn invalid_amounts_early_confirmations_and_refused_voids_are_errors() {
     for amount in [0, -1, i64::MIN] {
         assert!(matches!(Payment::begin(&created(amount)), Err(Impossible::Amount(..))));
     }
     assert!(Payment::begin(&confirmed()).is_err());
-    assert!(begun().hear(&confirmed()).is_err());
-    let mut payment = begun();
+    assert!(new_payment().apply(&confirmed()).is_err());
+    let mut payment = new_payment();
     payment.settle(&done()).unwrap();
-    payment.hear(&cancelled()).unwrap();
+    payment.apply(&cancelled()).unwrap();
     assert!(matches!(payment.settle(&refused()), Err(Impossible::NotUndone(..))));
 }
