@@ -1,6 +1,7 @@
-//! The provider's API.
+//! The simulated provider's HTTP API.
 //!
-//! `POST /v1/{authorize|capture|void|refund}` with `Idempotency-Key`; `GET /v1/references/{reference}`.
+//! `POST /v1/{authorize|capture|void|refund}` performs an operation and requires an `Idempotency-Key` header. `GET
+//! /v1/references/{reference}` lists the authorizations for a reference.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,16 +13,16 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
-use sea_orm::DatabaseConnection;
+use sea_orm::{DatabaseConnection, DbErr};
 use serde_json::{Value, json};
 use telemetry::rpc;
 use tracing::Instrument;
 
 use crate::{
-    books::{self, Refusal},
-    mischief::{self, Mischief},
-    rules::{Answer, Ask},
+    fault_injection::{self, Fault},
+    rules::{Answer, Payload},
     settings::Misbehave,
+    store::{self, Refusal},
 };
 
 pub(crate) struct Gateway {
@@ -50,7 +51,7 @@ async fn perform(
     State(gateway): State<Arc<Gateway>>,
     Path(operation): Path<String>,
     headers: HeaderMap,
-    Json(ask): Json<Ask>,
+    Json(payload): Json<Payload>,
 ) -> Reply {
     if !["authorize", "capture", "void", "refund"].contains(&operation.as_str()) {
         return reply((404, json!({"error": "no such operation"})));
@@ -60,64 +61,63 @@ async fn perform(
     else {
         return reply((400, json!({"error": "Idempotency-Key is missing"})));
     };
-    match answer(&gateway, &operation, key, &ask).await {
+    match answer(&gateway, &operation, key, &payload).await {
         Ok(answer) => reply(answer),
-        Err(Refusal::OtherBody) => reply((422, json!({"error": "the key was used with another body"}))),
+        Err(Refusal::KeyReused) => reply((422, json!({"error": "the key was used with another body"}))),
         Err(Refusal::InFlight) => reply((409, json!({"error": "in_flight"}))),
-        Err(Refusal::Database(error)) => {
-            tracing::warn!(%error, "database query failed");
-            reply((503, json!({"error": "unavailable"})))
-        }
+        Err(Refusal::Database(error)) => unavailable(&error),
     }
 }
 
-async fn answer(gateway: &Gateway, operation: &str, key: &str, ask: &Ask) -> Result<Answer, Refusal> {
-    let found = books::authorization(&gateway.db, ask).await?;
-    let token = found.as_ref().map_or(&ask.token, |found| &found.token);
-    if let Some(delay) = mischief::delay(token) {
+async fn answer(gateway: &Gateway, operation: &str, key: &str, payload: &Payload) -> Result<Answer, Refusal> {
+    let found = store::authorization(&gateway.db, payload).await?;
+    let token = found.as_ref().map_or(&payload.token, |found| &found.token);
+    if let Some(delay) = fault_injection::delay(token) {
         tokio::time::sleep(delay).await;
     }
     let percent = gateway.misbehave.percent;
-    let mut fault = mischief::decide(token, key, 1, percent);
+    let mut fault = fault_injection::decide(token, key, 1, percent);
     // Counting attempts costs a commit, so it is done only if a fault is possible.
-    if percent > 0 || fault != Mischief::None {
-        fault = mischief::decide(token, key, books::attempt(&gateway.db, key).await?, percent);
+    if percent > 0 || fault != Fault::None {
+        fault = fault_injection::decide(token, key, store::count_attempt(&gateway.db, key).await?, percent);
     }
-    let perform = books::perform(&gateway.db, operation, key, ask, found);
+    let perform = store::perform(&gateway.db, operation, key, payload, found);
     let hang = Duration::from_millis(gateway.misbehave.hang_ms);
     let failed = (500, json!({"error": "internal"}));
     match fault {
-        Mischief::None => perform.await,
-        Mischief::Slow => {
+        Fault::None => perform.await,
+        Fault::Slow => {
             tokio::time::sleep(Duration::from_millis(gateway.misbehave.slow_ms)).await;
             perform.await
         }
-        Mischief::Hang => {
+        Fault::Hang => {
             tokio::time::sleep(hang).await;
             Ok(failed)
         }
-        Mischief::LoseReply => {
+        Fault::LoseReply => {
             perform.await?;
             tokio::time::sleep(hang).await;
             Ok(failed)
         }
-        Mischief::FailBefore => Ok(failed),
-        Mischief::FailAfter => {
+        Fault::FailBefore => Ok(failed),
+        Fault::FailAfter => {
             perform.await?;
             Ok(failed)
         }
-        Mischief::TooMany => Ok((429, json!({"error": "too_many"}))),
+        Fault::TooManyRequests => Ok((429, json!({"error": "too_many"}))),
     }
 }
 
 async fn look_up(State(gateway): State<Arc<Gateway>>, Path(reference): Path<String>) -> Reply {
-    match books::look_up(&gateway.db, &reference).await {
+    match store::look_up(&gateway.db, &reference).await {
         Ok(found) => reply((200, json!({"authorizations": found}))),
-        Err(error) => {
-            tracing::warn!(%error, "database query failed");
-            reply((503, json!({"error": "unavailable"})))
-        }
+        Err(error) => unavailable(&error),
     }
+}
+
+fn unavailable(error: &DbErr) -> Reply {
+    tracing::warn!(%error, "database query failed");
+    reply((503, json!({"error": "unavailable"})))
 }
 
 fn reply((status, body): Answer) -> Reply {

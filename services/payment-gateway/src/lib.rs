@@ -1,12 +1,12 @@
-//! payment-gateway: a sandbox of an outside payment provider, with books of its own and misbehaviour on command.
-//! For development and tests.
+//! payment-gateway simulates an external payment provider for development and tests. It has its own ledger and can
+//! inject faults.
 
 pub mod settings;
 
-mod books;
+mod fault_injection;
 mod http;
-mod mischief;
 mod rules;
 mod serve;
+mod store;
 
 pub use serve::{Error, migrations, serve};

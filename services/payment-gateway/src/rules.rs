@@ -1,15 +1,16 @@
-//! What the provider answers to a request. These rules do no I/O.
+//! The rules that decide the provider's response to a request. They do no I/O.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 use uuid::Uuid;
 
-use crate::mischief;
+use crate::fault_injection::declined;
 
-/// A request body. Stored fingerprints depend on the names and the order of these fields.
+/// A request body. Stored fingerprints depend on the names and the order of these fields. `expecting` fixes the type
+/// name that clients see in parse errors.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Ask {
+#[serde(deny_unknown_fields, expecting = "struct Ask")]
+pub(crate) struct Payload {
     pub(crate) reference: String,
     pub(crate) amount_minor: i64,
     pub(crate) currency: String,
@@ -44,30 +45,34 @@ impl Change {
     }
 }
 
-/// Returns the change, or the answer that refuses it. `found` is the authorization that `ask` names.
-pub(crate) fn decide(operation: &str, ask: &Ask, found: Option<&Authorization>) -> Result<Change, Answer> {
+/// Returns the change, or the error response that refuses it. `found` is the authorization that `payload` refers to.
+pub(crate) fn decide(
+    operation: &str,
+    payload: &Payload,
+    found: Option<&Authorization>,
+) -> Result<Change, Answer> {
     let error = |code, text: &str| (code, json!({"error": text}));
     let known_currency =
-        ask.currency.len() == 3 && ask.currency.bytes().all(|byte| byte.is_ascii_uppercase());
-    if ask.amount_minor <= 0 || !known_currency || ask.reference.is_empty() {
+        payload.currency.len() == 3 && payload.currency.bytes().all(|byte| byte.is_ascii_uppercase());
+    if payload.amount_minor <= 0 || !known_currency || payload.reference.is_empty() {
         return Err(error(400, "amount_minor, currency or reference is invalid"));
     }
-    let unless_declined = |token, change| match mischief::declined(operation, token, ask.amount_minor) {
+    let unless_declined = |token, change| match declined(operation, token, payload.amount_minor) {
         Some(reason) => Err(error(402, reason)),
         None => Ok(change),
     };
     let (from, to) = match operation {
         // Ids that ascend keep the inserts on the last pages of the index.
         "authorize" => {
-            return unless_declined(&ask.token, Change { id: Uuid::now_v7(), status: "authorized" });
+            return unless_declined(&payload.token, Change { id: Uuid::now_v7(), status: "authorized" });
         }
         "capture" => ("authorized", "captured"),
         "void" => ("authorized", "voided"),
         _ => ("captured", "refunded"),
     };
-    let id = ask.authorization_id.ok_or_else(|| error(400, "authorization_id is missing"))?;
+    let id = payload.authorization_id.ok_or_else(|| error(400, "authorization_id is missing"))?;
     let found = found.ok_or_else(|| error(404, "no such authorization"))?;
-    if (found.amount_minor, &found.currency) != (ask.amount_minor, &ask.currency) {
+    if (found.amount_minor, &found.currency) != (payload.amount_minor, &payload.currency) {
         return Err(error(400, "the amount differs from the authorized amount"));
     }
     if found.status != from {

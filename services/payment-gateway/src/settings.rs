@@ -4,46 +4,46 @@ use std::{net::SocketAddr, path::Path};
 
 use serde::Deserialize;
 
-/// Everything that can be set.
+/// The settings of payment-gateway. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long calls have at shutdown.
+    /// How long requests in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
     /// The admin port.
     pub admin: Port,
-    /// The provider's API.
+    /// The port of the payment API.
     pub http: Port,
-    /// The provider's own database.
+    /// The gateway's own database.
     pub database: database::Options,
-    /// What goes wrong.
+    /// Fault injection.
     pub misbehave: Misbehave,
 }
 
-/// A port.
+/// The settings of a listener.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Port {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
 }
 
-/// What goes wrong.
+/// The settings for fault injection.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Misbehave {
-    /// So many of 100 calls.
+    /// The percentage of requests that get a simulated fault.
     pub percent: u64,
-    /// How long a call that hangs hangs.
+    /// The duration of a simulated hang.
     pub hang_ms: u64,
-    /// How long a slow call takes.
+    /// The delay of a simulated slow request.
     pub slow_ms: u64,
 }
 
 /// Loads the settings from the defaults, `file` and the environment.
 ///
 /// # Errors
-/// All misspelt keys and misfit values at once.
+/// Returns an error that lists every unknown key and invalid value.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     settings::load(include_str!("../config/default.toml"), file, std::env::vars())
 }

@@ -27,7 +27,7 @@ impl Gateway {
         Self { database, url, client: reqwest::Client::new() }
     }
 
-    /// Status and body.
+    /// Returns the response's status and body.
     async fn post(&self, operation: &str, key: &str, body: &Value) -> (u16, Value) {
         let url = format!("{}/v1/{operation}", self.url);
         let request = self.client.post(url).header("Idempotency-Key", key).json(body);
@@ -35,12 +35,12 @@ impl Gateway {
         (answer.status().as_u16(), answer.json().await.unwrap())
     }
 
-    async fn booked(&self) -> i64 {
+    async fn ledger_entries(&self) -> i64 {
         self.database.number("select count(*) from ledger").await
     }
 }
 
-fn ask(token: &str) -> Value {
+fn authorize_body(token: &str) -> Value {
     json!({"reference": "order-1", "amount_minor": 500, "currency": "EUR", "token": token})
 }
 
@@ -49,27 +49,27 @@ fn with_id(id: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_key_is_one_effect_and_one_answer() {
+async fn idempotency_key_has_one_effect_and_one_response() {
     let gateway = Gateway::open().await;
-    let first = gateway.post("authorize", "k1", &ask("")).await;
+    let first = gateway.post("authorize", "k1", &authorize_body("")).await;
     assert_eq!(first.0, 201);
-    assert_eq!(gateway.post("authorize", "k1", &ask("")).await, first);
-    let mut other = ask("");
+    assert_eq!(gateway.post("authorize", "k1", &authorize_body("")).await, first);
+    let mut other = authorize_body("");
     other["amount_minor"] = json!(501);
     assert_eq!(gateway.post("authorize", "k1", &other).await.0, 422);
-    assert_eq!(gateway.booked().await, 1);
+    assert_eq!(gateway.ledger_entries().await, 1);
 
     let id = &first.1["authorization_id"];
     assert_eq!(gateway.post("capture", "k2", &with_id(id)).await.0, 200);
-    assert_eq!(gateway.post("capture", "k3", &with_id(id)).await.0, 409, "captured before");
+    assert_eq!(gateway.post("capture", "k3", &with_id(id)).await.0, 409, "already captured");
     assert_eq!(gateway.post("refund", "k4", &with_id(id)).await.0, 200);
-    assert_eq!(gateway.booked().await, 3);
+    assert_eq!(gateway.ledger_entries().await, 3);
 }
 
 #[tokio::test]
-async fn misbehaviour_is_once_and_the_same_key_then_succeeds() {
+async fn token_fault_occurs_once_and_a_retry_with_the_same_key_succeeds() {
     let gateway = Gateway::open().await;
-    // Token, first answer (none: no answer in time), effects after it.
+    // Each case has a token, the first response's status (`None` for a timeout), and the ledger entries that it adds.
     let cases = [
         ("tok_500_before_once", Some(500), 0),
         ("tok_500_after_once", Some(500), 1),
@@ -77,42 +77,42 @@ async fn misbehaviour_is_once_and_the_same_key_then_succeeds() {
         ("tok_timeout_once", None, 1),
         ("tok_hang_once", None, 0),
     ];
-    let mut booked = 0;
+    let mut ledger_entries = 0;
     for (token, status, effects) in cases {
-        let body = ask(token);
+        let body = authorize_body(token);
         let first = gateway.post("authorize", token, &body);
         match status {
             Some(status) => assert_eq!(first.await.0, status, "{token}"),
             None => assert!(tokio::time::timeout(Duration::from_secs(2), first).await.is_err(), "{token}"),
         }
-        assert_eq!(gateway.booked().await, booked + effects, "{token}");
-        let again = gateway.post("authorize", token, &ask(token)).await;
+        assert_eq!(gateway.ledger_entries().await, ledger_entries + effects, "{token}");
+        let again = gateway.post("authorize", token, &authorize_body(token)).await;
         assert_eq!(again.0, 201, "{token}");
-        booked += 1;
-        assert_eq!(gateway.booked().await, booked, "{token}");
+        ledger_entries += 1;
+        assert_eq!(gateway.ledger_entries().await, ledger_entries, "{token}");
     }
 }
 
 #[tokio::test]
 async fn declines_and_bad_input_are_definite() {
     let gateway = Gateway::open().await;
-    assert_eq!(gateway.post("authorize", "a", &ask("tok_declined")).await.0, 402);
-    let mut amount = ask("");
+    assert_eq!(gateway.post("authorize", "a", &authorize_body("tok_declined")).await.0, 402);
+    let mut amount = authorize_body("");
     amount["amount_minor"] = json!(1066);
     assert_eq!(gateway.post("authorize", "b", &amount).await.0, 402);
     amount["amount_minor"] = json!(-5);
     assert_eq!(gateway.post("authorize", "c", &amount).await.0, 400);
-    assert_eq!(gateway.post("authorize", "", &ask("")).await.0, 400);
-    assert_eq!(gateway.post("steal", "d", &ask("")).await.0, 404);
-    let nobody = json!("01890a5d-ac96-774b-bcce-b302099a8057");
-    assert_eq!(gateway.post("capture", "e", &with_id(&nobody)).await.0, 404);
-    assert_eq!(gateway.booked().await, 0);
+    assert_eq!(gateway.post("authorize", "", &authorize_body("")).await.0, 400);
+    assert_eq!(gateway.post("steal", "d", &authorize_body("")).await.0, 404);
+    let unknown_id = json!("01890a5d-ac96-774b-bcce-b302099a8057");
+    assert_eq!(gateway.post("capture", "e", &with_id(&unknown_id)).await.0, 404);
+    assert_eq!(gateway.ledger_entries().await, 0);
 }
 
 #[tokio::test]
-async fn a_reference_is_looked_up() {
+async fn lookup_by_reference_returns_its_authorizations() {
     let gateway = Gateway::open().await;
-    gateway.post("authorize", "k1", &ask("")).await;
+    gateway.post("authorize", "k1", &authorize_body("")).await;
     let url = format!("{}/v1/references/order-1", gateway.url);
     let found: Value = gateway.client.get(url).send().await.unwrap().json().await.unwrap();
     assert_eq!(found["authorizations"][0]["status"], "authorized");
@@ -122,18 +122,18 @@ async fn a_reference_is_looked_up() {
 }
 
 #[tokio::test]
-async fn it_is_ready_while_its_database_is_there() {
+async fn readiness_follows_database_availability() {
     let database = testkit::database(migrations()).await;
     let http = testkit::free_address();
     let program = env!("CARGO_BIN_EXE_payment-gateway");
-    testkit::ready_while_the_database_is_there(program, &database, &[("BREW__HTTP__ADDRESS", &http)]).await;
+    testkit::assert_readiness_follows_database(program, &database, &[("BREW__HTTP__ADDRESS", &http)]).await;
 }
 
-/// The delay falls between reading the authorization and storing the answer.
+/// The token's delay occurs between reading the authorization and storing the response.
 #[tokio::test]
 async fn only_one_of_several_concurrent_changes_takes_effect() {
     let gateway = Gateway::open().await;
-    let (_, authorized) = gateway.post("authorize", "k", &ask("tok_delay_200")).await;
+    let (_, authorized) = gateway.post("authorize", "k", &authorize_body("tok_delay_200")).await;
     let body = with_id(&authorized["authorization_id"]);
     let (capture, retry, void) = tokio::join!(
         gateway.post("capture", "a", &body),
@@ -142,5 +142,5 @@ async fn only_one_of_several_concurrent_changes_takes_effect() {
     );
     assert_eq!(capture, retry);
     assert!(matches!((capture.0, void.0), (200, 409) | (409, 200)), "{capture:?} {void:?}");
-    assert_eq!(gateway.booked().await, 2);
+    assert_eq!(gateway.ledger_entries().await, 2);
 }

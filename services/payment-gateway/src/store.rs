@@ -1,13 +1,13 @@
-//! The provider's tables: authorizations, the ledger, and the answer to each idempotency key.
+//! The simulated provider's tables: authorizations, the ledger, and the stored response for each idempotency key.
 
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, FromQueryResult, Statement, Value};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
 
-use crate::rules::{Answer, Ask, Authorization, Change, decide};
+use crate::rules::{Answer, Authorization, Change, Payload, decide};
 
-/// Stores an answer, its change and its ledger entry. Stores nothing and returns no row if the key has an answer, or if
-/// the authorization $5 no longer has the status $6 that the answer was based on.
+/// Stores a response, its change to the authorization, and its ledger entry. Stores nothing and returns no row if the
+/// key already has a response, or if authorization $5 no longer has the status $6 that the response was based on.
 const RECORD: &str = "
     with answered as (
         insert into answers (idempotency_key, fingerprint, status, body)
@@ -25,13 +25,13 @@ const RECORD: &str = "
         select $13, id, $9, $10, $11, $1 from changed)
     select idempotency_key from answered";
 
-/// Why a call was not answered from the books.
+/// The reason why a request got neither a new nor a stored response.
 pub(crate) enum Refusal {
-    /// The key belongs to another body.
-    OtherBody,
-    /// The same key is being answered right now.
+    /// The idempotency key was used with a different body.
+    KeyReused,
+    /// A request with the same idempotency key is in progress.
     InFlight,
-    /// The database.
+    /// A database query failed.
     Database(DbErr),
 }
 
@@ -44,36 +44,36 @@ impl From<DbErr> for Refusal {
     }
 }
 
-/// Counts one more attempt under `key`, whatever becomes of it.
-pub(crate) async fn attempt(db: &DatabaseConnection, key: &str) -> Result<i64, DbErr> {
+/// Counts an attempt with `key`, regardless of its outcome. Returns the attempt's number.
+pub(crate) async fn count_attempt(db: &DatabaseConnection, key: &str) -> Result<i64, DbErr> {
     let sql = "insert into attempts (idempotency_key, count) values ($1, 1)
                on conflict (idempotency_key) do update set count = attempts.count + 1 returning count";
     let row = db.query_one_raw(statement(sql, [key.into()])).await?;
     row.map_or(Ok(1), |row| row.try_get_by_index::<i32>(0).map(i64::from))
 }
 
-/// The authorization that `ask` names.
+/// Returns the authorization that `payload` refers to.
 pub(crate) async fn authorization(
     db: &DatabaseConnection,
-    ask: &Ask,
+    payload: &Payload,
 ) -> Result<Option<Authorization>, DbErr> {
-    let Some(id) = ask.authorization_id else { return Ok(None) };
+    let Some(id) = payload.authorization_id else { return Ok(None) };
     let sql = "select status, amount_minor, currency, token from authorizations where id = $1";
     Authorization::find_by_statement(statement(sql, [id.into()])).one(db).await
 }
 
-/// Performs `operation` once per `key`. The same key and body get the same answer again.
+/// Performs `operation` once per `key`. A request with the same key and body gets the stored response.
 pub(crate) async fn perform(
     db: &DatabaseConnection,
     operation: &str,
     key: &str,
-    ask: &Ask,
+    payload: &Payload,
     mut found: Option<Authorization>,
 ) -> Result<Answer, Refusal> {
-    let bytes = serde_json::to_vec(&(operation, ask)).map_err(|error| DbErr::Json(error.to_string()))?;
+    let bytes = serde_json::to_vec(&(operation, payload)).map_err(|error| DbErr::Json(error.to_string()))?;
     let fingerprint = Sha256::digest(bytes).to_vec();
     loop {
-        let decision = decide(operation, ask, found.as_ref());
+        let decision = decide(operation, payload, found.as_ref());
         let (code, body) = decision.as_ref().map_or_else(Answer::clone, Change::answer);
         let (id, status) = decision.ok().map(|change| (change.id, change.status)).unzip();
         let values = [
@@ -81,14 +81,14 @@ pub(crate) async fn perform(
             fingerprint.clone().into(),
             i32::from(code).into(),
             body.clone().into(),
-            ask.authorization_id.into(),
+            payload.authorization_id.into(),
             found.map(|found| found.status).into(),
             id.into(),
             status.into(),
-            ask.reference.as_str().into(),
-            ask.amount_minor.into(),
-            ask.currency.as_str().into(),
-            ask.token.as_str().into(),
+            payload.reference.as_str().into(),
+            payload.amount_minor.into(),
+            payload.currency.as_str().into(),
+            payload.token.as_str().into(),
             operation.into(),
         ];
         if db.execute_raw(statement(RECORD, values)).await?.rows_affected() > 0 {
@@ -98,7 +98,7 @@ pub(crate) async fn perform(
             return Ok(answer);
         }
         // Another request has changed the authorization. That can happen twice at most.
-        found = authorization(db, ask).await?;
+        found = authorization(db, payload).await?;
     }
 }
 
@@ -110,13 +110,13 @@ async fn stored_answer(
     let sql = "select fingerprint, status, body from answers where idempotency_key = $1";
     let Some(row) = db.query_one_raw(statement(sql, [key.into()])).await? else { return Ok(None) };
     if row.try_get::<Vec<u8>>("", "fingerprint")? != fingerprint {
-        return Err(Refusal::OtherBody);
+        return Err(Refusal::KeyReused);
     }
     let code: i32 = row.try_get("", "status")?;
     Ok(Some((u16::try_from(code).unwrap_or(500), row.try_get("", "body")?)))
 }
 
-/// Every authorization under `reference`, oldest first.
+/// Returns all authorizations for `reference`, oldest first.
 pub(crate) async fn look_up(db: &DatabaseConnection, reference: &str) -> Result<Json, DbErr> {
     let sql = "select coalesce(json_agg(json_build_object('authorization_id', id, 'status', status,
                       'amount_minor', amount_minor, 'currency', currency) order by created_at), '[]')
