@@ -1,4 +1,4 @@
-//! The whole way of an event of your own: written with what it tells of, published, applied once.
+//! An event's whole path: written together with its business change, published, and applied exactly once.
 //!
 //! ```sh
 //! DATABASE_URL=postgres://user:password@host/an_empty_database cargo run -p relay --example whole_way
@@ -18,11 +18,11 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement, 
 use tokio_util::sync::CancellationToken;
 
 const TOPIC: &str = "library.loans.v1";
-const READER: &str = "shelf";
+const GROUP: &str = "shelf";
 const TABLES: &str = "create table books (title text primary key, holder text not null);
                       create table shelf (title text primary key, holder text not null)";
 
-/// What came, where its record first stood, and what it says.
+/// A consumed event: its envelope, the original position of its record, and its payload.
 type Loan = (Envelope, Place, serde_json::Value);
 
 #[tokio::main]
@@ -32,21 +32,21 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns how many events were published, and how many records applied.
+/// Returns the number of events published and the number of records applied.
 pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     let shutdown = CancellationToken::new();
-    let at = database::Options { url: url.into(), max_connections: 5, acquire_timeout_ms: 3000 };
-    let own = Migration::new("library_0001_create", TABLES, "drop table books, shelf");
-    let all = [outbox::migrations("library"), inbox::migrations(), vec![own]].concat();
-    database::migrate_at(&at, all).await?;
-    let db = database::connect(&at).await?;
-    // Kafka in this process. A real one needs both topics, too: a record that cannot be applied goes to the second.
-    let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), 1), (topic::dead_letter(TOPIC, READER), 1)])?;
+    let db_options = database::Options { url: url.into(), max_connections: 5, acquire_timeout_ms: 3000 };
+    let tables = Migration::new("library_0001_create", TABLES, "drop table books, shelf");
+    let all = [outbox::migrations("library"), inbox::migrations(), vec![tables]].concat();
+    database::migrate_at(&db_options, all).await?;
+    let db = database::connect(&db_options).await?;
+    // An in-process Kafka broker. A real cluster also needs both topics. The second one receives dead letters.
+    let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), 1), (topic::dead_letter(TOPIC, GROUP), 1)])?;
     let kafka = KafkaOptions { partitions: 1, ..KafkaOptions::new(broker.brokers()) };
 
     lend(&db, "Dune", "Ada").await?;
 
-    // A service says `Mode::Forever`, spawns this and `relay::upkeep`, and calls `Wake::wake` after each commit.
+    // A service would use `Mode::Forever`, spawn this and `relay::upkeep`, and call `Wake::wake` after each commit.
     let setup = Setup {
         source: Source::new("library", url),
         target: Target { kafka: kafka.clone(), declared: BTreeMap::new() },
@@ -58,9 +58,9 @@ pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     };
     let relayed = relay::run(setup, shutdown.clone()).await?;
 
-    // And this, beside `inbox::keep_pruned`.
+    // A service would also spawn this consumer, and `inbox::run_pruner`.
     let options = ConsumerOptions {
-        group: READER.to_owned(),
+        group: GROUP.to_owned(),
         topics: vec![TOPIC.to_owned()],
         members: NonZeroUsize::MIN,
         batch_max_records: 500,
@@ -69,15 +69,15 @@ pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     };
     let apply = |batch: Vec<Arc<Loan>>| {
         let db = db.clone();
-        async move { database::answered(take_effect(&db, &batch)).await.map_err(again_or_never) }
+        async move { database::with_timeout(apply_loans(&db, &batch)).await.map_err(classify_error) }
     };
-    let consumer = Consumer::new(&kafka, &options, READER, ConsumeMode::UntilIdle)?;
+    let consumer = Consumer::new(&kafka, &options, GROUP, ConsumeMode::UntilIdle)?;
     let consumed = consumer.run(decode, apply, |_| ready(Ok(())), shutdown).await?;
     database::close(db).await;
     Ok((relayed.published, consumed.records))
 }
 
-/// One transaction for what happens and for the event that tells of it.
+/// Writes the business change and its event in one transaction.
 async fn lend(db: &DatabaseConnection, title: &str, holder: &str) -> Result<(), Box<dyn Error>> {
     let tx = db.begin().await?;
     // Locks the book's row, so that events of one book are published in the order of their commits.
@@ -90,7 +90,7 @@ async fn lend(db: &DatabaseConnection, title: &str, holder: &str) -> Result<(), 
         payload: serde_json::json!({"holder": holder}),
         headers: BTreeMap::new(),
     };
-    outbox::append(&tx, event).await?;
+    outbox::append_already_locked(&tx, vec![event]).await?;
     Ok(tx.commit().await?)
 }
 
@@ -99,11 +99,11 @@ fn decode(record: &Received) -> Result<Loan, DecodeError> {
     Ok((envelope, record.first_place(), serde_json::from_slice(&record.payload)?))
 }
 
-/// One transaction for who has come and for what they do: a repeat does nothing.
-async fn take_effect(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec<HeldBack>, DbErr> {
+/// Records the events in the inbox and applies them in one transaction. Duplicates have no effect.
+async fn apply_loans(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec<HeldBack>, DbErr> {
     let tx = db.begin().await?;
     let arrivals: Vec<_> = batch.iter().map(|loan| Arrival::new(&loan.0, &loan.1, false)).collect();
-    let accepted = inbox::accept(&tx, READER, &arrivals).await.map_err(|error| match error {
+    let accepted = inbox::accept(&tx, GROUP, &arrivals).await.map_err(|error| match error {
         inbox::Error::Accept(source) | inbox::Error::Waits(source) => source,
         other => DbErr::Custom(other.to_string()),
     })?;
@@ -115,11 +115,11 @@ async fn take_effect(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec
         }
     }
     tx.commit().await?;
-    Ok(HeldBack::of(accepted.iter().map(Accepted::waits)))
+    Ok(HeldBack::of(accepted.iter().map(Accepted::blocked_reason)))
 }
 
-/// What may go well the next time is tried again; the rest becomes a dead letter.
-fn again_or_never(error: DbErr) -> ApplyError {
+/// Transient errors are retried. A data error turns the record into a dead letter.
+fn classify_error(error: DbErr) -> ApplyError {
     match database::failure(&error) {
         Failure::Conflict => ApplyError::Conflict(error.to_string()),
         Failure::Unavailable => ApplyError::Unavailable(error.to_string()),

@@ -1,4 +1,6 @@
-//! Released items that the relay no longer uses, as adapters over those that it does.
+//! Adapters and former names that keep released programs compiling.
+
+use std::time::Duration;
 
 use runtime::Health;
 
@@ -29,7 +31,7 @@ impl Worker {
     /// Publishes one batch. If the future is cancelled, its records may be sent again.
     ///
     /// # Errors
-    /// See [`TurnError`]. The next call reconnects if it has to.
+    /// Returns a [`TurnError`] if the iteration fails. The next call reconnects if necessary.
     pub async fn drain_once(&mut self) -> Result<Turn, TurnError> {
         self.0.iterate().await
     }
@@ -42,5 +44,13 @@ impl Worker {
     /// Closes the producer and the session.
     pub async fn close(self) {
         self.0.close().await;
+    }
+}
+
+impl Target {
+    #[doc(hidden)]
+    #[deprecated(note = "use `probe`")]
+    pub async fn ask(&self, timeout: Duration) -> Result<(), messaging::Error> {
+        self.probe(timeout).await
     }
 }

@@ -12,28 +12,30 @@ use crate::{
 
 /// How often the publish mode is read.
 const MODE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it is read while a CDC replica is handing its shards back.
+/// How often the publish mode is read while a CDC replica is handing its shards back.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes an outbox until `shutdown`, or until it is drained if `setup.mode` asks for that. A batch in progress is
-/// finished first. Failures are logged and retried after 50 ms to 5 s. Run [`upkeep`](crate::upkeep) beside it.
+/// finished first. Failures are logged and retried after 50 ms to 5 s.
+///
+/// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
 ///
 /// # Errors
-/// Options that do not fit together, before anything is connected; or a panic.
+/// Returns an error if the options are invalid, which is checked before connecting, or if a worker panics.
 pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
     let Setup { source, options, .. } = &setup;
     options.validate()?;
     setup.health.not_ready(setup.health_part(), "not connected yet");
     let done = shutdown.child_token();
     // Stops the background tasks also if this future is dropped.
-    let _ends = done.clone().drop_guard();
+    let _cancel_on_drop = done.clone().drop_guard();
     let listener = (source.listen && setup.mode == Mode::Forever).then(|| {
         let session = options.direct_session(source);
         tokio::spawn(listen(source.name.clone(), session, setup.wake.clone(), done.clone()))
     });
     let gauges = (setup.mode == Mode::Forever).then(|| {
         let session = options.direct_session(source);
-        tokio::spawn(gauges::watch(source.name.clone(), session, setup.health.clone(), done.clone()))
+        tokio::spawn(gauges::run(source.name.clone(), session, setup.health.clone(), done.clone()))
     });
     let report = follow_mode(&setup, &shutdown).await;
     done.cancel();
@@ -83,7 +85,7 @@ async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result
     let (Some(mode), false) = (setup.source.mode.wanted(), *setting_applied) else { return Ok(()) };
     let mut client = outbox::connect(&setup.options.direct_session(&setup.source)).await?;
     if mode == PublishMode::Cdc {
-        // Check with this login first. Otherwise the other replicas would stop polling and none would stream.
+        // Check that this role can stream first. Otherwise the other replicas would stop polling and none would stream.
         outbox::check_stream(&client).await?.usable()?;
     }
     outbox::set_mode(&mut client, mode, Decider { who: "publisher", why: "its settings" }).await?;
@@ -138,27 +140,27 @@ async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bo
     let session = setup.options.direct_session(&setup.source);
     let (mut client, mut last_error) = (None, String::new());
     loop {
-        // Creating a slot waits for all open transactions, so this runs beside the publishing.
+        // Creating a slot waits for all open transactions, so this runs concurrently with publishing.
         if let Err(error) = apply_mode_setting(setup, setting_applied).await {
             let error = TurnError::from(error);
             metrics::failed(&setup.source.name, &error);
-            let now = telemetry::chain(&error);
-            if now != last_error {
-                tracing::error!(source = setup.source.name, error = now, "failed to set publish mode");
-                last_error = now;
+            let text = telemetry::chain(&error);
+            if text != last_error {
+                tracing::error!(source = setup.source.name, error = text, "failed to set publish mode");
+                last_error = text;
             }
         }
         tokio::time::sleep(MODE_INTERVAL).await;
-        let asked = match client.take() {
+        let connected = match client.take() {
             Some(client) => Ok(client),
             None => outbox::connect(&session).await,
         };
-        let Ok(connected) = asked else { continue };
-        let asked = async {
-            let left = mode == PublishMode::Polling && outbox::streams(&connected).await?;
-            Ok::<_, outbox::Error>(left || outbox::way(&connected).await?.0 != mode)
+        let Ok(connected) = connected else { continue };
+        let changed = async {
+            let orphaned = mode == PublishMode::Polling && outbox::is_streaming(&connected).await?;
+            Ok::<_, outbox::Error>(orphaned || outbox::effective_mode(&connected).await?.0 != mode)
         };
-        match asked.await {
+        match changed.await {
             Ok(true) => return,
             Ok(false) => client = Some(connected),
             Err(error) => {

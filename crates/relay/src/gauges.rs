@@ -12,15 +12,16 @@ use tokio_util::sync::CancellationToken;
 /// The minimum wait between two status checks. Each check opens its own connection.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
 /// The interval between searches for pending rows below the watermark. All replicas share one schedule.
-const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(60);
+const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// The wait after a status check is at least this multiple of its duration. This limits the load on Postgres, because
 /// the check keeps getting slower while another session holds an old snapshot.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
-/// Updates the gauges and requeues late rows until `shutdown`. Reports the relay as not ready while an ACL denies a
-/// topic, or a fixed row is missing. If Postgres is unreachable, the gauges keep their last values. The publishers
-/// report that failure.
-pub(crate) async fn watch(
+/// Updates the gauges and requeues rows below the watermark, until `shutdown`.
+///
+/// Reports the relay as not ready while an ACL denies a topic, or while a row that the schema requires is missing. If
+/// Postgres is unreachable, the gauges keep their last values, and the workers report the failure.
+pub(crate) async fn run(
     source: String,
     session: SessionOptions,
     health: Health,
@@ -28,7 +29,7 @@ pub(crate) async fn watch(
 ) {
     tokio::select! {
         () = record_status(&source, &session, &health) => {}
-        () = requeue_late_rows(&source, &session) => {}
+        () = scan_for_late_rows(&source, &session) => {}
         () = shutdown.cancelled() => {}
     }
 }
@@ -41,7 +42,7 @@ async fn record_status(source: &str, session: &SessionOptions, health: &Health) 
     let notify_queue = metrics::gauge(&catalogue::NOTIFY_QUEUE);
     let slot = metrics::gauge(&catalogue::OUTBOX_SLOT);
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let found = async {
             let mut client = outbox::connect(session).await?;
             let part = format!("schema of {source}");
@@ -71,14 +72,14 @@ async fn record_status(source: &str, session: &SessionOptions, health: &Health) 
                 tracing::debug!(source, error = telemetry::chain(&error), "failed to query outbox status");
             }
         }
-        tokio::time::sleep(MIN_STATUS_WAIT.max(began.elapsed() * STATUS_WAIT_FACTOR)).await;
+        tokio::time::sleep(MIN_STATUS_WAIT.max(started.elapsed() * STATUS_WAIT_FACTOR)).await;
     }
 }
 
-async fn requeue_late_rows(source: &str, session: &SessionOptions) {
+async fn scan_for_late_rows(source: &str, session: &SessionOptions) {
     loop {
         let found =
-            async { outbox::recall_late(&mut outbox::connect(session).await?, LATE_SEARCH_INTERVAL).await };
+            async { outbox::requeue_late_rows(&mut outbox::connect(session).await?, SCAN_INTERVAL).await };
         match found.await {
             Ok(0) => {}
             Ok(late) => {
@@ -96,7 +97,7 @@ async fn requeue_late_rows(source: &str, session: &SessionOptions) {
                 );
             }
         }
-        tokio::time::sleep(LATE_SEARCH_INTERVAL / 4).await;
+        tokio::time::sleep(SCAN_INTERVAL / 4).await;
     }
 }
 

@@ -25,11 +25,11 @@ static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::rows(&catal
 static WAITS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_WAIT));
 static CLAIMS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_CLAIM));
 
-/// The most common outcome.
+/// The most common value of the `outcome` label.
 const MOVED: &str = "moved";
 
 /// The number of rows per batch whose waiting time is sampled.
-const MEASURED: usize = 100;
+const SAMPLED_ROWS: usize = 100;
 
 /// The instruments of one worker. They are bound to their labels once, because that lookup costs 3 % of a small batch.
 pub(crate) struct BatchMetrics {
@@ -57,15 +57,15 @@ impl BatchMetrics {
         }
     }
 
-    /// A batch was sent, begun at `began`.
-    pub(crate) fn sent(&self, rows: &[PendingRow<'_>], outcome: &SendOutcome, began: SystemTime) {
+    /// Records the metrics and spans of a batch whose send began at `started`.
+    pub(crate) fn sent(&self, rows: &[PendingRow<'_>], outcome: &SendOutcome, started: SystemTime) {
         self.batches.record(rows.len() as f64);
         self.count_failures(rows, outcome);
         let now = OffsetDateTime::now_utc();
-        let each = rows.len().div_ceil(MEASURED).max(1);
+        let sample_every = rows.len().div_ceil(SAMPLED_ROWS).max(1);
         for (position, (row, ack)) in rows.iter().zip(&outcome.acks).enumerate() {
             let waited = || now - row.created_at;
-            if position % each == 0 && ack.is_some() {
+            if position % sample_every == 0 && ack.is_some() {
                 self.waits.record(waited().as_seconds_f64().max(0.0));
             }
             if !spans::sampled(&row.headers) {
@@ -87,9 +87,9 @@ impl BatchMetrics {
                     i64::try_from(waited().whole_milliseconds()).unwrap_or(i64::MAX),
                     i64::from(row.blocked.map_or(0, |blocked| blocked.attempts)) + 1,
                 )),
-                error: ack.is_none().then(|| why(position, outcome)),
+                error: ack.is_none().then(|| unsent_reason(position, outcome)),
             };
-            spans::send(&send, began);
+            spans::send(&send, started);
         }
     }
 
@@ -99,7 +99,7 @@ impl BatchMetrics {
                 let topic = if events::topic::is_name(row.topic) { row.topic } else { "(invalid)" };
                 let (topic, reason) = (
                     KeyValue::new("topic", topic.to_owned()),
-                    KeyValue::new("reason", why(position, outcome)),
+                    KeyValue::new("reason", unsent_reason(position, outcome)),
                 );
                 UNSENT.add(1, &[self.source.clone(), topic, reason]);
             }
@@ -153,7 +153,7 @@ pub(crate) fn parked(source: &str, rows: usize) {
     PARKED.add(rows as u64, &[KeyValue::new("source", source.to_owned())]);
 }
 
-fn why(position: usize, outcome: &SendOutcome) -> &'static str {
+fn unsent_reason(position: usize, outcome: &SendOutcome) -> &'static str {
     let refused = outcome.refused.iter().find(|(refused, _)| *refused == position);
     match (refused, &outcome.failure) {
         (Some((_, RefusedReason::TooLarge { .. })), _) => "too_large",

@@ -1,4 +1,4 @@
-//! The relay's settings, and how they must fit together.
+//! The relay's settings and their validation.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,36 +8,37 @@ use serde::Deserialize;
 
 use crate::Error;
 
-/// How long a mark and its commit may take, on top of the send.
+/// The time allowed for marking rows and committing, in addition to the send.
 const MARGIN_MS: u64 = 5_000;
 
-/// How the relay works; the same for every outbox it serves. By default as outbox-publisher's own settings have it.
+/// Batch sizes and timeouts, shared by all outboxes of a publisher. outbox-publisher has the same defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// At most so many rows a claim.
+    /// The maximum number of rows in one batch.
     pub batch_size: usize,
-    /// The most shards in one batch. Below 64, replicas never stand by, even at low load.
+    /// The maximum number of shards in one batch. Below 64, replicas never stand by, even at low load.
     pub max_shards: usize,
     /// The minimum time between the starts of two batches, unless rows are waiting.
     pub gather_ms: u64,
-    /// Wait before the next look at an outbox that was empty just now; doubles up to `poll_max_ms`.
+    /// The initial wait before polling an empty outbox again. It doubles up to `poll_max_ms`.
     pub poll_min_ms: u64,
-    /// Longest wait between two looks at an empty outbox.
+    /// The longest wait between two polls of an empty outbox.
     pub poll_max_ms: u64,
-    /// How long a batch may take to be acknowledged. After a miss it doubles, and the batch is halved.
+    /// How long Kafka may take to acknowledge a batch. After a timeout, the deadline doubles and the batch size is
+    /// halved.
     pub send_deadline_ms: u64,
-    /// Longest that `send_deadline_ms` grows to.
+    /// The upper limit for the doubled `send_deadline_ms`.
     pub send_deadline_cap_ms: u64,
     /// How long a frozen publisher keeps its locks. At-least-once polling uses a third of this.
     pub idle_in_transaction_timeout_ms: u64,
-    /// A database or publisher that is gone without a word is noticed after about this long.
+    /// The approximate time that TCP keepalive takes to detect a vanished database server or publisher.
     pub keepalive_ms: u64,
-    /// How long connecting, to either side, may take.
+    /// The timeout for connecting to Postgres or Kafka.
     pub connect_timeout_ms: u64,
     /// How long a row waits for a topic that the broker does not know, before it is parked.
     pub unknown_topic_grace_ms: u64,
-    /// Whether the later rows of an aggregate wait behind one that is parked. If not, they overtake it.
+    /// Whether a parked row blocks the later rows of its aggregate. If false, they overtake it.
     pub parked_aggregates_wait: bool,
 }
 
@@ -60,28 +61,28 @@ impl Default for Options {
     }
 }
 
-/// What a reader of the topics meets.
+/// The delivery guarantee for consumers of the topics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Delivery {
-    /// Every event, some twice after a failure.
+    /// Every event is delivered. Some are delivered again after a failure.
     #[default]
     AtLeastOnce,
-    /// For a reader of what is committed (`read_committed`) every event once. A batch is a Kafka transaction; one
-    /// replica at a time serves a lane, a quarter of the shards.
+    /// A `read_committed` consumer sees every event exactly once. Each batch is a Kafka transaction. The shards are
+    /// divided into four lanes, and one replica at a time serves each lane.
     ExactlyOnce,
 }
 
-/// Whether a publisher says, when it starts, how the outbox is to be published.
+/// The publish mode that a publisher stores in the outbox when it starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WantedMode {
-    /// No: it follows what was said last (`brewctl outbox mode`).
+    /// Leaves the stored mode unchanged. `brewctl outbox mode` sets it.
     #[default]
     AsSet,
-    /// By looking at the table.
+    /// Switches the outbox to polling the table.
     Polling,
-    /// By reading the database's log.
+    /// Switches the outbox to reading the WAL.
     Cdc,
 }
 
@@ -95,28 +96,28 @@ impl WantedMode {
     }
 }
 
-/// One outbox.
+/// The connection and publishing settings of one outbox.
 #[derive(Clone)]
 pub struct Source {
-    /// For logs and health; the `outbox-source` header comes from the database.
+    /// The name in logs and readiness checks. The `outbox-source` header comes from the database instead.
     pub name: String,
     /// `postgres://user:password@host:port/name`
     pub url: String,
-    /// Past the pooler, if `url` leads to one in transaction mode: for what such a pooler cannot do, which is LISTEN,
-    /// and the upkeep of the tables.
+    /// A URL that bypasses the pooler, if `url` points to one in transaction mode. The relay uses it for work that
+    /// needs its own session, such as `LISTEN` and partition maintenance.
     pub direct_url: String,
-    /// Whether to listen for wake-ups.
+    /// Whether to `LISTEN` for wake-ups from writers in other processes.
     pub listen: bool,
-    /// Whether to leave the work to another replica that is at it. Not for a writer's own relay: it hears of its
-    /// commits, the others do not.
+    /// Whether this replica stands by at low load while another replica is publishing. Set it to false for a relay in
+    /// the writer's process, which learns of that writer's commits before any other replica.
     pub stands_by: bool,
-    /// Whether statements are prepared; see [`SessionOptions`].
+    /// Whether to use prepared statements. See [`SessionOptions`].
     pub prepared: bool,
     /// The number of workers, each with its own connection and producer. All but the first run only under a backlog.
     pub workers: usize,
-    /// What a reader meets. With [`Delivery::ExactlyOnce`] there is a worker for each lane, whatever `workers` says.
+    /// The delivery guarantee. [`Delivery::ExactlyOnce`] runs one worker per lane and ignores `workers`.
     pub delivery: Delivery,
-    /// Which way the rows are read.
+    /// The publish mode to set at start-up.
     pub mode: WantedMode,
 }
 
@@ -132,7 +133,7 @@ impl std::fmt::Debug for Source {
 }
 
 impl Source {
-    /// An outbox that is reached without a pooler, whose relay has one worker and does not listen.
+    /// Describes an outbox without a pooler. Its relay has one worker and does not `LISTEN`.
     #[must_use]
     pub fn new(name: &str, url: &str) -> Self {
         let (name, url) = (name.to_owned(), url.to_owned());
@@ -151,11 +152,13 @@ impl Source {
 }
 
 impl Options {
-    /// Checks that the times fit together: a claim must outlive every send, or Postgres frees the shards while a
-    /// batch is under way; the server must end a frozen claim before the network gives the peer up.
+    /// Checks the ranges of the settings, and that the timeouts are consistent.
+    ///
+    /// A claim's idle timeout must exceed the longest send. Otherwise Postgres would release the shards during a batch.
+    /// Postgres must also end a frozen claim before TCP keepalive drops the connection.
     ///
     /// # Errors
-    /// Everything that does not fit, by key.
+    /// Returns an error that lists every violated rule with its keys.
     pub fn validate(&self) -> Result<(), Error> {
         let rules = [
             (self.batch_size >= 1 && self.batch_size <= 50_000, "batch_size must be 1 to 50000"),
@@ -176,15 +179,15 @@ impl Options {
                 "keepalive_ms must exceed idle_in_transaction_timeout_ms",
             ),
         ];
-        all_hold(&rules)
+        check_rules(&rules)
     }
 
-    /// Checks that a process which has `drain_grace_ms` to end can end a batch in it.
+    /// Checks that a batch can finish within the shutdown grace period, `drain_grace_ms`.
     ///
     /// # Errors
-    /// When it cannot.
+    /// Returns an error unless `send_deadline_ms` is less than `drain_grace_ms`.
     pub fn validate_drain(&self, drain_grace_ms: u64) -> Result<(), Error> {
-        all_hold(&[(
+        check_rules(&[(
             self.send_deadline_ms < drain_grace_ms,
             "drain_grace_ms must exceed relay.send_deadline_ms",
         )])
@@ -201,18 +204,19 @@ impl Options {
         }
     }
 
-    /// Past the pooler.
+    /// The options for a session that bypasses the pooler.
     pub(crate) fn direct_session(&self, source: &Source) -> SessionOptions {
         SessionOptions { url: source.direct_url.clone(), pooled: false, ..self.session(source) }
     }
 
-    /// A turn that takes longer is given up: a pooler answers for a server that is gone, so no keepalive tells of it.
-    pub(crate) fn longest_turn(&self) -> Duration {
+    /// The time limit for one iteration. TCP keepalive is not enough, because a pooler answers keepalives even after
+    /// its server has vanished.
+    pub(crate) fn iteration_timeout(&self) -> Duration {
         Duration::from_millis(self.send_deadline_cap_ms + 2 * self.keepalive_ms)
     }
 
-    /// When the broker ends a transaction of its own accord: not before any batch is decided.
-    pub(crate) fn longest_transaction(&self) -> Duration {
+    /// The time after which the broker aborts an open transaction. It exceeds the longest possible send.
+    pub(crate) fn transaction_timeout(&self) -> Duration {
         Duration::from_millis(self.send_deadline_cap_ms + MARGIN_MS)
     }
 
@@ -221,36 +225,34 @@ impl Options {
     }
 }
 
-/// Fails with all rules that do not hold.
-pub(crate) fn all_hold(rules: &[(bool, &str)]) -> Result<(), Error> {
+/// Returns an error that lists each rule whose condition is false.
+pub(crate) fn check_rules(rules: &[(bool, &str)]) -> Result<(), Error> {
     let broken: Vec<String> =
         rules.iter().filter(|(holds, _)| !holds).map(|(_, rule)| (*rule).to_owned()).collect();
     if broken.is_empty() { Ok(()) } else { Err(Error::Options(broken)) }
 }
 
-/// Where the records go.
+/// The Kafka cluster to publish to.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// How to reach the broker.
+    /// The Kafka client settings.
     pub kafka: KafkaOptions,
-    /// Topics that must have a certain number of partitions before anything is published.
+    /// The expected partition count of each listed topic. Nothing is published while a count differs.
     pub declared: BTreeMap<String, usize>,
 }
 
 impl Target {
-    /// Asks once whether a broker is there, with topics as declared.
+    /// Checks once that a broker is reachable, and that the topics have their declared partition counts.
     ///
     /// # Errors
-    /// None answers within `timeout`; a topic has more partitions than declared, or fewer.
-    pub async fn ask(&self, timeout: Duration) -> Result<(), messaging::Error> {
+    /// Returns an error if no broker responds within `timeout`, or if a partition count differs from the declared one.
+    pub async fn probe(&self, timeout: Duration) -> Result<(), messaging::Error> {
         let found = messaging::admin::topics(&self.kafka, timeout).await?;
         self.check(|topic| found.get(topic).copied())
     }
 
-    /// Checks how many `partitions` were found there.
-    ///
-    /// # Errors
-    /// A topic has more than declared, or fewer: the aggregates would change theirs.
+    /// Fails if `partitions` reports a count other than the declared one. A different count would move aggregates to
+    /// other partitions and break their order.
     pub(crate) fn check(&self, partitions: impl Fn(&str) -> Option<usize>) -> Result<(), messaging::Error> {
         for (topic, declared) in &self.declared {
             if let Some(found) = partitions(topic)
@@ -269,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_that_do_not_fit_are_named_all_at_once() {
+    fn all_invalid_settings_are_reported_together() {
         assert!(Options::default().validate().is_ok());
         let bad = Options { batch_size: 0, keepalive_ms: 30_000, ..Options::default() };
         let error = bad.validate().unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! An outbox row as a Kafka record.
+//! Converts outbox rows to Kafka records.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use events::header;
@@ -9,7 +9,7 @@ use time::format_description::well_known::Rfc3339;
 /// `outbox_append_bytes` marks its rows with this key in `headers`.
 const BINARY_CONTENT_TYPE: &str = "outbox-binary-content-type";
 
-/// What identifies the event comes from the row's columns alone.
+/// A row's `headers` cannot set these names, because an event's identity comes only from the row's columns.
 const RESERVED: [&str; 7] = [
     BINARY_CONTENT_TYPE,
     header::OUTBOX_ID,
@@ -40,7 +40,7 @@ impl<'c> Decoded<'c> {
     }
 }
 
-/// `None` for a row that is sent as JSON.
+/// Decodes a binary payload. Returns `None` for a row that is sent as JSON.
 fn binary<'c>(row: &'c PendingRow<'c>) -> Option<Binary<'c>> {
     let content_type = row.headers.get(BINARY_CONTENT_TYPE)?;
     let bytes = match row.payload {

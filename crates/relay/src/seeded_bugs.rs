@@ -1,4 +1,5 @@
-//! A deliberately wrong publisher, which proves that `brewctl verify` notices. Only test builds can arm it.
+//! A deliberately incorrect publisher, which proves that `brewctl verify` detects its bugs. Only test builds can arm
+//! it.
 
 use messaging::{Ack, Producer, SendOutcome};
 use outbox::{Claim, PendingRow, SHARDS, Session};

@@ -7,16 +7,16 @@ use messaging::{Ack, ProducerFailure};
 /// Called for each acknowledged record, before its row is marked.
 pub type Observer = Arc<dyn Fn(&Published<'_>) + Send + Sync>;
 
-/// A record that the broker has.
+/// A record that the broker has acknowledged.
 #[derive(Debug, Clone, Copy)]
 pub struct Published<'c> {
     /// The row's id.
     pub outbox_id: i64,
-    /// Whose event.
+    /// The event's aggregate, which is also the record key.
     pub aggregate_id: &'c str,
-    /// Where it is.
+    /// The record's topic.
     pub topic: &'c str,
-    /// Where it is.
+    /// The record's partition and offset.
     pub ack: Ack,
 }
 
@@ -41,28 +41,28 @@ pub enum Turn {
 /// Why an iteration failed. Acknowledged rows are still marked, unless the database failed. The others stay pending.
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
-    /// The database is away, or has ended the session: the claim is lost, and nothing was marked.
+    /// Postgres is unreachable or has ended the session. The claim is lost, and no row was marked.
     #[error("outbox operation failed")]
     Outbox(#[from] outbox::Error),
-    /// The broker is away; no claim was made.
+    /// Kafka is unreachable, or a topic's partition count differs from the declared one.
     #[error("the Kafka producer is unavailable")]
     Kafka(#[from] messaging::Error),
-    /// A progress record that this version cannot read. Nothing is sent in its lane, or it might be sent twice.
+    /// This version cannot parse a progress record. The lane sends nothing, because it might send events twice.
     #[error("the progress record at {topic}[{partition}]@{offset} cannot be read")]
     Progress {
-        /// Where it is.
+        /// The progress topic.
         topic: String,
-        /// Where it is.
+        /// The record's partition.
         partition: i32,
-        /// Where it is.
+        /// The record's offset.
         offset: i64,
     },
-    /// A batch was not acknowledged whole; so many rows were.
+    /// Kafka did not acknowledge the whole batch.
     #[error("only {acknowledged} row(s) of the batch were acknowledged: {failure}")]
     Send {
-        /// Acknowledged and marked.
+        /// The number of rows that were acknowledged and marked.
         acknowledged: usize,
-        /// Why not all.
+        /// The reason why the remaining rows were not acknowledged.
         failure: ProducerFailure,
     },
 }

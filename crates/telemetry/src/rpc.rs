@@ -210,8 +210,8 @@ pub fn carrier(headers: &HeaderMap) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns the headers that propagate the context of `span`. The list is empty if tracing is disabled, because the parent
-/// span would never be exported.
+/// Returns the headers that propagate the context of `span`. The list is empty if tracing is disabled, because the
+/// parent span would never be exported.
 #[must_use]
 pub fn headers(span: &Span) -> Vec<(String, String)> {
     if spans::enabled() { context::of(span).into_iter().collect() } else { Vec::new() }

@@ -1,23 +1,24 @@
 //! Decides the publish mode, and hands the shards back from CDC to polling.
 
-use outbox::{Keeper, Mode as PublishMode};
+use outbox::{Leader, Mode as PublishMode};
 
 use crate::{Mode, Setup};
 
-/// Returns the outbox's publish mode, or polling if this role cannot stream. For polling, releases the stream's shards
-/// and drops its replication slot. Returns `None` if the outbox is set to polling but another replica still streams.
+/// Returns the outbox's publish mode, or polling if this Postgres role cannot stream. For polling, this also releases
+/// the stream's shards and drops its replication slot. Returns `None` if the outbox is set to polling but another
+/// replica still streams.
 pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>, outbox::Error> {
-    let mut keeper = Keeper::connect(&setup.options.direct_session(&setup.source)).await?;
-    let (mode, cdc_error) = keeper.way().await?;
+    let mut leader = Leader::connect(&setup.options.direct_session(&setup.source)).await?;
+    let (mode, cdc_error) = leader.effective_mode().await?;
     if mode == PublishMode::Cdc {
         return Ok(Some(PublishMode::Cdc));
     }
-    let released = keeper.end().await?;
+    let released = leader.hand_over_to_polling().await?;
     let Some(cdc_error) = cdc_error else { return Ok(released.then_some(PublishMode::Polling)) };
     match (released, setup.mode) {
-        // This role cannot stream, but another replica is streaming.
+        // This role cannot stream and no other replica is streaming, so fall back to polling.
         (true, _) => {}
-        // This login cannot stream, but another replica is streaming.
+        // This role cannot stream, but another replica is streaming.
         (false, Mode::UntilDrained) => return Ok(Some(PublishMode::Cdc)),
         (false, Mode::Forever) => return Err(cdc_error),
     }

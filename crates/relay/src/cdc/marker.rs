@@ -40,8 +40,8 @@ impl Marker {
         Self { commands, marked_lsn, task: Some(tokio::spawn(mark_batches(marks, receiver, upto))) }
     }
 
-    /// Queues `rows`, which Kafka has acknowledged. `upto` is the LSN that can be confirmed once they and all earlier
-    /// queued rows are marked.
+    /// Queues `rows`, which Kafka has acknowledged. `upto` is the LSN that can be confirmed once these rows and all
+    /// earlier queued rows are marked.
     pub(crate) async fn mark(&mut self, rows: Vec<Mark>, upto: Option<u64>) -> Result<(), outbox::Error> {
         self.enqueue(Command::Mark(rows, upto)).await
     }
@@ -61,11 +61,11 @@ impl Marker {
     pub(crate) async fn close(self) -> (u64, Result<(), outbox::Error>) {
         let Self { commands, marked_lsn, task } = self;
         drop(commands);
-        let end = match task {
+        let result = match task {
             Some(task) => task.await.unwrap_or(Err(outbox::Error::StreamEnded)),
             None => Ok(()),
         };
-        (*marked_lsn.borrow(), end)
+        (*marked_lsn.borrow(), result)
     }
 
     async fn enqueue(&mut self, command: Command) -> Result<(), outbox::Error> {
@@ -93,7 +93,7 @@ async fn mark_batches(
     upto: watch::Sender<u64>,
 ) -> Result<(), outbox::Error> {
     let mut flushes: Vec<oneshot::Sender<()>> = Vec::new();
-    let mut give_up: Option<Instant> = None;
+    let mut close_deadline: Option<Instant> = None;
     loop {
         // Rows that were not yet visible must be retried even if no command arrives.
         let first =
@@ -122,11 +122,11 @@ async fn mark_batches(
         if marks.is_empty() {
             for done in flushes.drain(..) {
                 // The caller may have cancelled the flush.
-                let _gone = done.send(());
+                let _cancelled = done.send(());
             }
         }
         if closed {
-            let limit = *give_up.get_or_insert(Instant::now() + CLOSE_GRACE);
+            let limit = *close_deadline.get_or_insert(Instant::now() + CLOSE_GRACE);
             if marks.is_empty() || Instant::now() > limit {
                 return Ok(());
             }

@@ -1,6 +1,6 @@
 //! Change data capture (CDC): publishes new rows from the WAL. See `docs/design/cdc.md`.
 //!
-//! The **leader** is the replica whose [`Keeper`] session holds the advisory lock. Only the leader reads the WAL. The
+//! The **leader** is the replica whose [`Leader`] session holds the advisory lock. Only the leader reads the WAL. The
 //! other replicas stand by.
 //!
 //! The stream retries nothing. A row that it cannot send stays pending. A **sweep** publishes such rows from the table
@@ -17,7 +17,7 @@ use std::{
 };
 
 use messaging::{Avoided, Producer};
-use outbox::{Batch, Begin, Begun, Change, Changes, Keeper, Mark, Marks, PendingRow};
+use outbox::{Batch, Change, Changes, Leader, Mark, Marks, PendingRow, StartedStream, StreamStart};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +37,7 @@ use sweep::Sweep;
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 /// How often the leader queries the outbox for changes that the stream does not carry, such as a pause.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A batch of at least this many rows suggests that more are coming. After a smaller batch, the next does not linger.
+/// A batch of at least this many rows suggests that more are coming, so the next batch waits for [`BATCH_LINGER`].
 const BUSY_BATCH_ROWS: usize = 100;
 /// How long the batch after a busy one waits for more rows. Larger batches cost less per row.
 const BATCH_LINGER: Duration = Duration::from_millis(15);
@@ -47,7 +47,7 @@ const VISIBILITY_WAIT: Duration = Duration::from_millis(100);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How an attempt to lead ended.
-enum End {
+enum Exit {
     /// The stream did not start, and the table was polled instead.
     Polled,
     /// The stream may have omitted rows, and must start again.
@@ -67,17 +67,17 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
         setup,
         sweeper: Worker::new(Setup { options, ..setup.clone() }, Sweep),
         gauges: StreamGauges::new(&setup.source.name),
-        keeper: None,
+        leader: None,
         avoided: Avoided::default(),
-        begin: Begin::Anew,
+        next_start: StreamStart::Anew,
         failed_start_lsn: None,
         tracker: Tracker::new(setup),
     };
     while !stop.is_cancelled() {
         let pause = match stream.try_lead(stop).await {
-            Ok(End::Stopped | End::Drained) => break,
-            Ok(End::Polled | End::PublicationChanged) => Duration::ZERO,
-            Ok(End::Standby) => {
+            Ok(Exit::Stopped | Exit::Drained) => break,
+            Ok(Exit::Polled | Exit::PublicationChanged) => Duration::ZERO,
+            Ok(Exit::Standby) => {
                 stream.tracker.reset_delay();
                 STANDBY_WAIT
             }
@@ -103,10 +103,10 @@ struct Stream<'s> {
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
     /// The session that a standby replica reuses for its next attempt to take the leader lock.
-    keeper: Option<Keeper>,
+    leader: Option<Leader>,
     /// Kafka partitions that recently refused writes, remembered for the next producer.
     avoided: Avoided,
-    begin: Begin,
+    next_start: StreamStart,
     /// The start LSN of the last stream that Postgres ended with an error. A second error from the same LSN causes the
     /// slot to be recreated.
     failed_start_lsn: Option<u64>,
@@ -132,8 +132,9 @@ struct StreamState {
     epochs: i64,
     /// The stream has delivered every transaction that was committed up to this LSN.
     received_lsn: u64,
-    /// Decides whether the next batch lingers. See [`BUSY_BATCH_ROWS`].
+    /// The size of the previous batch. See [`BUSY_BATCH_ROWS`].
     last_batch_rows: usize,
+    /// The commit time of the newest transaction received.
     committed_at: Option<time::OffsetDateTime>,
     /// The oldest pending row at the last poll of the table.
     oldest_pending: Option<i64>,
@@ -145,127 +146,125 @@ struct StreamState {
 
 impl Stream<'_> {
     /// Tries to take the leader lock. If that succeeds, publishes until the stream ends.
-    async fn try_lead(&mut self, stop: &CancellationToken) -> Result<End, TurnError> {
-        let session = self.setup.options.direct_session(&self.setup.source);
-        let mut keeper = match self.keeper.take() {
-            Some(keeper) => keeper,
-            None => Keeper::connect(&session).await?,
+    async fn try_lead(&mut self, stop: &CancellationToken) -> Result<Exit, TurnError> {
+        let mut leader = match self.leader.take() {
+            Some(leader) => leader,
+            None => Leader::connect(&self.setup.options.direct_session(&self.setup.source)).await?,
         };
-        if !keeper.keep().await? {
+        if !leader.try_acquire().await? {
             self.setup.health.ready(self.setup.health_part());
-            self.begin = Begin::Anew;
+            self.next_start = StreamStart::Anew;
             let drained = self.setup.mode == Mode::UntilDrained
-                && (keeper.look().await?.paused || !keeper.waits(i64::MAX).await?);
-            self.keeper = Some(keeper);
-            return Ok(if drained { End::Drained } else { End::Standby });
+                && (leader.status().await?.paused || !leader.has_pending_up_to(i64::MAX).await?);
+            self.leader = Some(leader);
+            return Ok(if drained { Exit::Drained } else { Exit::Standby });
         }
         // Creating a slot waits for the server's open transactions.
-        let Some(begun) = stop.run_until_cancelled(keeper.begin(self.begin)).await else {
-            return Ok(End::Stopped);
+        let Some(started) = stop.run_until_cancelled(leader.start_stream(self.next_start)).await else {
+            return Ok(Exit::Stopped);
         };
-        let begun = match begun {
-            Ok(begun) => begun,
-            Err(error) => return self.poll_instead(keeper, error.into(), stop).await,
+        let started = match started {
+            Ok(started) => started,
+            Err(error) => return self.poll_instead(leader, error.into(), stop).await,
         };
         // The slot has just been recreated, so the next attempt need not recreate it.
-        self.begin = Begin::Anew;
-        let mut state = self.open(begun, &session).await?;
+        self.next_start = StreamStart::Anew;
+        let mut state = self.open(started).await?;
         let from = state.received_lsn;
-        let end = self.stream_changes(&keeper, &mut state, stop).await;
+        let exit = self.stream_changes(&leader, &mut state, stop).await;
         let StreamState { mut changes, producer, marker, .. } = state;
-        let (marked, marks) = marker.close().await;
+        let (marked, marker_result) = marker.close().await;
         changes.confirm(marked);
         // Closing can hang on a partly received message if the server has vanished.
         let _closed = tokio::time::timeout(CLOSE_TIMEOUT, changes.close()).await;
         self.avoided = producer.avoided();
         producer.retire().await;
-        if let Err(TurnError::Outbox(error)) = &end
+        if let Err(TurnError::Outbox(error)) = &exit
             && error.refuses_log()
             && self.failed_start_lsn.replace(from) == Some(from)
         {
-            self.begin = Begin::NewSlot;
+            self.next_start = StreamStart::NewSlot;
         }
-        let end = end?;
-        marks?;
-        if matches!(end, End::PublicationChanged) {
+        let exit = exit?;
+        marker_result?;
+        if matches!(exit, Exit::PublicationChanged) {
             tracing::warn!(
                 source = self.setup.source.name,
                 "the publication has changed; restarting the stream"
             );
             // Creating a slot waits for the open transactions, which may have rows that the stream would omit.
-            self.begin = Begin::NewSlot;
+            self.next_start = StreamStart::NewSlot;
         }
-        // Draining publishes from the table alone, so the slot would retain the WAL for ever.
+        // Draining publishes only from the table. Unless the slot is advanced, it retains WAL indefinitely.
         if self.setup.mode == Mode::UntilDrained {
-            stop.run_until_cancelled(keeper.advance_slot()).await.transpose()?;
+            stop.run_until_cancelled(leader.advance_slot()).await.transpose()?;
         }
-        Ok(end)
+        Ok(exit)
     }
 
-    async fn open(&self, begun: Begun, session: &outbox::SessionOptions) -> Result<StreamState, TurnError> {
-        let Setup { target, options, .. } = self.setup;
+    async fn open(&self, started: StartedStream) -> Result<StreamState, TurnError> {
+        let Setup { source, target, options, .. } = self.setup;
         let mut producer =
             Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
         target.check(|topic| producer.partitions(topic))?;
         producer.avoid(self.avoided.clone());
-        let Begun { changes, swept, epochs, .. } = begun;
+        let StartedStream { changes, swept, epochs, .. } = started;
         let received_lsn = changes.confirmed();
-        let marker = Marker::start(Marks::connect(session).await?, received_lsn);
+        let marker = Marker::start(Marks::connect(&options.direct_session(source)).await?, received_lsn);
         let metrics = BatchMetrics::new(self.setup);
-        let (skipped_aggregates, heartbeat_at) = (HashSet::new(), Instant::now());
-        let (paused, unswept) = (false, Vec::new());
+        let now = Instant::now();
         Ok(StreamState {
             changes,
             producer,
             metrics,
             marker,
-            skipped_aggregates,
-            unswept,
+            skipped_aggregates: HashSet::new(),
+            unswept: Vec::new(),
             deferred_lsn: None,
             swept_lsn: swept,
             epochs,
             received_lsn,
             last_batch_rows: 0,
             oldest_pending: None,
-            polled_at: heartbeat_at,
+            polled_at: now,
             committed_at: None,
-            heartbeat_at,
-            topics_refreshed_at: heartbeat_at,
-            paused,
+            heartbeat_at: now,
+            topics_refreshed_at: now,
+            paused: false,
         })
     }
 
     async fn stream_changes(
         &mut self,
-        keeper: &Keeper,
+        leader: &Leader,
         state: &mut StreamState,
         stop: &CancellationToken,
-    ) -> Result<End, TurnError> {
-        if !self.sweep(keeper, state, stop).await? {
-            return Ok(End::Stopped);
+    ) -> Result<Exit, TurnError> {
+        if !self.sweep(leader, state, stop).await? {
+            return Ok(Exit::Stopped);
         }
-        state.swept_lsn = keeper.swept(Some(state.received_lsn), state.epochs).await?;
+        state.swept_lsn = leader.record_sweep(Some(state.received_lsn), state.epochs).await?;
         tracing::info!(
             source = self.setup.source.name,
             "published the table's backlog; now streaming from the WAL"
         );
         if self.setup.mode == Mode::UntilDrained {
-            return Ok(End::Drained);
+            return Ok(Exit::Drained);
         }
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let linger = if state.last_batch_rows >= BUSY_BATCH_ROWS { BATCH_LINGER } else { Duration::ZERO };
             tokio::select! {
-                () = stop.cancelled() => return Ok(End::Stopped),
+                () = stop.cancelled() => return Ok(Exit::Stopped),
                 _ = checks.tick() => {
-                    if !self.check_outbox(keeper, state, stop).await? {
-                        return Ok(End::Stopped);
+                    if !self.check_outbox(leader, state, stop).await? {
+                        return Ok(Exit::Stopped);
                     }
                 }
                 batch = state.changes.next(self.setup.options.batch_size, linger), if !state.paused => {
-                    if !self.publish(keeper, state, batch?).await? {
-                        return Ok(End::PublicationChanged);
+                    if !self.publish(leader, state, batch?).await? {
+                        return Ok(Exit::PublicationChanged);
                     }
                 }
             }
@@ -274,22 +273,22 @@ impl Stream<'_> {
         }
     }
 
-    /// Returns false, and sends nothing, if the publication has changed.
+    /// Sends one batch from the WAL. Returns false, and sends nothing, if the publication has changed.
     async fn publish(
         &mut self,
-        keeper: &Keeper,
+        leader: &Leader,
         state: &mut StreamState,
         batch: Batch,
     ) -> Result<bool, TurnError> {
         let Batch { mut rows, upto, committed_at } = batch;
         state.last_batch_rows = rows.len();
         if !rows.is_empty() && state.received_lsn < state.swept_lsn {
-            let settled = keeper.settled(&rows).await?;
+            let settled = leader.settled(&rows).await?;
             rows.retain(|row| !settled.contains(&row.id));
         }
         if !rows.is_empty() {
             let (changed, invisible) =
-                tokio::try_join!(keeper.publication_changed(), await_visible(keeper, &rows))?;
+                tokio::try_join!(leader.publication_changed(), await_visible(leader, &rows))?;
             if changed {
                 return Ok(false);
             }
@@ -325,7 +324,7 @@ impl Stream<'_> {
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
-        let began = SystemTime::now();
+        let started = SystemTime::now();
         let StreamState { producer, changes: stream, .. } = state;
         // Read the next batch during the send. Larger batches cost less per row.
         let outcome = tokio::select! {
@@ -336,7 +335,7 @@ impl Stream<'_> {
             .await;
         let positions = publish::report_acks(self.setup, &rows, &outcome);
         let marks: Vec<Mark> = positions.into_iter().map(|position| Mark::from(&changes[position])).collect();
-        state.metrics.sent(&rows, &outcome, began);
+        state.metrics.sent(&rows, &outcome, started);
         state.metrics.published(marks.len());
         self.tracker.report.published += marks.len();
         for (change, ack) in changes.iter().zip(&outcome.acks) {
@@ -362,15 +361,15 @@ impl Stream<'_> {
 
 /// Returns the ids of the rows that are still invisible after [`VISIBILITY_WAIT`].
 ///
-/// The WAL has a commit before a synchronous standby has confirmed it. A failover could still undo that commit, so its
-/// events must not be sent yet.
-async fn await_visible(keeper: &Keeper, rows: &[Change]) -> Result<HashSet<i64>, outbox::Error> {
-    let (rows, began): (Vec<Mark>, _) = (rows.iter().map(Mark::from).collect(), Instant::now());
+/// A commit appears in the WAL before a synchronous standby has confirmed it. A failover could still undo that commit,
+/// so its events must not be sent yet.
+async fn await_visible(leader: &Leader, rows: &[Change]) -> Result<HashSet<i64>, outbox::Error> {
+    let (rows, started): (Vec<Mark>, _) = (rows.iter().map(Mark::from).collect(), Instant::now());
     loop {
-        let invisible = keeper.unseen(&rows).await?;
-        if invisible.is_empty() || began.elapsed() > VISIBILITY_WAIT {
+        let invisible = leader.unseen(&rows).await?;
+        if invisible.is_empty() || started.elapsed() > VISIBILITY_WAIT {
             return Ok(invisible);
         }
-        tokio::time::sleep(began.elapsed() / 4).await;
+        tokio::time::sleep(started.elapsed() / 4).await;
     }
 }

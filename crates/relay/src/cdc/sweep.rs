@@ -2,11 +2,11 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use outbox::{Keeper, Session};
+use outbox::{Leader, Session};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{CHECK_INTERVAL, End, Stream, StreamState};
+use super::{CHECK_INTERVAL, Exit, Stream, StreamState};
 use crate::{
     Mode, Setup, Turn, TurnError,
     publish::{Choice, Strategy},
@@ -36,15 +36,15 @@ impl Strategy for Sweep {
 }
 
 impl Stream<'_> {
-    /// Polls the table for [`RETRY_STREAM`], because `cause` kept the stream from starting.
+    /// Polls the table for [`RETRY_STREAM`], because `cause` prevented the stream from starting.
     pub(super) async fn poll_instead(
         &mut self,
-        mut keeper: Keeper,
+        mut leader: Leader,
         cause: TurnError,
         stop: &CancellationToken,
-    ) -> Result<End, TurnError> {
+    ) -> Result<Exit, TurnError> {
         let Setup { source, health, options, mode, .. } = self.setup;
-        if keeper.take_shards().await.is_err() {
+        if leader.take_shards().await.is_err() {
             return Err(cause);
         }
         crate::metrics::failed(&source.name, &cause);
@@ -57,23 +57,23 @@ impl Stream<'_> {
             match turn {
                 Turn::Moved { rows } => self.tracker.report.published += rows,
                 Turn::Idle if *mode == Mode::UntilDrained && !self.sweeper.has_scheduled_retries().await => {
-                    return Ok(End::Drained);
+                    return Ok(Exit::Drained);
                 }
                 _ => tokio::time::sleep(Duration::from_millis(options.poll_max_ms).min(CHECK_INTERVAL)).await,
             }
         }
-        Ok(End::Polled)
+        Ok(Exit::Polled)
     }
 
     /// Checks for changes that the stream does not carry: a pause, due retries, and rows that an operator has requeued.
     /// Sends the heartbeat and runs a sweep when they are needed. Returns false if the stream should stop.
     pub(super) async fn check_outbox(
         &mut self,
-        keeper: &Keeper,
+        leader: &Leader,
         state: &mut StreamState,
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
-        let status = keeper.look().await?;
+        let status = leader.status().await?;
         self.gauges.record_active(
             status.end,
             state.changes.confirmed(),
@@ -83,8 +83,8 @@ impl Stream<'_> {
         state.paused = status.paused;
         if state.heartbeat_at.elapsed() > HEARTBEAT_INTERVAL {
             state.heartbeat_at = Instant::now();
-            state.producer.tend();
-            keeper.beat().await?;
+            state.producer.poll_events();
+            leader.emit_heartbeat().await?;
         }
         let is_stuck = state.polled_at.elapsed() > POLL_INTERVAL && self.has_stuck_row(state).await?;
         if status.paused
@@ -98,10 +98,10 @@ impl Stream<'_> {
             flushed = state.marker.flush() => flushed?,
             () = stop.cancelled() => return Ok(false),
         }
-        if !self.sweep(keeper, state, stop).await? {
+        if !self.sweep(leader, state, stop).await? {
             return Ok(false);
         }
-        state.swept_lsn = keeper.swept(None, state.epochs).await?;
+        state.swept_lsn = leader.record_sweep(None, state.epochs).await?;
         if state.unswept.is_empty()
             && let Some(position) = state.deferred_lsn.take()
         {
@@ -137,15 +137,15 @@ impl Stream<'_> {
     /// Returns false after `stop`, or if the outbox is paused in [`Mode::UntilDrained`].
     pub(super) async fn sweep(
         &mut self,
-        keeper: &Keeper,
+        leader: &Leader,
         state: &mut StreamState,
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
-        let (highest, epochs) = (keeper.highest_id().await?, keeper.look().await?.epochs);
+        let (highest, epochs) = (leader.highest_id().await?, leader.status().await?.epochs);
         // A row can arrive from the WAL before it is visible in the table. Such rows need a later sweep.
-        let unseen = match state.unswept.as_slice() {
+        let invisible = match state.unswept.as_slice() {
             [] => HashSet::new(),
-            rows => keeper.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,
+            rows => leader.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,
         };
         let mut tried = false;
         loop {
@@ -154,16 +154,16 @@ impl Stream<'_> {
             }
             // Query the blocked aggregates before the pending rows. If an aggregate is unblocked between the two
             // queries, the second one finds its rows.
-            state.skipped_aggregates = keeper.blocked().await?;
+            state.skipped_aggregates = leader.blocked().await?;
             let drains = self.setup.mode == Mode::UntilDrained;
-            let status = keeper.look().await?;
+            let status = leader.status().await?;
             if status.paused && drains {
                 return Ok(false);
             }
             let retries = drains && self.sweeper.has_scheduled_retries().await;
             // The first iteration validates the watermark and sends due retries. With thousands of blocked aggregates,
             // some retry is always due, so the next `check_outbox` handles the rest.
-            if tried && !retries && !keeper.waits(highest).await? {
+            if tried && !retries && !leader.has_pending_up_to(highest).await? {
                 break;
             }
             tried = true;
@@ -188,7 +188,7 @@ impl Stream<'_> {
         }
         self.setup.health.ready(self.setup.health_part());
         state.epochs = epochs;
-        state.unswept.retain(|(row, _)| unseen.contains(&row.id));
+        state.unswept.retain(|(row, _)| invisible.contains(&row.id));
         state.skipped_aggregates.extend(state.unswept.iter().map(|(_, aggregate)| aggregate.clone()));
         Ok(true)
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use events::topic::{self, PROGRESS_PARTITIONS};
 use messaging::{
-    Error as KafkaError, Headers, Piece, Producer, ProducerFailure, Record, RefusedReason, SendOutcome,
-    partition_of, read_from,
+    Error as KafkaError, Headers, PartitionChunk, Producer, ProducerFailure, Record, RefusedReason,
+    SendOutcome, partition_of, read_from,
 };
 use outbox::{CaughtUp, LANES, Progress, Session};
 use tokio::time::Instant;
@@ -14,10 +14,10 @@ use crate::{Setup, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
-/// Progress is read, and marked, in pieces of this size: after the database was restored there may be that of days.
-const PIECE_BYTES: usize = 4 << 20;
+/// Progress records are read and applied in chunks of this size. After a database restore, there may be days of them.
+const CHUNK_BYTES: usize = 4 << 20;
 
-/// One lane, as its worker sees it.
+/// A worker's state for its lane.
 pub(crate) struct Lane {
     pub(crate) number: i16,
     /// The progress topic.
@@ -36,8 +36,9 @@ impl Lane {
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);
         let id = format!("brew-relay-{source}-{}", self.number);
-        let times = (timeout, options.longest_transaction());
-        let producer = Producer::connect_transactional(&target.kafka, &setup.client_id(), &id, times).await?;
+        let timeouts = (timeout, options.transaction_timeout());
+        let producer =
+            Producer::connect_transactional(&target.kafka, &setup.client_id(), &id, timeouts).await?;
         match self.catch_up(session, &producer, target, offset, timeout).await {
             Ok(CaughtUp { marked, foreign, .. }) => {
                 let lane = self.number;
@@ -78,9 +79,9 @@ impl Lane {
         }
         let mut total = CaughtUp::default();
         loop {
-            let place = (self.partition(), offset);
-            let Piece { records, more, .. } =
-                read_from(&target.kafka, &topic, place, PIECE_BYTES, timeout).await?;
+            let start = (self.partition(), offset);
+            let PartitionChunk { records, more, .. } =
+                read_from(&target.kafka, &topic, start, CHUNK_BYTES, timeout).await?;
             let mut sent = Vec::with_capacity(records.len());
             for record in &records {
                 sent.push(serde_json::from_slice(&record.payload).map_err(|_| TurnError::Progress {
@@ -91,9 +92,9 @@ impl Lane {
             }
             if let Some(last) = records.last() {
                 offset = last.offset + 1;
-                let piece = session.mark_progress(self.number, &sent, offset).await?;
-                total.marked += piece.marked;
-                total.foreign += piece.foreign;
+                let applied = session.mark_progress(self.number, &sent, offset).await?;
+                total.marked += applied.marked;
+                total.foreign += applied.foreign;
             }
             if !more {
                 return Ok(total);
@@ -110,12 +111,12 @@ impl Lane {
         outcome: &mut SendOutcome,
         deadline: Instant,
     ) -> Option<i64> {
-        let decided = match (&outcome.failure, sent) {
+        let committed = match (&outcome.failure, sent) {
             (Some(failure), _) => Err(failure.clone()),
             (None, None) => producer.abort(time_left(deadline)).await.map(|()| None).map_err(transient),
             (None, Some(sent)) => self.commit(producer, &sent, deadline).await.map(Some),
         };
-        match decided {
+        match committed {
             Ok(offset) => offset,
             Err(failure) => {
                 outcome.acks.fill(None);
@@ -150,7 +151,7 @@ impl Lane {
         usize::try_from(self.number).unwrap_or_default()
     }
 
-    /// A key of the lane's own partition.
+    /// Finds a record key that hashes to the lane's partition of the progress topic.
     fn key(&self) -> String {
         let keys = (0_u32..).map(|salt| format!("lane-{}-{salt}", self.number));
         let mut own =
@@ -185,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_lane_has_a_partition_of_its_own() {
+    fn each_lane_key_hashes_to_its_own_partition() {
         for number in 0..LANES {
             let lane = Lane::new(number);
             assert_eq!(partition_of(lane.key().as_bytes(), PROGRESS_PARTITIONS), lane.partition());

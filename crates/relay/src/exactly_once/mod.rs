@@ -19,9 +19,9 @@ use crate::{
 };
 use lane::Lane;
 
-/// An id of up to 20 characters and a UUID, as JSON.
+/// The JSON size of one event in a progress record: an id of up to 20 characters and a UUID.
 const PROGRESS_BYTES_PER_EVENT: usize = 60;
-/// The other fields, the key and Kafka's framing.
+/// The size of a progress record's other fields, its key and Kafka's framing.
 const PROGRESS_OVERHEAD_BYTES: usize = 500;
 
 /// Runs one worker per lane until `stop`, or until the outbox is drained if the setup asks for that.
@@ -54,7 +54,7 @@ impl Strategy for ExactlyOnce {
         if shards.is_empty() {
             return Ok(Choice::Skip(Turn::Idle));
         }
-        self.owned = self.owned || session.keep_lane(self.lane.number).await?;
+        self.owned = self.owned || session.try_lock_lane(self.lane.number).await?;
         Ok(if self.owned { Choice::Claim(shards) } else { Choice::Skip(Turn::Standby) })
     }
 

@@ -35,7 +35,7 @@ const STEADY_STREAK: u32 = 3;
 
 /// Runs this replica's workers until `stop`, or until the outbox is drained if the setup asks for that.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
-    // Small batches are for watching one batch at a time, as the lab does.
+    // Small batches are meant for observing one batch at a time, as the lab does, so they get a single worker.
     let count =
         if setup.options.batch_size < BACKLOG_ROWS as usize { 1 } else { setup.source.workers.max(1) };
     let replica = Arc::new(Replica::new(&setup.source.name, count));
@@ -107,7 +107,7 @@ impl Polling {
         }
     }
 
-    /// The shards to lock if this worker expects rows. Locking them is then quicker than asking which ones have rows.
+    /// Returns the shards to lock if this worker expects rows. Locking them is then quicker than polling first.
     fn shards_without_poll(&self, truncated: bool, was_woken: bool) -> Option<Vec<i16>> {
         let expects_rows = was_woken || self.streak >= STEADY_STREAK;
         match (self.state, &self.role) {

@@ -1,7 +1,7 @@
 //! Divides the shards among the live replicas, and each replica's part among its workers.
 //!
 //! A worker keeps its slice from batch to batch. Watermarks belong to a session, so a worker that changed shards would
-//! read again what another has just published.
+//! rescan rows that another worker has just published.
 
 use std::{
     ops::Range,
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slice_of_a_failing_worker_goes_to_the_others() {
+    fn failing_workers_slice_is_reassigned() {
         let replica = Replica::new("shop", 2);
         assert_eq!(replica.slice(0), (0..32).collect::<Vec<_>>());
         replica.set_failing(1, true);
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_cover_every_shard_and_overlap_only_if_they_must() {
+    fn parts_cover_every_shard_and_overlap_only_above_64_parts() {
         for count in 1..200 {
             let mut shards: Vec<usize> =
                 (0..count).flat_map(|index| part(&ALL_SHARDS, index, count)).collect();

@@ -46,7 +46,7 @@ impl KafkaLink {
         }
     }
 
-    /// Takes the producer for one batch. Awaits `connect` only if there is none.
+    /// Takes the producer for one batch. Awaits `connect` only if no producer is connected.
     pub(super) async fn take_producer(
         &mut self,
         target: &Target,
@@ -145,7 +145,7 @@ impl KafkaLink {
     /// Connection events pile up in an idle producer unless it is polled.
     pub(super) fn drain_events(&self) {
         if let Some(producer) = &self.producer {
-            producer.tend();
+            producer.poll_events();
         }
     }
 

@@ -213,7 +213,7 @@ impl<S: Strategy> Worker<S> {
         &mut self,
         work: impl AsyncFnOnce(&mut Self, &mut Session) -> Result<T, TurnError>,
     ) -> Result<T, TurnError> {
-        let limit = self.setup.options.longest_turn();
+        let limit = self.setup.options.iteration_timeout();
         let connected = async {
             let mut session = match self.session.take() {
                 Some(session) => session,

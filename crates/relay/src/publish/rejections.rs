@@ -130,7 +130,7 @@ fn unknown_topic(
     }
 }
 
-/// Doubles with each try.
+/// The delay doubles with each attempt.
 fn retry_delay(row: &PendingRow<'_>) -> Duration {
     let attempts = row.blocked.map_or(0, |blocked| blocked.attempts);
     let doublings = u32::try_from(attempts.clamp(0, 10)).unwrap_or_default();

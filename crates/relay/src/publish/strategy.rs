@@ -32,7 +32,7 @@ pub(crate) struct Batch<'a> {
 
 impl Batch<'_> {
     pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
-        producer.send_but(self.skip, Decoded::new(self.rows).records(), self.deadline).await
+        producer.send_except(self.skip, Decoded::new(self.rows).records(), self.deadline).await
     }
 }
 

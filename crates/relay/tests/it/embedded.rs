@@ -1,4 +1,4 @@
-//! What a real broker does not do on command: refusals and slowness, of the one in this process.
+//! Broker errors and delays, injected through the embedded broker because a real one cannot produce them on demand.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,20 +9,20 @@ use tokio_util::sync::CancellationToken;
 
 const TOPIC: &str = "orders";
 
-struct Stage {
+struct Fixture {
     broker: EmbeddedBroker,
     kafka: KafkaOptions,
     database: TestDatabase,
 }
 
-impl Stage {
+impl Fixture {
     async fn new() -> Self {
         let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), 6)]).unwrap();
         let kafka = KafkaOptions { brokers: broker.brokers(), ..testkit::kafka() };
         Self { broker, kafka, database: testkit::database(outbox::migrations("shop")).await }
     }
 
-    /// Ten events each of twenty aggregates.
+    /// Inserts ten events for each of twenty aggregates.
     async fn append(&self) {
         let insert = format!(
             "insert into outbox (aggregate_id, topic, payload)
@@ -37,115 +37,118 @@ impl Stage {
         self.database.client().await.query_one(ids, &[]).await.unwrap().get(0)
     }
 
-    async fn log(&self) -> History {
+    async fn delivered(&self) -> History {
         history(&read_all(&self.kafka, TOPIC, Duration::from_secs(60)).await.unwrap())
     }
 }
 
-/// After such an answer a client never sends again (librdkafka #3584): the relay goes on with another.
+/// An out-of-order sequence error is fatal for a librdkafka producer, so the relay must create a new one.
 #[tokio::test]
-async fn a_producer_that_is_done_for_is_replaced_and_nothing_of_its_batch_is_marked_unsent() {
-    let stage = Stage::new().await;
-    let target = Target { kafka: stage.kafka.clone(), declared: BTreeMap::new() };
+async fn fatal_error_replaces_the_producer_and_marks_only_acknowledged_rows() {
+    let fixture = Fixture::new().await;
+    let target = Target { kafka: fixture.kafka.clone(), declared: BTreeMap::new() };
     let options = Options { max_shards: 64, batch_size: 1000, ..relay_options() };
-    let mut relay = Worker::new(Source::new("test", &stage.database.url), target, options, None);
-    stage.append().await;
+    let mut relay = Worker::new(Source::new("test", &fixture.database.url), target, options, None);
+    fixture.append().await;
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 200 });
 
-    stage.broker.refuse_as_out_of_order();
-    stage.append().await;
+    fixture.broker.refuse_as_out_of_order();
+    fixture.append().await;
     let turn = relay.drain_once().await;
     let Err(TurnError::Send { acknowledged, failure: ProducerFailure::Fatal(_) }) = turn else {
-        panic!("the answer was not fatal: {turn:?}")
+        panic!("expected a fatal producer failure: {turn:?}")
     };
     assert!(acknowledged < 200);
-    let (marked, log) = (stage.marked().await, stage.log().await);
-    assert!(marked.iter().all(|id| log.ids.contains(id)), "marked and not in the log");
+    let (marked, delivered) = (fixture.marked().await, fixture.delivered().await);
+    assert!(marked.iter().all(|id| delivered.ids.contains(id)), "a marked row is missing from Kafka");
     assert_eq!(marked.len(), 200 + acknowledged);
 
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 200 - acknowledged });
     relay.close().await;
-    let log = stage.log().await;
-    assert_eq!((log.ids.len(), log.out_of_order().len()), (400, 0));
+    let delivered = fixture.delivered().await;
+    assert_eq!((delivered.ids.len(), delivered.out_of_order().len()), (400, 0));
 }
 
-/// A slow broker must not become the database's problem: one transaction a relay, whoever writes does not wait, and
-/// a claim that the server ends is lost without harm (Agendia #323, transaction-outbox #788).
+/// A slow broker must not burden the database. Each relay holds at most one transaction, and writers do not wait. If
+/// Postgres terminates a claim, no event is lost or reordered.
 #[tokio::test]
-async fn while_the_broker_is_slow_a_relay_holds_one_transaction_and_hinders_no_writer() {
-    let stage = Stage::new().await;
-    stage.broker.delay(Duration::from_secs(1)).unwrap();
+async fn slow_broker_holds_one_transaction_per_relay_and_blocks_no_writer() {
+    let fixture = Fixture::new().await;
+    fixture.broker.delay(Duration::from_secs(1)).unwrap();
     let shutdown = CancellationToken::new();
-    let start = || start_relay(&stage.database.url, &stage.kafka, relay_options(), Mode::Forever, &shutdown);
+    let start =
+        || start_relay(&fixture.database.url, &fixture.kafka, relay_options(), Mode::Forever, &shutdown);
     let relays = [start(), start(), start()];
-    let writer = stage.database.client().await;
+    let writer = fixture.database.client().await;
     writer.batch_execute("set lock_timeout = '500ms'").await.unwrap();
-    // Gauges and maintenance have brief transactions of their own. Those count only if they stay open.
+    // Gauges and maintenance have brief transactions of their own. These count only if they stay open.
     let claims = "from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'
                    and (xact_start < now() - interval '1 second'
                         or pid in (select pid from pg_locks
                                     where relation = 'outbox_shard'::regclass and mode = 'RowShareLock'))";
-    let (open, end) = (
+    let (open, terminate) = (
         format!("select count(*) {claims}"),
         format!("select count(pg_terminate_backend(pid)) from (select pid {claims} limit 1) one"),
     );
-    let mut most = 0;
+    let mut max_open = 0;
     for round in 0..30 {
         let insert = format!(
             "insert into outbox (aggregate_id, topic, payload)
              select 'order-' || n % 20, '{TOPIC}', '{{}}' from generate_series(1, 20) n"
         );
         writer.batch_execute(&insert).await.unwrap();
-        until("a claim", async || (stage.database.number(&open).await > 0).then_some(())).await;
-        most = most.max(stage.database.number(&open).await);
+        until("a claim", async || (fixture.database.number(&open).await > 0).then_some(())).await;
+        max_open = max_open.max(fixture.database.number(&open).await);
         if round % 10 == 5 {
-            stage.database.number(&end).await;
+            fixture.database.number(&terminate).await;
         }
     }
-    assert!(most <= 3, "{most} transactions of three relays");
-    stage.broker.delay(Duration::ZERO).unwrap();
+    assert!(max_open <= 3, "{max_open} open transactions for three relays");
+    fixture.broker.delay(Duration::ZERO).unwrap();
     let pending = "select count(*) from outbox where published_at is null";
-    until("all to be published", async || (stage.database.number(pending).await == 0).then_some(())).await;
+    until("all to be published", async || (fixture.database.number(pending).await == 0).then_some(())).await;
     shutdown.cancel();
     for relay in relays {
         relay.await.unwrap();
     }
-    let log = stage.log().await;
-    assert_eq!((log.ids.len(), log.out_of_order().len()), (600, 0));
+    let delivered = fixture.delivered().await;
+    assert_eq!((delivered.ids.len(), delivered.out_of_order().len()), (600, 0));
 }
 
-/// A leader that is gone for long, too few replicas: the rows of one partition wait, and nobody else's; none is parked.
+/// A partition can refuse writes for a long time if it lacks a leader or in-sync replicas. Only that partition's rows
+/// wait, and no row is parked.
 #[tokio::test]
-async fn a_partition_that_takes_no_writes_holds_up_no_other() {
-    tokio::join!(one_partition_away(false), one_partition_away(true));
+async fn unwritable_partition_does_not_block_other_partitions() {
+    tokio::join!(with_leaderless_partition(false), with_leaderless_partition(true));
 }
 
-async fn one_partition_away(cdc: bool) {
-    const AWAY: usize = 2;
-    let stage = Stage::new().await;
+async fn with_leaderless_partition(cdc: bool) {
+    const LEADERLESS: usize = 2;
+    let fixture = Fixture::new().await;
     if cdc {
-        testkit::stream(&stage.database).await;
+        testkit::stream(&fixture.database).await;
     }
-    stage.broker.set_leader(TOPIC, AWAY, false).unwrap();
+    fixture.broker.set_leader(TOPIC, LEADERLESS, false).unwrap();
     let shutdown = CancellationToken::new();
-    let relay = start_relay(&stage.database.url, &stage.kafka, relay_options(), Mode::Forever, &shutdown);
-    let there = (0..20).filter(|n| partition_of(format!("order-{n}").as_bytes(), 6) != AWAY).count() as i64;
-    assert!(there < 20, "no aggregate has that partition: this test guards nothing");
+    let relay = start_relay(&fixture.database.url, &fixture.kafka, relay_options(), Mode::Forever, &shutdown);
+    let unaffected =
+        (0..20).filter(|n| partition_of(format!("order-{n}").as_bytes(), 6) != LEADERLESS).count() as i64;
+    assert!(unaffected < 20, "no aggregate maps to the leaderless partition");
     let marked = "select count(*) from outbox where published_at is not null";
     for round in 1..=3 {
-        stage.append().await;
-        until("the others", async || {
-            (stage.database.number(marked).await == round * there * 10).then_some(())
+        fixture.append().await;
+        until("the other partitions' rows", async || {
+            (fixture.database.number(marked).await == round * unaffected * 10).then_some(())
         })
         .await;
     }
-    assert_eq!(stage.database.number("select count(*) from outbox where parked_at is not null").await, 0);
+    assert_eq!(fixture.database.number("select count(*) from outbox where parked_at is not null").await, 0);
 
-    stage.broker.set_leader(TOPIC, AWAY, true).unwrap();
-    until("all", async || (stage.database.number(marked).await == 600).then_some(())).await;
+    fixture.broker.set_leader(TOPIC, LEADERLESS, true).unwrap();
+    until("all rows", async || (fixture.database.number(marked).await == 600).then_some(())).await;
     shutdown.cancel();
     relay.await.unwrap();
-    let log = stage.log().await;
-    assert_eq!((log.ids.len(), log.out_of_order().len()), (600, 0));
+    let delivered = fixture.delivered().await;
+    assert_eq!((delivered.ids.len(), delivered.out_of_order().len()), (600, 0));
 }

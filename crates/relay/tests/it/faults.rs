@@ -1,4 +1,4 @@
-//! Brokers that are away, rows that cannot be sent, topics that are not as declared.
+//! Unreachable brokers, rows that cannot be sent, and topics with the wrong partition count.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ async fn insert(database: &TestDatabase, aggregate: &str, topic: &str, count: u3
     database.client().await.batch_execute(&insert).await.unwrap();
 }
 
-/// A row of 32,000 bytes that no compression makes small.
+/// Inserts a row of 32,000 bytes that compresses poorly.
 async fn insert_large(database: &TestDatabase, aggregate: &str, topic: &str) {
     let noise = format!(
         "insert into outbox (aggregate_id, topic, payload) select '{aggregate}', '{topic}',
@@ -36,15 +36,15 @@ async fn pending(database: &TestDatabase) -> i64 {
 }
 
 #[tokio::test]
-async fn while_the_broker_is_away_no_shard_is_locked_and_afterwards_all_flows() {
+async fn broker_outage_locks_no_shard_and_loses_no_row() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
     insert(&database, "a", &topic, 10).await;
 
     let broker = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let away = KafkaOptions { brokers: broker.local_addr().unwrap().to_string(), ..kafka.clone() };
-    let mut relay = worker(&database, &away, BTreeMap::new());
+    let unreachable = KafkaOptions { brokers: broker.local_addr().unwrap().to_string(), ..kafka.clone() };
+    let mut relay = worker(&database, &unreachable, BTreeMap::new());
     let mut turn = tokio::spawn(async move { (relay.drain_once().await, relay) });
     // The worker first polls in short transactions. Its wait for the broker starts with this connection.
     tokio::select! {
@@ -67,16 +67,16 @@ async fn while_the_broker_is_away_no_shard_is_locked_and_afterwards_all_flows() 
     assert_eq!(history(&testkit::read(&topic).await).ids.len(), 10);
 }
 
-/// One record in the middle that the broker refuses: its aggregate stops there, nothing overtakes it, the others
-/// flow, also those of the shards next to it.
+/// The broker rejects a record in the middle of an aggregate. That aggregate stops there, and nothing overtakes the
+/// record. All other aggregates are published, including those in the same shard.
 #[tokio::test]
-async fn a_refused_record_stops_its_aggregate_and_no_other() {
+async fn rejected_record_blocks_only_its_aggregate() {
     for replicas in [1, 2, 4] {
-        one_refused_record(replicas).await;
+        with_one_rejected_record(replicas).await;
     }
 }
 
-async fn one_refused_record(replicas: usize) {
+async fn with_one_rejected_record(replicas: usize) {
     let kafka = testkit::kafka();
     let narrow = KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
     let topic = testkit::topic(&narrow, None).await;
@@ -87,7 +87,7 @@ async fn one_refused_record(replicas: usize) {
     for n in 0..20 {
         insert(&database, &format!("good-{n}"), &topic, 3).await;
     }
-    // And twenty that share its shard, behind it.
+    // Add twenty aggregates in the same shard, after the rejected row.
     let neighbours = format!(
         "insert into outbox (aggregate_id, topic, payload)
          select name, '{topic}', '{{}}'
@@ -99,8 +99,10 @@ async fn one_refused_record(replicas: usize) {
     let shutdown = CancellationToken::new();
     let start = |_| start_relay(&database.url, &kafka, relay_options(), Mode::Forever, &shutdown);
     let relays: Vec<_> = (0..replicas).map(start).collect();
-    until("all but the bad one and its successors", async || (pending(&database).await == 4).then_some(()))
-        .await;
+    until("all but the rejected row and its successors", async || {
+        (pending(&database).await == 4).then_some(())
+    })
+    .await;
     shutdown.cancel();
     for relay in relays {
         relay.await.unwrap();
@@ -116,9 +118,9 @@ async fn one_refused_record(replicas: usize) {
     assert_eq!((parked.len(), parked[0].outbox_id, parked[0].aggregate_id.as_str()), (1, 4, "bad"));
 }
 
-/// A bad record is found however many others come beside it, and whoever writes on does not notice.
+/// The relay isolates a rejected record even under continuous writes, and publishes all other rows.
 #[tokio::test]
-async fn a_refused_record_is_found_while_others_come() {
+async fn rejected_record_is_isolated_under_continuous_writes() {
     let kafka = testkit::kafka();
     let narrow = KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
     let topic = testkit::topic(&narrow, None).await;
@@ -128,28 +130,28 @@ async fn a_refused_record_is_found_while_others_come() {
         let shutdown = CancellationToken::new();
         let relay = start_relay(&database.url, &kafka, options, Mode::Forever, &shutdown);
         let client = database.client().await;
-        let some = format!(
+        let insert_batch = format!(
             "insert into outbox (aggregate_id, topic, payload)
              select 'good-' || n % 100, '{topic}', '{{}}' from generate_series(1, 50) n"
         );
-        client.batch_execute(&some).await.unwrap();
+        client.batch_execute(&insert_batch).await.unwrap();
         insert_large(&database, "bad", &topic).await;
         let parked = "select count(*) from outbox where parked_at is not null";
-        until("the bad one", async || {
-            client.batch_execute(&some).await.unwrap();
+        until("the rejected row to be parked", async || {
+            client.batch_execute(&insert_batch).await.unwrap();
             (database.number(parked).await == 1).then_some(())
         })
         .await;
-        until("the others", async || (pending(&database).await == 1).then_some(())).await;
+        until("the other rows", async || (pending(&database).await == 1).then_some(())).await;
         shutdown.cancel();
         relay.await.unwrap();
     }
 }
 
-/// A row that is over the limit is known before it is sent: nobody is sent twice for it. When the limit is raised and
-/// it is tried again, it goes first and its successors after it.
+/// An oversized row is detected before it is sent, so it causes no duplicates. After the limit is raised and the row is
+/// redriven, it is published before its successors.
 #[tokio::test]
-async fn a_row_over_the_limit_is_parked_and_goes_first_when_it_is_redriven() {
+async fn oversized_row_is_parked_and_published_first_after_a_redrive() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -175,9 +177,9 @@ async fn a_row_over_the_limit_is_parked_and_goes_first_when_it_is_redriven() {
     assert_eq!(pending(&database).await, 0);
 }
 
-/// What counts is for how long the broker was asked for the topic, and not how long the row has waited for whatever.
+/// The grace period counts only the time spent retrying the unknown topic, not the row's total waiting time.
 #[tokio::test]
-async fn a_row_is_not_parked_for_a_topic_that_was_hardly_asked_for() {
+async fn unknown_topic_grace_counts_only_time_spent_retrying() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     insert(&database, "a", "no.such.topic", 1).await;
     let mut relay = worker(&database, &kafka, BTreeMap::new());
@@ -185,7 +187,7 @@ async fn a_row_is_not_parked_for_a_topic_that_was_hardly_asked_for() {
     let client = database.client().await;
     for (changed, parked) in [
         ("reason = 'the partition is not accepting writes', attempts = 100", false),
-        // While the publishers were away.
+        // Few attempts in an hour mean that no publisher was running.
         ("attempts = 3", false),
         ("attempts = 100", true),
     ] {
@@ -196,9 +198,9 @@ async fn a_row_is_not_parked_for_a_topic_that_was_hardly_asked_for() {
     }
 }
 
-/// With the setting that lets them pass, later rows do not wait.
+/// With `parked_aggregates_wait = false`, later rows do not wait.
 #[tokio::test]
-async fn later_rows_pass_a_parked_one_if_they_are_let() {
+async fn later_rows_overtake_a_parked_row_if_configured() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -212,9 +214,9 @@ async fn later_rows_pass_a_parked_one_if_they_are_let() {
     assert!(parked[0].parked && parked[0].reason.contains("no.such.topic"), "{parked:?}");
 }
 
-/// Twenty thousand rows for a topic that is not there do not hold up those that share their shard.
+/// Twenty thousand rows for a missing topic do not block other aggregates in their shard.
 #[tokio::test]
-async fn many_rows_for_an_unknown_topic_hold_up_no_shard() {
+async fn many_rows_for_an_unknown_topic_do_not_block_their_shard() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -234,7 +236,7 @@ async fn many_rows_for_an_unknown_topic_hold_up_no_shard() {
 }
 
 #[tokio::test]
-async fn nothing_is_published_while_a_topic_has_another_partition_count_than_declared() {
+async fn partition_count_mismatch_stops_publishing() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -252,9 +254,9 @@ async fn nothing_is_published_while_a_topic_has_another_partition_count_than_dec
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Idle);
 }
 
-/// As a pooler does when the server behind it is gone without a word: connections live, and nobody answers.
+/// Simulates a pooler whose server has vanished: connections stay open, but queries get no response.
 #[tokio::test]
-async fn a_database_that_is_connected_and_silent_is_connected_anew() {
+async fn unresponsive_database_connection_is_replaced() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -275,14 +277,14 @@ async fn a_database_that_is_connected_and_silent_is_connected_anew() {
     until("the first rows", published).await;
     proxy.hold(|_| true);
     insert(&database, "a", &topic, 10).await;
-    until("the others, over another connection", published).await;
+    until("the later rows, over a new connection", published).await;
     shutdown.cancel();
     relay.await.unwrap();
 }
 
-/// Who drains what is there and then ends, does not wait for somebody to resume.
+/// A paused outbox counts as idle, so a relay that exits when drained does not wait for an operator to resume it.
 #[tokio::test]
-async fn an_outbox_that_is_paused_while_it_is_drained_has_nothing_to_send() {
+async fn outbox_paused_during_a_drain_is_idle() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -291,7 +293,7 @@ async fn an_outbox_that_is_paused_while_it_is_drained_has_nothing_to_send() {
     let target = Target { kafka: kafka.clone(), declared: BTreeMap::new() };
     let mut relay = Worker::new(Source::new("test", &database.url), target, options, None);
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 100 });
-    let ada = outbox::Decider { who: "ada", why: "look" };
+    let ada = outbox::Decider { who: "ada", why: "maintenance" };
     let mut client = database.client().await;
     outbox::pause(&mut client, true, ada).await.unwrap();
     for _ in 0..2 {
@@ -302,9 +304,9 @@ async fn an_outbox_that_is_paused_while_it_is_drained_has_nothing_to_send() {
 }
 
 #[tokio::test]
-async fn options_that_do_not_fit_are_refused_before_anything_is_connected() {
+async fn invalid_options_are_rejected_before_connecting() {
     let options = Options { keepalive_ms: 1, ..relay_options() };
     let setup = testkit::relay_setup("nowhere", &testkit::kafka(), options, Mode::Forever);
-    let end = relay::run(setup, CancellationToken::new()).await;
-    assert!(end.unwrap_err().to_string().contains("keepalive_ms"));
+    let result = relay::run(setup, CancellationToken::new()).await;
+    assert!(result.unwrap_err().to_string().contains("keepalive_ms"));
 }

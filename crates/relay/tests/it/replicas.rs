@@ -1,4 +1,4 @@
-//! Replicas side by side: one works, the others stand by, and take over when a row waits in vain.
+//! How replicas and workers share an outbox: standing by, taking over, and splitting a backlog.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use relay::{Mode, Options, Source, Target, Turn, Worker};
 use testkit::{history, relay_options, relay_setup, session_options, settle_all, until};
 use tokio_util::sync::CancellationToken;
 
-/// Twenty events of as many aggregates.
+/// Returns SQL that inserts one event for each of twenty aggregates.
 fn append(topic: &str) -> String {
     format!(
         "insert into outbox (aggregate_id, topic, payload)
@@ -18,7 +18,7 @@ fn append(topic: &str) -> String {
 const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
 
 #[tokio::test]
-async fn what_another_publishes_is_left_to_it_until_a_row_has_waited_for_two_looks() {
+async fn standby_takes_over_when_two_polls_find_the_same_oldest_row() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -28,43 +28,44 @@ async fn what_another_publishes_is_left_to_it_until_a_row_has_waited_for_two_loo
     let options = Options { max_shards: 64, ..relay_options() };
     let mut relay = Worker::new(Source::new("test", &database.url), target, options, None);
     let mut other = Session::connect(&session_options(&database.url)).await.unwrap();
-    let any: Vec<i16> = (0..SHARDS).collect();
+    let all_shards: Vec<i16> = (0..SHARDS).collect();
 
     client.batch_execute(&append).await.unwrap();
-    let claim = other.claim(&any, 0, ALL).await.unwrap();
+    let claim = other.claim(&all_shards, 0, ALL).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere);
     settle_all(claim).await;
     for _ in 0..2 {
         client.batch_execute(&append).await.unwrap();
         assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere, "no shard is locked now");
-        settle_all(other.claim(&any, 0, ALL).await.unwrap()).await;
+        settle_all(other.claim(&all_shards, 0, ALL).await.unwrap()).await;
     }
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Idle);
 
     client.batch_execute(&append).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere);
-    assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 20 }, "nobody came");
+    assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 20 }, "the standby must take over");
     client.batch_execute(&append).await.unwrap();
-    assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 20 }, "it is at work now");
+    assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 20 }, "the replica must stay active");
 
-    // Who stands by does not leave a row that is tried again to nobody, although no other waits.
+    // A standby must also publish a requeued row, even if no other row is pending.
     client.batch_execute(&append).await.unwrap();
-    let claim = other.claim(&any, 0, ALL).await.unwrap();
+    let claim = other.claim(&all_shards, 0, ALL).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere);
     settle_all(claim).await;
-    let again = "update outbox set published_at = null where id = 1;
+    let requeue = "update outbox set published_at = null where id = 1;
                  insert into outbox_recalled (shard, id, created_at)
                  select shard, id, created_at from outbox where id = 1";
-    client.batch_execute(again).await.unwrap();
-    // At the second look, if a transaction elsewhere on the server keeps it from being known as settled before.
+    client.batch_execute(requeue).await.unwrap();
+    // This can take a second poll, if a transaction elsewhere on the server delays the watermark.
     let turns = [relay.drain_once().await.unwrap(), relay.drain_once().await.unwrap()];
     assert!(turns.contains(&Turn::Moved { rows: 1 }), "{turns:?}");
     relay.close().await;
 }
 
-/// Of two that meet, each with a part of the shards, both could step back, and nobody would work until they look again.
+/// Two replicas can each lock some of the shards. If both then stood by, nothing would be published until the next
+/// poll.
 #[tokio::test]
-async fn who_gets_a_part_of_the_shards_goes_on() {
+async fn replica_that_locks_some_shards_stays_active() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -76,8 +77,8 @@ async fn who_gets_a_part_of_the_shards_goes_on() {
 
     client.batch_execute(&append(&topic)).await.unwrap();
     let wanted = other.pending_shards().await.unwrap();
-    let most = ClaimLimits { max_shards: wanted.len() as i64 - 1, ..ALL };
-    let claim = other.claim(&wanted, 0, most).await.unwrap();
+    let all_but_one = ClaimLimits { max_shards: wanted.len() as i64 - 1, ..ALL };
+    let claim = other.claim(&wanted, 0, all_but_one).await.unwrap();
     let Turn::Moved { rows } = relay.drain_once().await.unwrap() else { panic!("one shard was left") };
     assert_eq!(rows + settle_all(claim).await as usize, 20);
     client.batch_execute(&append(&topic)).await.unwrap();
@@ -85,9 +86,9 @@ async fn who_gets_a_part_of_the_shards_goes_on() {
     relay.close().await;
 }
 
-/// Of one replica, called when a large claim cannot take all there is: they claim, send and mark side by side.
+/// Under a backlog, the helper workers of one replica claim, send and mark concurrently.
 #[tokio::test]
-async fn workers_that_help_each_other_keep_order() {
+async fn concurrent_workers_preserve_order() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

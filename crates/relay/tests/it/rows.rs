@@ -1,4 +1,4 @@
-//! What becomes of a row: its record.
+//! How an outbox row maps to a Kafka record.
 
 use events::header;
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ async fn a_plain_insert_from_psql_is_published() {
 }
 
 #[tokio::test]
-async fn a_rows_headers_are_passed_on_but_cannot_pose_as_its_identity() {
+async fn row_headers_are_forwarded_but_cannot_override_identity_headers() {
     let record = published(
         "insert into outbox (aggregate_id, topic, payload, event_type, headers)
          values ('order-42', '$topic', '\"\u{1f980}\"', 'told', '{\"traceparent\": \"00-a-b-01\", \"outbox-id\": \"7\",
@@ -43,13 +43,13 @@ async fn a_rows_headers_are_passed_on_but_cannot_pose_as_its_identity() {
     assert_eq!(record.payload, "\"\u{1f980}\"".as_bytes());
     assert_eq!(record.header(header::TRACEPARENT), Some("00-a-b-01"));
     assert_eq!(record.header("mine"), Some("\u{e9}"));
-    let of = |name| record.header_pairs().filter(|(found, _)| *found == name).count();
-    assert_eq!((of(header::OUTBOX_ID), of(header::EVENT_TYPE)), (1, 1));
+    let count_of = |name| record.header_pairs().filter(|(found, _)| *found == name).count();
+    assert_eq!((count_of(header::OUTBOX_ID), count_of(header::EVENT_TYPE)), (1, 1));
     assert_eq!(record.header(header::OUTBOX_ID), Some("1"));
 }
 
-/// From one byte to as much as the table takes; numbers that no float holds, and text of every kind. What Postgres has
-/// is what Kafka has, byte for byte.
+/// Kafka receives exactly the bytes that Postgres returns. The payloads range from one byte to the size limit, and
+/// include unusual text and numbers that an `f64` cannot represent.
 #[tokio::test]
 async fn payloads_are_passed_on_byte_for_byte() {
     let kafka = testkit::kafka();
@@ -81,7 +81,7 @@ async fn payloads_are_passed_on_byte_for_byte() {
     assert!(text.contains("0.30") && text.contains("9007199254740993"), "{text}");
 }
 
-/// Whatever the table lets pass is published: a row that the relay cannot read would hold up its neighbours.
+/// Every row that the table accepts must be published, because an unreadable row would block other rows.
 #[tokio::test]
 async fn odd_rows_are_published_too() {
     let kafka = testkit::kafka();
@@ -110,9 +110,9 @@ async fn odd_rows_are_published_too() {
     assert_eq!(headers, [Some("12345678901234567890.10"), Some("[1,2]"), None]);
 }
 
-/// The table takes such a row from a bare INSERT; nothing is waited for.
+/// A plain `INSERT` can store an invalid topic name. Such a row is parked at once, without a grace period.
 #[tokio::test]
-async fn a_topic_that_cannot_be_is_parked_and_holds_up_its_aggregate_only() {
+async fn invalid_topic_name_parks_the_row_and_blocks_only_its_aggregate() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

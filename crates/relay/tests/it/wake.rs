@@ -1,11 +1,11 @@
-//! Wake-ups: a relay that looks once a minute publishes at once when it is woken.
+//! Wake-ups: a relay with a ten-minute poll interval publishes at once when it is woken.
 
 use relay::{Mode, Options, Setup};
 use testkit::{TestDatabase, relay_options, relay_setup, until};
 use tokio_util::sync::CancellationToken;
 
-/// Longer than the tests wait for anything.
-fn sleepy() -> Options {
+/// The poll interval exceeds every timeout in these tests.
+fn slow_polling() -> Options {
     Options { poll_min_ms: 600_000, poll_max_ms: 600_000, ..relay_options() }
 }
 
@@ -19,14 +19,14 @@ async fn published(database: &TestDatabase, count: i64) {
     until("the rows to be published", async || (database.number(sql).await == count).then_some(())).await;
 }
 
-/// The first row is found by the first look, so that the relay sleeps before the second comes.
-async fn resting(change: impl FnOnce(Setup) -> Setup) -> (TestDatabase, String, CancellationToken) {
+/// Starts a relay and waits until its first poll has published one row. The relay then sleeps until it is woken.
+async fn start_idle_relay(change: impl FnOnce(Setup) -> Setup) -> (TestDatabase, String, CancellationToken) {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
     insert(&database, &topic).await;
     let shutdown = CancellationToken::new();
-    let setup = change(relay_setup(&database.url, &kafka, sleepy(), Mode::Forever));
+    let setup = change(relay_setup(&database.url, &kafka, slow_polling(), Mode::Forever));
     tokio::spawn(relay::run(setup, shutdown.clone()));
     published(&database, 1).await;
     (database, topic, shutdown)
@@ -35,7 +35,7 @@ async fn resting(change: impl FnOnce(Setup) -> Setup) -> (TestDatabase, String, 
 #[tokio::test]
 async fn a_relay_is_woken_in_memory() {
     let mut wake = None;
-    let (database, topic, shutdown) = resting(|setup| {
+    let (database, topic, shutdown) = start_idle_relay(|setup| {
         wake = Some(setup.wake.clone());
         setup
     })
@@ -46,11 +46,11 @@ async fn a_relay_is_woken_in_memory() {
     shutdown.cancel();
 }
 
-/// From a writer's process to a publisher's: wake-up, NOTIFY, LISTEN, wake-up. The connection that listens is cut, and
-/// a new one is made.
+/// The writer's wake-up reaches the publisher through `NOTIFY` and `LISTEN`. The test terminates the listening
+/// connection, and the relay must reconnect.
 #[tokio::test]
-async fn a_relay_is_woken_by_other_processes_also_after_its_connection_was_cut() {
-    let (database, topic, shutdown) = resting(|mut setup| {
+async fn notify_wakes_the_relay_even_after_its_listener_reconnects() {
+    let (database, topic, shutdown) = start_idle_relay(|mut setup| {
         setup.source.listen = true;
         setup
     })
@@ -64,7 +64,7 @@ async fn a_relay_is_woken_by_other_processes_also_after_its_connection_was_cut()
     for count in 2..4 {
         until("the relay to listen", async || (database.number(listening).await == 1).then_some(())).await;
         insert(&database, &topic).await;
-        // The writer's task may not have begun when it is told first.
+        // Wake repeatedly, because the notifier task may not have started before the first wake-up.
         until("the row to be published", async || {
             writer.wake();
             let published = database.number("select count(published_at) from outbox").await;

@@ -1,5 +1,5 @@
-//! Behind a real PgBouncer in transaction mode, where each transaction may run on another of the server's connections.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Tests behind a real PgBouncer in transaction mode, where each transaction may use a different server connection.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test may panic")]
 
 use std::{
     net::TcpListener,
@@ -14,11 +14,11 @@ use testkit::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Fewer than replicas, so that these must share them.
+/// The pool has fewer server connections than there are replicas, so the replicas must share them.
 const CONNECTIONS: usize = 2;
 const REPLICAS: usize = 4;
 
-/// A PgBouncer; killed when dropped.
+/// A PgBouncer process, which is killed on drop.
 struct Pooler {
     process: Child,
     folder: PathBuf,
@@ -26,11 +26,11 @@ struct Pooler {
 }
 
 impl Pooler {
-    /// In front of `database`'s server.
+    /// Starts PgBouncer in front of the server of `database`.
     async fn start(database: &TestDatabase) -> Self {
         // postgres://user:password@host:port/name
-        let (user, password, place) = parts(&database.url);
-        let (host, port) = place.rsplit_once(':').unwrap();
+        let (user, password, address) = parts(&database.url);
+        let (host, port) = address.rsplit_once(':').unwrap();
         let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let folder = std::env::temp_dir().join(format!("brew-pooler-{}-{listen}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
@@ -43,24 +43,24 @@ impl Pooler {
         std::fs::write(&ini, settings).unwrap();
         let mut command = Command::new("pgbouncer");
         if nix::unistd::geteuid().is_root() {
-            // It refuses to be root.
+            // PgBouncer refuses to run as root.
             command.args(["-u", "nobody"]);
         }
         let log = std::fs::File::create(folder.join("log")).unwrap();
         let process = command.arg(&ini).stdin(Stdio::null()).stderr(log).spawn().expect("pgbouncer runs");
         let pooler = Self { process, folder, port: listen };
-        let place = ("127.0.0.1", listen);
-        let there = async || tokio::net::TcpStream::connect(place).await.ok();
-        until("PgBouncer", there).await;
+        let address = ("127.0.0.1", listen);
+        let accepting = async || tokio::net::TcpStream::connect(address).await.ok();
+        until("PgBouncer", accepting).await;
         pooler
     }
 
-    /// `database` through it.
+    /// The URL that reaches `database` through PgBouncer.
     fn url(&self, database: &TestDatabase) -> String {
-        let (user, password, place) = parts(&database.url);
+        let (user, password, address) = parts(&database.url);
         database
             .url
-            .replace(&format!("{user}:{password}@{place}"), &format!("{user}@127.0.0.1:{}", self.port))
+            .replace(&format!("{user}:{password}@{address}"), &format!("{user}@127.0.0.1:{}", self.port))
     }
 }
 
@@ -73,14 +73,14 @@ fn parts(url: &str) -> (&str, &str, &str) {
 
 impl Drop for Pooler {
     fn drop(&mut self) {
-        let _gone = self.process.kill();
-        let _gone = self.process.wait();
-        let _gone = std::fs::remove_dir_all(&self.folder);
+        let _ignored = self.process.kill();
+        let _ignored = self.process.wait();
+        let _ignored = std::fs::remove_dir_all(&self.folder);
     }
 }
 
 #[tokio::test]
-async fn replicas_that_share_the_servers_connections_keep_order_and_repeat_nothing() {
+async fn replicas_sharing_server_connections_preserve_order_without_duplicates() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -105,13 +105,13 @@ async fn replicas_that_share_the_servers_connections_keep_order_and_repeat_nothi
     database.client().await.batch_execute(&fill).await.unwrap();
     let pending = "select count(*) from outbox where published_at is null";
     until("all to be published", async || (database.number(pending).await == 0).then_some(())).await;
-    // These two have the direct URL.
+    // Exclude the listener and the mode check, which use the direct URL.
     let connections = "select query from pg_stat_activity
                         where datname = current_database() and application_name = 'brew-relay'
                           and query not in ('listen brew_outbox', 'select mode from outbox_control')";
     let rows = database.client().await.query(connections, &[]).await.unwrap();
     let queries: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
-    assert!(queries.len() <= CONNECTIONS, "they did not go through the pooler: {queries:#?}");
+    assert!(queries.len() <= CONNECTIONS, "the replicas did not go through the pooler: {queries:#?}");
     shutdown.cancel();
     for relay in relays {
         let report = relay.await.unwrap().unwrap();
@@ -123,14 +123,14 @@ async fn replicas_that_share_the_servers_connections_keep_order_and_repeat_nothi
     assert_eq!(history.out_of_order(), [""; 0]);
 }
 
-/// Claims and marks all there is, and returns how many rows that were.
+/// Claims and marks all pending rows, and returns their number.
 async fn publish(session: &mut Session) -> u64 {
-    let any: Vec<i16> = (0..SHARDS).collect();
+    let all_shards: Vec<i16> = (0..SHARDS).collect();
     let limits = ClaimLimits { max_shards: SHARDS.into(), max_rows: 1000 };
-    settle_all(session.claim(&any, 0, limits).await.unwrap()).await
+    settle_all(session.claim(&all_shards, 0, limits).await.unwrap()).await
 }
 
-/// A publisher's session through a pooler, which lives on when the server behind it is gone.
+/// Opens a publisher session through the pooler. It survives the loss of the server behind the pooler.
 async fn pooled(pooler: &Pooler, database: &TestDatabase) -> Session {
     let options = SessionOptions { prepared: false, pooled: true, ..session_options(&pooler.url(database)) };
     Session::connect(&options).await.unwrap()
@@ -144,8 +144,8 @@ async fn append(database: &TestDatabase, rows: u64) {
     database.client().await.batch_execute(&insert).await.unwrap();
 }
 
-/// Publishes `rows`, and has the session know that up to `id` all is published.
-async fn publish_and_know(session: &mut Session, database: &TestDatabase, rows: u64, id: i64) {
+/// Publishes `rows` rows, and waits until the session's watermark has reached `id`.
+async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase, rows: u64, id: i64) {
     assert_eq!(publish(session).await, rows);
     let shard = "select (hashtextextended('a', 0) & 63)::bigint";
     let shard = i16::try_from(database.number(shard).await).unwrap();
@@ -153,13 +153,14 @@ async fn publish_and_know(session: &mut Session, database: &TestDatabase, rows: 
         assert_eq!(publish(session).await, 0);
         (session.low_bound(shard) >= id).then_some(())
     };
-    until("all to be known as published", known).await;
+    until("the watermark to advance", known).await;
 }
 
-/// Publishes all that is pending: `rows`, the newest of which have ids that were published before, up to `last`.
-async fn publish_again(session: &mut Session, database: &TestDatabase, rows: u64, last: i64) {
+/// Checks that all `rows` pending rows are published, although the newest reuse ids up to `last` that were published
+/// before.
+async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows: u64, last: i64) {
     let newest = database.number("select max(id) from outbox").await;
-    assert!(newest <= last, "an id has not come again: {newest}");
+    assert!(newest <= last, "expected only reused ids: {newest}");
     let mut published = 0;
     for _ in 0..2 {
         session.note_bound().await.unwrap();
@@ -168,10 +169,10 @@ async fn publish_again(session: &mut Session, database: &TestDatabase, rows: u64
     assert_eq!(published, rows);
 }
 
-/// What a standby has not got is lost with its primary, and ids come again. The publisher's session is the pooler's and
-/// lives on, and knows them as published.
+/// A failover loses the transactions that the standby had not received, so their ids are allocated again. The
+/// publisher's session survives in the pooler, with a watermark that is already past those ids.
 #[tokio::test]
-async fn ids_that_a_failover_has_lost_are_published_when_they_come_again() {
+async fn ids_reused_after_a_failover_are_published() {
     let mut server = Server::start().await;
     server.add_standby(false).await;
     let database = server.database(outbox::migrations("shop")).await;
@@ -180,29 +181,29 @@ async fn ids_that_a_failover_has_lost_are_published_when_they_come_again() {
     let mut session = pooled(&pooler, &database).await;
     server.cut_off_standby().await;
     append(&database, 100).await;
-    publish_and_know(&mut session, &database, 200, 200).await;
+    publish_up_to_watermark(&mut session, &database, 200, 200).await;
     session.note_bound().await.unwrap();
 
     server.fail_over(false).await;
     append(&database, 50).await;
-    // The first hundred, too: their marks are lost.
-    publish_again(&mut session, &database, 150, 200).await;
+    // The first hundred rows are published again too, because their marks were lost.
+    publish_reused_ids(&mut session, &database, 150, 200).await;
 }
 
-/// The same, where writers do not wait for their commits, and a process of the server crashes: it recovers by itself.
+/// Ids are also reused when a backend crashes and crash recovery loses asynchronous commits.
 #[tokio::test]
-async fn ids_that_a_crash_has_lost_are_published_when_they_come_again() {
+async fn ids_reused_after_a_crash_are_published() {
     let server = Server::start().await;
     let database = server.database(outbox::migrations("shop")).await;
-    server.write_no_more().await;
+    server.stop_wal_writer().await;
     let pooler = Pooler::start(&database).await;
     let mut session = pooled(&pooler, &database).await;
     append(&database, 100).await;
-    publish_and_know(&mut session, &database, 100, 100).await;
+    publish_up_to_watermark(&mut session, &database, 100, 100).await;
 
     server.kill_session().await;
     append(&database, 50).await;
-    publish_again(&mut session, &database, 50, 100).await;
+    publish_reused_ids(&mut session, &database, 50, 100).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The ways to move an outbox's rows to Kafka.
+//! The relay configurations that the conformance scenarios run against.
 
 use messaging::KafkaOptions;
 use relay::{Delivery, Mode, Wake};
@@ -6,24 +6,24 @@ use testkit::{TestDatabase, relay_options, relay_setup};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::wrong::{self, Wrong};
+use super::incorrect::{self, Mistake};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Driver {
-    /// A process of its own, which looks for itself.
+    /// A standalone publisher that polls the table.
     Polling,
-    /// Each batch a Kafka transaction.
+    /// Each batch is a Kafka transaction.
     ExactlyOnce,
-    /// One reads the database's log, the others stand by.
+    /// One replica reads the WAL, and the others stand by.
     Cdc,
-    /// In the writer's process, woken in memory after each commit.
+    /// A relay in the writer's process, woken in memory after each commit.
     InProcess,
-    /// One that must fail.
-    Wrong(Wrong),
+    /// A deliberately incorrect relay, which must fail a scenario.
+    Incorrect(Mistake),
 }
 
 impl Driver {
-    /// One replica; ends after `shutdown`.
+    /// Starts one replica, which runs until `shutdown`.
     pub(crate) fn start(
         self,
         database: &TestDatabase,
@@ -37,9 +37,9 @@ impl Driver {
             Self::Polling | Self::Cdc => {}
             Self::ExactlyOnce => setup.source.delivery = Delivery::ExactlyOnce,
             Self::InProcess => setup.wake = wake.clone(),
-            Self::Wrong(wrong) => {
+            Self::Incorrect(mistake) => {
                 let database = TestDatabase { url: database.url.clone() };
-                return tokio::spawn(wrong::run(wrong, database, kafka.clone(), shutdown));
+                return tokio::spawn(incorrect::run(mistake, database, kafka.clone(), shutdown));
             }
         }
         tokio::spawn(async move {

@@ -1,27 +1,27 @@
-//! What every driver of the relay must do, whatever its way; and relays that are wrong on purpose, which must fail. A
-//! new driver is a line in [`Driver`] and a test here.
+//! Scenarios that every publish mode must pass, and that deliberately incorrect relays must fail. To add a mode, add a
+//! variant to [`Driver`] and a test here.
 
 mod driver;
+mod fixture;
+mod incorrect;
 mod scenarios;
-mod stage;
-mod wrong;
 
 use driver::Driver;
+use incorrect::Mistake;
 use scenarios::{
-    a_late_commit_is_not_skipped, a_newer_event_waits_for_an_older_one, a_refused_record_is_not_lost,
-    a_shutdown_leaves_no_repeats, replicas_keep_order, sessions_that_are_ended_are_made_again,
+    late_commit_is_not_skipped, newer_event_waits_for_older_event, rejected_record_is_not_lost,
+    replicas_keep_order, shutdown_causes_no_duplicates, terminated_sessions_reconnect,
 };
-use wrong::Wrong;
 
-/// A scenario says what is wrong, or nothing. One after the other: each makes a database.
+/// Runs all scenarios. They run in sequence, because each one creates a database.
 async fn conforms(driver: Driver) {
     for restarted in [false, true] {
-        assert_eq!(a_late_commit_is_not_skipped(driver, restarted).await, Ok(()), "{driver:?} {restarted}");
+        assert_eq!(late_commit_is_not_skipped(driver, restarted).await, Ok(()), "{driver:?} {restarted}");
     }
-    assert_eq!(a_newer_event_waits_for_an_older_one(driver).await, Ok(()), "{driver:?}");
-    assert_eq!(a_refused_record_is_not_lost(driver).await, Ok(()), "{driver:?}");
-    assert_eq!(a_shutdown_leaves_no_repeats(driver).await, Ok(()), "{driver:?}");
-    assert_eq!(sessions_that_are_ended_are_made_again(driver).await, Ok(()), "{driver:?}");
+    assert_eq!(newer_event_waits_for_older_event(driver).await, Ok(()), "{driver:?}");
+    assert_eq!(rejected_record_is_not_lost(driver).await, Ok(()), "{driver:?}");
+    assert_eq!(shutdown_causes_no_duplicates(driver).await, Ok(()), "{driver:?}");
+    assert_eq!(terminated_sessions_reconnect(driver).await, Ok(()), "{driver:?}");
     for replicas in [2, 4] {
         assert_eq!(replicas_keep_order(driver, replicas).await, Ok(()), "{driver:?}, {replicas} replicas");
     }
@@ -32,7 +32,7 @@ async fn polling_conforms() {
     conforms(Driver::Polling).await;
 }
 
-/// No repeats either, whatever the scenario.
+/// In this mode, a duplicate fails every scenario.
 #[tokio::test]
 async fn exactly_once_conforms() {
     conforms(Driver::ExactlyOnce).await;
@@ -50,24 +50,24 @@ async fn in_process_conforms() {
 
 #[tokio::test]
 async fn a_relay_that_marks_before_the_ack_fails() {
-    let found = a_refused_record_is_not_lost(Driver::Wrong(Wrong::MarksBeforeAck)).await;
-    assert!(found.clone().unwrap_err().contains("lost"), "{found:?}");
+    let verdict = rejected_record_is_not_lost(Driver::Incorrect(Mistake::MarksBeforeAck)).await;
+    assert!(verdict.clone().unwrap_err().contains("lost"), "{verdict:?}");
 }
 
 #[tokio::test]
 async fn a_relay_with_a_cursor_by_id_fails() {
-    let found = a_late_commit_is_not_skipped(Driver::Wrong(Wrong::CursorById), false).await;
-    assert!(found.clone().unwrap_err().contains("lost"), "{found:?}");
+    let verdict = late_commit_is_not_skipped(Driver::Incorrect(Mistake::CursorById), false).await;
+    assert!(verdict.clone().unwrap_err().contains("lost"), "{verdict:?}");
 }
 
 #[tokio::test]
 async fn a_relay_that_locks_rows_fails() {
-    let found = replicas_keep_order(Driver::Wrong(Wrong::LocksRows), 2).await;
-    assert!(found.clone().unwrap_err().contains("out of order"), "{found:?}");
+    let verdict = replicas_keep_order(Driver::Incorrect(Mistake::LocksRows), 2).await;
+    assert!(verdict.clone().unwrap_err().contains("out of order"), "{verdict:?}");
 }
 
 #[tokio::test]
 async fn a_relay_that_locks_and_reads_in_one_statement_fails() {
-    let found = replicas_keep_order(Driver::Wrong(Wrong::LocksAndReadsAtOnce), 2).await;
-    assert!(found.clone().unwrap_err().contains("repeats"), "{found:?}");
+    let verdict = replicas_keep_order(Driver::Incorrect(Mistake::LocksAndReadsAtOnce), 2).await;
+    assert!(verdict.clone().unwrap_err().contains("repeats"), "{verdict:?}");
 }

@@ -1,28 +1,29 @@
-//! Keeps an outbox's table in shape, now and then.
+//! Runs partition maintenance periodically. The public API and the settings call it "upkeep".
 
 use std::{convert::Infallible, time::Duration};
 
-use outbox::{Kept, SessionOptions, Upkeep};
+use outbox::{MaintenanceOptions, MaintenanceReport};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Options, Source, options::all_hold};
+use crate::{Error, Options, Source, options::check_rules};
 
-/// Whether and how the outbox's table is kept: partitions by day, and how long published rows stay.
+/// The settings for partition maintenance, which creates daily partitions and drops expired ones.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UpkeepOptions {
-    /// Off where the publisher's role may not change tables.
+    /// Whether maintenance runs. Disable it if the publisher's role may not alter tables.
     pub enabled: bool,
-    /// How often. After a run that left something, no longer than 30 s.
+    /// The interval between runs. After a run that postponed a step, the interval is at most 30 s.
     pub every_ms: u64,
-    /// For so many days after today there are partitions.
+    /// The number of days after today for which partitions are created.
     pub days_ahead: u16,
-    /// A day's rows are dropped when all were published or discarded longer ago than this; 0: never.
+    /// A partition is dropped once all its rows were published or discarded more than this many hours ago. 0 disables
+    /// dropping.
     pub retention_hours: u64,
-    /// How long a lock on the table is waited for; everybody else waits behind it.
+    /// How long to wait for a table lock. Other sessions queue behind the waiting lock request.
     pub lock_timeout_ms: u64,
-    /// How long a statement under that lock may take.
+    /// How long a statement may run while it holds that lock.
     pub statement_timeout_ms: u64,
 }
 
@@ -40,10 +41,10 @@ impl Default for UpkeepOptions {
 }
 
 impl UpkeepOptions {
-    /// Checks the values.
+    /// Checks the ranges of the settings.
     ///
     /// # Errors
-    /// Everything that makes no sense, by key.
+    /// Returns an error that lists every invalid key.
     pub fn validate(&self) -> Result<(), Error> {
         let rules = [
             (self.every_ms >= 1000, "upkeep.every_ms must be at least 1000"),
@@ -51,12 +52,12 @@ impl UpkeepOptions {
             (self.lock_timeout_ms >= 1, "upkeep.lock_timeout_ms must be at least 1"),
             (self.statement_timeout_ms >= 1, "upkeep.statement_timeout_ms must be at least 1"),
         ];
-        all_hold(&rules)
+        check_rules(&rules)
     }
 
-    fn upkeep(&self) -> Upkeep {
+    fn for_outbox(&self) -> MaintenanceOptions {
         let hours = self.retention_hours;
-        Upkeep {
+        MaintenanceOptions {
             days_ahead: self.days_ahead,
             retention: (hours > 0).then(|| Duration::from_secs(hours.saturating_mul(3600))),
             lock_timeout: Duration::from_millis(self.lock_timeout_ms),
@@ -65,11 +66,13 @@ impl UpkeepOptions {
     }
 }
 
-/// Keeps the outbox of `source` until `shutdown`; any number of processes may do so, one works at a time. What fails is
-/// logged and tried again: publishing does not depend on it. Nothing to do when it is not enabled.
+/// Maintains the partitions of the outbox `source` until `shutdown`. Returns at once if maintenance is disabled.
+///
+/// Any number of processes may run this, and a lock lets one work at a time. Failures are logged and retried.
+/// Publishing does not depend on maintenance.
 ///
 /// # Errors
-/// Never; so that it can be spawned under a supervisor as it is.
+/// Never fails. The `Result` lets a supervisor spawn it directly.
 pub async fn upkeep(
     source: Source,
     relay: Options,
@@ -81,14 +84,17 @@ pub async fn upkeep(
     }
     let session = relay.direct_session(&source);
     loop {
-        let run = tokio::select! {
-            run = run(&session, options.upkeep()) => run,
+        let run = async {
+            outbox::maintain_partitions(&mut outbox::connect(&session).await?, options.for_outbox()).await
+        };
+        let result = tokio::select! {
+            result = run => result,
             () = shutdown.cancelled() => return Ok(()),
         };
-        let wait = match run {
-            Ok(kept) => {
-                tell(&source.name, &kept);
-                if kept.left.is_empty() { options.every_ms } else { options.every_ms.min(30_000) }
+        let wait = match result {
+            Ok(report) => {
+                log_report(&source.name, &report);
+                if report.left.is_empty() { options.every_ms } else { options.every_ms.min(30_000) }
             }
             Err(error) => {
                 let error = telemetry::chain(&error);
@@ -105,12 +111,8 @@ pub async fn upkeep(
     }
 }
 
-async fn run(session: &SessionOptions, upkeep: Upkeep) -> Result<Kept, outbox::Error> {
-    outbox::keep(&mut outbox::connect(session).await?, upkeep).await
-}
-
-fn tell(source: &str, kept: &Kept) {
-    let Kept { made, moved, pruned, left } = kept;
+fn log_report(source: &str, report: &MaintenanceReport) {
+    let MaintenanceReport { made, moved, pruned, left } = report;
     if !made.is_empty() || *moved > 0 {
         tracing::info!(source, ?made, moved, "created outbox partitions");
     }

@@ -1,4 +1,4 @@
-//! An outbox, a topic, and replicas of one driver between them.
+//! The conformance fixture: an outbox, a topic, and the replicas of one driver.
 
 use messaging::KafkaOptions;
 use relay::Wake;
@@ -10,11 +10,11 @@ use super::driver::Driver;
 
 pub(crate) const PENDING: &str = "select count(*) from outbox where published_at is null";
 
-/// Those of drivers here, and of the ones that are wrong.
+/// Counts the sessions of all relays, including the incorrect ones.
 const SESSIONS: &str = "select count(*) from pg_stat_activity
                          where datname = current_database() and application_name = 'brew-relay'";
 
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) database: TestDatabase,
     pub(crate) kafka: KafkaOptions,
     pub(crate) topic: String,
@@ -24,18 +24,18 @@ pub(crate) struct Stage {
     replicas: Vec<JoinHandle<()>>,
 }
 
-impl Stage {
-    /// Without a replica yet.
+impl Fixture {
+    /// Creates the outbox and the topic, but starts no replica.
     pub(crate) async fn new(driver: Driver) -> Self {
         let kafka = testkit::kafka();
         let topic = testkit::topic(&kafka, None).await;
-        // Its name is that of the lanes' transactional ids, so no other test's.
+        // The lanes' transactional ids contain the source name, so it must be unique to this test.
         let source = format!("shop-{}", uuid::Uuid::new_v4().simple());
         if matches!(driver, Driver::ExactlyOnce) {
             testkit::progress_topic(&kafka, &source).await;
         }
         let database = testkit::database(outbox::migrations(&source)).await;
-        // No float holds them.
+        // These ids are too large for an `f64` to represent exactly.
         let large = "alter sequence outbox_id_seq restart with 9007199254740993";
         database.client().await.batch_execute(large).await.unwrap();
         if matches!(driver, Driver::Cdc) {
@@ -45,15 +45,15 @@ impl Stage {
         Self { database, kafka, topic, driver, wake, shutdown, replicas: Vec::new() }
     }
 
-    /// All are there before this returns, so that each has its share of what comes.
+    /// Starts replicas and waits until all are connected, so that they all compete for the next rows.
     pub(crate) async fn start(&mut self, replicas: usize) {
         for _ in 0..replicas {
-            let one = self.driver.start(&self.database, &self.kafka, &self.wake, &self.shutdown);
-            self.replicas.push(one);
+            let replica = self.driver.start(&self.database, &self.kafka, &self.wake, &self.shutdown);
+            self.replicas.push(replica);
         }
         let wanted = self.replicas.len() as i64;
-        let there = async || (self.database.number(SESSIONS).await >= wanted).then_some(());
-        testkit::until("every replica to be there", there).await;
+        let connected = async || (self.database.number(SESSIONS).await >= wanted).then_some(());
+        testkit::until("every replica to connect", connected).await;
     }
 
     /// Runs `sql`, which commits, and then wakes the drivers as a writer does.
@@ -62,7 +62,7 @@ impl Stage {
         self.wake.wake();
     }
 
-    /// `rows` events, in turn of each of `aggregates`.
+    /// Inserts `rows` events, distributed evenly over `aggregates` aggregates.
     pub(crate) async fn append(&self, rows: u32, aggregates: u32) {
         let topic = &self.topic;
         self.write(&format!(
@@ -77,11 +77,11 @@ impl Stage {
         self.database.number(query).await
     }
 
-    pub(crate) async fn until_none(&self, what: &str, query: &str) {
+    pub(crate) async fn wait_for_zero(&self, what: &str, query: &str) {
         testkit::until(what, async || (self.number(query).await == 0).then_some(())).await;
     }
 
-    /// Shuts all replicas down, as a service does, and waits for their ends.
+    /// Shuts down all replicas gracefully and waits for them to exit.
     pub(crate) async fn stop(&mut self) {
         self.shutdown.cancel();
         for replica in self.replicas.drain(..) {
@@ -94,22 +94,22 @@ impl Stage {
         self.replicas.iter().all(|replica| !replica.is_finished())
     }
 
-    /// Every event that is marked is in its topic, each aggregate's in order; and how many repeats there are.
-    pub(crate) async fn judge(&self, topic: &str) -> Result<usize, String> {
+    /// Checks that every marked event is in `topic`, in order per aggregate. Returns the number of duplicates.
+    pub(crate) async fn check_topic(&self, topic: &str) -> Result<usize, String> {
         let history = history(&testkit::read(topic).await);
         let marked =
             format!("select count(*) from outbox where topic = '{topic}' and published_at is not null");
         let lost = self.number(&marked).await - history.ids.len() as i64;
         if lost > 0 {
-            return Err(format!("{lost} event(s) are marked and lost"));
+            return Err(format!("{lost} event(s) are marked but lost"));
         }
         match history.out_of_order()[..] {
             [] if matches!(self.driver, Driver::ExactlyOnce) && history.repeats > 0 => {
-                Err(format!("{} repeats for a reader of what is committed", history.repeats))
+                Err(format!("{} repeats for a read_committed consumer", history.repeats))
             }
             [] => Ok(history.repeats),
             [first, ..] => {
-                Err(format!("out of order, first of all {first}: {:?}", history.first_seen[first]))
+                Err(format!("out of order, starting with {first}: {:?}", history.first_seen[first]))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Relays that are wrong on purpose, each in one way that people have taken for right.
+//! Deliberately incorrect relays. Each makes one common mistake.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wrong {
-    /// What is not acknowledged then, is never sent.
+pub(crate) enum Mistake {
+    /// Marks rows before sending them, so a rejected row is never sent.
     MarksBeforeAck,
-    /// Ids do not commit in their order.
+    /// Reads only above the last id that it saw, although ids commit out of order.
     CursorById,
-    /// Two replicas have rows of one aggregate, and the later ones may go first. What lies between its claim and its
-    /// sends is drawn out, as a slow broker does.
+    /// Locks rows instead of shards, so a second replica can send an aggregate's later rows first. A delay between the
+    /// claim and the send simulates a slow broker.
     LocksRows,
-    /// Its snapshot is older than its lock, and shows rows that another has marked in between. The time between the
-    /// two is drawn out, as a busy server does.
+    /// Locks and fetches in one statement. Its snapshot predates its lock, so it sees rows that another replica has
+    /// since marked. A delay between the snapshot and the lock simulates a busy server.
     LocksAndReadsAtOnce,
 }
 
-impl Wrong {
-    /// Reads what it takes for pending above `$1`.
-    fn read(self) -> &'static str {
+impl Mistake {
+    /// The query for pending rows with ids above `$1`.
+    fn fetch_sql(self) -> &'static str {
         match self {
             Self::MarksBeforeAck | Self::CursorById => {
                 "select id, aggregate_id, topic from outbox
@@ -50,7 +50,7 @@ impl Wrong {
 const MARK: &str = "update outbox set published_at = clock_timestamp() where id = any ($1)";
 
 pub(crate) async fn run(
-    wrong: Wrong,
+    mistake: Mistake,
     database: TestDatabase,
     kafka: KafkaOptions,
     shutdown: CancellationToken,
@@ -62,13 +62,13 @@ pub(crate) async fn run(
     let mut cursor = 0i64;
     while !shutdown.is_cancelled() {
         client.batch_execute("begin").await.unwrap();
-        let rows = client.query(wrong.read(), &[&cursor]).await.unwrap();
+        let rows = client.query(mistake.fetch_sql(), &[&cursor]).await.unwrap();
         let ids: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
-        if wrong == Wrong::MarksBeforeAck {
+        if mistake == Mistake::MarksBeforeAck {
             client.execute(MARK, &[&ids]).await.unwrap();
             client.batch_execute("commit; begin").await.unwrap();
         }
-        if wrong == Wrong::LocksRows {
+        if mistake == Mistake::LocksRows {
             client.batch_execute("select pg_sleep_for(interval '20 ms' * random())").await.unwrap();
         }
         let texts: Vec<(&str, &str, String)> =
@@ -80,7 +80,7 @@ pub(crate) async fn run(
             ids.iter().zip(&outcome.acks).filter(|(_, ack)| ack.is_some()).map(|(id, _)| *id).collect();
         client.execute(MARK, &[&acked]).await.unwrap();
         client.batch_execute("commit").await.unwrap();
-        if wrong == Wrong::CursorById {
+        if mistake == Mistake::CursorById {
             cursor = ids.last().copied().unwrap_or(cursor);
         }
         producer.refresh_topics(timeout).await.unwrap();
