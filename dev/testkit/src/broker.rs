@@ -1,4 +1,4 @@
-//! A Kafka of one test's own, to be frozen, killed and started again.
+//! A private Kafka broker that one test can freeze, kill and restart.
 
 use std::{path::Path, process::Stdio};
 
@@ -12,31 +12,31 @@ use uuid::Uuid;
 
 use crate::{Proxy, local};
 
-/// A broker that no other test knows; ended and deleted when dropped.
+/// A broker that belongs to one test. Dropping it kills the process and deletes its data.
 pub struct Broker {
     profile: String,
-    /// Where clients are told to come, if not to the broker itself.
+    /// The advertised listener, if it differs from the broker's own address.
     advertised: Option<String>,
     pid: Pid,
     address: String,
 }
 
 impl Broker {
-    /// Starts one by `brewctl local up`.
+    /// Starts a broker with `brewctl local up`.
     ///
     /// # Panics
-    /// When it does not start, or where Kafka is not run from its jars.
+    /// Panics if the broker does not start, or if this machine cannot run Kafka from its jars.
     pub async fn start() -> Self {
         Self::start_at(crate::free_address(), None).await
     }
 
-    /// Starts one whose clients come through `proxy`.
+    /// Starts a broker that advertises the address of `proxy`.
     ///
     /// # Panics
-    /// As [`start`](Self::start).
+    /// Panics in the same cases as [`start`](Self::start).
     pub async fn behind(proxy: &Proxy) -> Self {
         let address = crate::free_address();
-        // Before it runs: whoever asks whether it does is told to come through the proxy, too.
+        // Set the target first, because the start-up check also connects to the advertised address.
         proxy.lead_to(&address);
         Self::start_at(address, Some(proxy.address.to_string())).await
     }
@@ -47,49 +47,50 @@ impl Broker {
         Self { profile, advertised, pid, address }
     }
 
-    /// As a client reaches it.
+    /// The options with which a client connects to this broker.
     #[must_use]
     pub fn options(&self) -> KafkaOptions {
         let brokers = self.advertised.clone().unwrap_or_else(|| self.address.clone());
         KafkaOptions { brokers, ..crate::kafka() }
     }
 
-    /// Stops it in the middle of whatever it does; its sockets stay open.
+    /// Suspends the broker with SIGSTOP. Its sockets stay open.
     pub fn freeze(&self) {
         self.signal(Signal::SIGSTOP);
     }
 
-    /// Lets it go on.
+    /// Resumes the broker with SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Kills it and waits for its end; what it had not written is lost.
+    /// Kills the broker and waits for it to exit. Data that it had not written is lost.
     pub async fn kill(&self) {
         self.signal(Signal::SIGKILL);
         local::ended(self.pid).await;
     }
 
-    /// Starts it again with its data, at the same address.
+    /// Restarts the broker with its data, at the same address.
     ///
     /// # Panics
-    /// When it does not start there.
+    /// Panics if the broker does not start at that address.
     pub async fn restart(&mut self) {
         self.pid = up(&self.profile, &self.address, self.advertised.as_deref()).await;
     }
 
-    /// Starts a second broker of the same cluster, which leads and follows partitions but has no vote.
+    /// Starts a second broker in the same cluster. It hosts partition replicas, but is not a controller.
     ///
     /// # Panics
-    /// When it does not start.
+    /// Panics if the broker does not start.
     pub async fn second(&self) -> Second {
-        self.beside(&crate::free_address(), "").await
+        self.start_second(&crate::free_address(), "").await
     }
 
-    /// The same, with a door where clients must say who they are: `ada`, with the password `lovelace`.
+    /// Starts a second broker with an extra SASL listener, and returns that listener's address too. The user is `ada`
+    /// and the password is `lovelace`.
     ///
     /// # Panics
-    /// As [`second`](Self::second).
+    /// Panics if the broker does not start.
     pub async fn guarded(&self) -> (Second, String) {
         self.with_login("").await
     }
@@ -100,35 +101,35 @@ impl Broker {
         self.with_login(&format!("authorizer.class.name={authorizer}\nsuper.users=User:ANONYMOUS")).await
     }
 
-    async fn with_login(&self, more: &str) -> (Second, String) {
+    async fn with_login(&self, extra_properties: &str) -> (Second, String) {
         let (open, guarded) = (crate::free_address(), crate::free_address());
         let listeners = format!("listeners=PLAINTEXT://{open},SASL_PLAINTEXT://{guarded}");
-        // The last of two settings counts.
+        // If a property appears twice, Kafka uses the last value.
         let settings = format!(
-            "{more}\n{listeners}\nadvertised.{listeners}
+            "{extra_properties}\n{listeners}\nadvertised.{listeners}
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
              sasl.enabled.mechanisms=PLAIN
              listener.name.sasl_plaintext.plain.sasl.jaas.config=\
                  org.apache.kafka.common.security.plain.PlainLoginModule required user_ada=\"lovelace\";"
         );
-        (self.beside(&open, &settings).await, guarded)
+        (self.start_second(&open, &settings).await, guarded)
     }
 
-    async fn beside(&self, address: &str, more: &str) -> Second {
+    async fn start_second(&self, address: &str, extra_properties: &str) -> Second {
         let first = local::folder(&self.profile).canonicalize().unwrap();
         let folder = first.join("second");
         std::fs::create_dir_all(&folder).unwrap();
         let properties = folder.join("kafka.properties");
         let settings = std::fs::read_to_string(first.join("kafka.properties")).unwrap();
         let settings: Vec<String> =
-            settings.lines().map(|line| of_second(line, address, &folder.join("kafka"))).collect();
-        std::fs::write(&properties, format!("{}\n{more}\n", settings.join("\n"))).unwrap();
+            settings.lines().map(|line| property_for_second(line, address, &folder.join("kafka"))).collect();
+        std::fs::write(&properties, format!("{}\n{extra_properties}\n", settings.join("\n"))).unwrap();
         let meta = std::fs::read_to_string(first.join("kafka/meta.properties")).unwrap();
         let cluster = meta.lines().find_map(|line| line.strip_prefix("cluster.id=")).expect("a cluster's id");
-        // As the first was started, but for what it runs.
-        let started = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap();
-        let started = String::from_utf8(started).unwrap();
-        let java: Vec<&str> = started.split('\0').take_while(|word| *word != "kafka.Kafka").collect();
+        // Reuse the first broker's Java command line, up to its main class.
+        let command_line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap();
+        let command_line = String::from_utf8(command_line).unwrap();
+        let java: Vec<&str> = command_line.split('\0').take_while(|word| *word != "kafka.Kafka").collect();
         let run = |arguments: &[&str]| {
             let mut command = Command::new(java[0]);
             command
@@ -141,7 +142,7 @@ impl Broker {
             command
         };
         let formatted = run(&["kafka.tools.StorageTool", "format", "-t", cluster, "-c"]).status().await;
-        assert!(formatted.unwrap().success(), "its storage is not formatted");
+        assert!(formatted.unwrap().success(), "failed to format the second broker's storage");
         let second = Second(run(&["kafka.Kafka"]).spawn().unwrap());
         let options = KafkaOptions { brokers: address.to_owned(), ..self.options() };
         crate::until("the second broker", async || {
@@ -156,8 +157,8 @@ impl Broker {
     }
 }
 
-/// A setting of the first broker, for the second.
-fn of_second(line: &str, address: &str, data: &Path) -> String {
+/// Adapts one line of the first broker's properties for the second broker.
+fn property_for_second(line: &str, address: &str, data: &Path) -> String {
     match line.split('=').next().unwrap_or_default() {
         "process.roles" => "process.roles=broker".to_owned(),
         "node.id" => "node.id=2".to_owned(),
@@ -168,16 +169,16 @@ fn of_second(line: &str, address: &str, data: &Path) -> String {
     }
 }
 
-/// A second broker; killed when dropped, and to be dropped before the first.
+/// A second broker, which is killed when dropped. Drop it before the first broker.
 pub struct Second(Child);
 
 impl Second {
-    /// Stops it in the middle of whatever it does: after some seconds the cluster goes on without it.
+    /// Suspends the broker with SIGSTOP. After a few seconds, the cluster continues without it.
     pub fn freeze(&self) {
         self.signal(Signal::SIGSTOP);
     }
 
-    /// Lets it go on.
+    /// Resumes the broker with SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::SIGCONT);
     }

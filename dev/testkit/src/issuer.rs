@@ -4,7 +4,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Signs tokens with a key of its own.
+/// Signs tokens with a newly generated key.
 pub struct Issuer {
     folder: TempDir,
     key_id: String,
@@ -25,12 +25,12 @@ impl Issuer {
         issuer
     }
 
-    /// The path of one of its files.
+    /// The path of the file `name` in the issuer's folder.
     pub fn file(&self, name: &str) -> String {
         self.folder.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// The variables that turn authentication and TLS on.
+    /// The environment variables that turn authentication and TLS on.
     pub fn settings(&self) -> [(&'static str, String); 5] {
         [
             ("BREW__AUTH__JWKS", self.file("jwks.json")),

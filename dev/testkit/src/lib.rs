@@ -1,6 +1,9 @@
-//! For tests only: a database per test and topics per test, on the real Postgres and Kafka that `make test` starts;
-//! relays in small; and waiting for a condition instead of for a time.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Test fixtures for the whole workspace.
+//!
+//! Each test gets its own database and topics on the real Postgres and Kafka that `make test` starts. A test that
+//! injects faults can start a private [`Server`] or [`Broker`], or connect through a [`Proxy`]. Tests wait for a
+//! condition with [`until()`], and never sleep for a fixed time.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
 mod broker;
 mod history;
@@ -21,7 +24,7 @@ pub use broker::{Broker, Second};
 pub use history::{History, history};
 pub use issuer::Issuer;
 pub use postgres::{TestDatabase, database, database_encoded};
-pub use process::{Service, asked, free_address, ready_while_the_database_is_there, run_to_end};
+pub use process::{Service, assert_readiness_follows_database, free_address, http_get, run_to_end};
 pub use proxy::{Proxy, Replies, server_of};
 pub use records::send;
 pub use relays::{drain, relay_options, relay_setup, set_mode, start_relay, stream};

@@ -1,4 +1,4 @@
-//! Servers of one test's own, brought up by `brewctl local up`.
+//! Starts a test's private servers with `brewctl local up`.
 
 use std::path::PathBuf;
 
@@ -6,16 +6,17 @@ use nix::unistd::Pid;
 use serde_json::Value as Json;
 use tokio::process::Command;
 
-/// Brings `profile` up and returns what is noted of it. With `fast`, what a server had not written is lost with it.
+/// Starts the servers of `profile` and returns its `state.json`. `fast` turns durability off, so a crash can lose data.
 pub(crate) async fn up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Json {
-    try_up(profile, fast, variables).await.unwrap_or_else(|said| panic!("{said}"))
+    try_up(profile, fast, variables).await.unwrap_or_else(|stderr| panic!("{stderr}"))
 }
 
-/// The same, or what was said instead.
+/// Like [`up`], but returns the command's stderr if it fails.
 pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Result<Json, String> {
     // Tests are in target/<profile>/deps, whatever the target folder is.
     let test = std::env::current_exe().unwrap();
-    let binaries = test.parent().and_then(std::path::Path::parent).expect("a test of cargo's");
+    let binaries =
+        test.parent().and_then(std::path::Path::parent).expect("a test binary in a cargo target folder");
     let mut command = Command::new(binaries.join("brew"));
     command.args(["local", "up", "--profile", profile]).args(fast.then_some("--fast"));
     command.current_dir(root()).env_remove("DATABASE_URL").env_remove("KAFKA_BROKERS");
@@ -27,24 +28,24 @@ pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]
     Ok(serde_json::from_slice(&std::fs::read(folder(profile).join("state.json")).unwrap()).unwrap())
 }
 
-/// Of a process that `brewctl local` has noted.
+/// The pid of a process entry in `state.json`.
 pub(crate) fn pid(process: &Json) -> Pid {
-    let pid = process["pid"].as_i64().expect("a process of ours");
+    let pid = process["pid"].as_i64().expect("a process entry with a pid");
     Pid::from_raw(i32::try_from(pid).unwrap())
 }
 
-/// Returns when process `pid` is gone.
+/// Waits until the process `pid` has exited.
 pub(crate) async fn ended(pid: Pid) {
     let proc = PathBuf::from(format!("/proc/{pid}/exe"));
-    crate::until("a server's end", async || (!proc.exists()).then_some(())).await;
+    crate::until("the server to exit", async || (!proc.exists()).then_some(())).await;
 }
 
-/// Where everything of `profile` is.
+/// The folder that holds the state and data of `profile`.
 pub(crate) fn folder(profile: &str) -> PathBuf {
     root().join(".brew").join(profile)
 }
 
-/// The workspace's folder.
+/// The workspace's root folder.
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }

@@ -30,21 +30,21 @@ const DEFINITIONS: &str = r"
     select regexp_replace(pg_get_functiondef(oid), ' *--[^\n]*\n', '', 'g')
       from pg_proc where pronamespace = 'public'::regnamespace";
 
-/// A migrated database that no other test knows.
+/// A migrated database that belongs to one test.
 pub struct TestDatabase {
-    /// `postgres://...`
+    /// The connection URL.
     pub url: String,
 }
 
-/// Makes a database and applies `migrations`.
+/// Creates a database and applies `migrations`.
 ///
 /// # Panics
-/// When Postgres refuses.
+/// Panics if Postgres returns an error.
 pub async fn database(migrations: Vec<Migration>) -> TestDatabase {
     database_on(&crate::variable("BREW_TEST_POSTGRES"), migrations).await
 }
 
-/// Like [`database`], with another encoding than UTF-8.
+/// Like [`database`], with an encoding other than UTF-8.
 pub async fn database_encoded(encoding: &str, migrations: Vec<Migration>) -> TestDatabase {
     create(&crate::variable("BREW_TEST_POSTGRES"), &format!("encoding {encoding} locale 'C'"), migrations)
         .await
@@ -72,31 +72,31 @@ async fn create(server: &str, options: &str, migrations: Vec<Migration>) -> Test
 }
 
 impl TestDatabase {
-    /// A connection of its own.
+    /// Opens a new connection.
     ///
     /// # Panics
-    /// When Postgres refuses.
+    /// Panics if Postgres returns an error.
     pub async fn client(&self) -> Client {
         connect(&self.url).await
     }
 
-    /// A pool as the shop's services have it, which uses read committed.
+    /// Opens a pool like a shop service's, which uses read committed.
     ///
     /// # Panics
-    /// When Postgres refuses.
+    /// Panics if Postgres returns an error.
     pub async fn pool(&self) -> DatabaseConnection {
         database::connect_for_lookups(&self.options()).await.unwrap()
     }
 
-    /// A pool as a user's application has it, which inherits the database's isolation level.
+    /// Opens a pool like a user application's, which inherits the database's isolation level.
     ///
     /// # Panics
-    /// When Postgres refuses.
+    /// Panics if Postgres returns an error.
     pub async fn application_pool(&self) -> DatabaseConnection {
         database::connect(&self.options()).await.unwrap()
     }
 
-    /// A service's settings for it.
+    /// The settings with which a service connects to this database.
     #[must_use]
     pub fn options(&self) -> database::Options {
         database::Options { url: self.url.clone().into(), max_connections: 10, acquire_timeout_ms: 3000 }
@@ -111,7 +111,7 @@ impl TestDatabase {
     /// Runs any number of statements.
     ///
     /// # Panics
-    /// When Postgres refuses.
+    /// Panics if Postgres returns an error.
     pub async fn execute(&self, sql: &str) {
         self.client().await.batch_execute(sql).await.unwrap();
     }
@@ -120,8 +120,8 @@ impl TestDatabase {
     /// that the test is not run, if there is no `pg_dump` for this server's version.
     ///
     /// # Panics
-    /// When the script fails.
-    #[allow(clippy::print_stderr, reason = "a test that is not run says so")]
+    /// Panics if the script fails.
+    #[allow(clippy::print_stderr, reason = "reports a skipped test")]
     pub async fn run_with_pg_dump(&self, script: &str, folder: &Path) -> bool {
         let bin = std::env::var("BREW_POSTGRES_BIN").map(|bin| format!("{bin}:")).unwrap_or_default();
         let run = async |script: &str| {
@@ -140,10 +140,10 @@ impl TestDatabase {
         true
     }
 
-    /// The one number that `query` returns.
+    /// Runs `query` and returns its single `bigint` result.
     ///
     /// # Panics
-    /// When it returns anything else.
+    /// Panics if the query returns anything else.
     pub async fn number(&self, query: &str) -> i64 {
         self.client().await.query_one(query, &[]).await.unwrap().get(0)
     }
@@ -151,16 +151,16 @@ impl TestDatabase {
     /// The outbox's schema, in a form that can be compared.
     ///
     /// # Panics
-    /// When Postgres refuses.
+    /// Panics if Postgres returns an error.
     pub async fn outbox_definitions(&self) -> BTreeSet<String> {
         self.client().await.query(DEFINITIONS, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
     }
 
-    /// Drops the outbox's daily partitions, as if its publisher had not been there for days: all rows go to the default
+    /// Drops the outbox's daily partitions, as if no publisher had run for days. All new rows then go to the default
     /// partition.
     ///
     /// # Panics
-    /// When there are none.
+    /// Panics if there are no daily partitions.
     pub async fn drop_days(&self) {
         let drop = "do $$ declare day regclass; begin
                         for day in select inhrelid from pg_inherits where inhparent = 'outbox'::regclass
@@ -176,7 +176,7 @@ pub(crate) async fn connect(url: &str) -> Client {
     let mut config: tokio_postgres::Config = url.parse().unwrap();
     let (client, connection) = config.application_name("fixture").connect(NoTls).await.unwrap();
     tokio::spawn(connection);
-    // Only on a direct connection, because a pooler's next client would inherit them.
+    // Change these settings only on a direct connection, because a pooler's next client would inherit them.
     let usual = "
         select set_config('default_transaction_isolation', 'read committed', false),
                set_config('timezone', 'UTC', false)

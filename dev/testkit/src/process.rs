@@ -1,4 +1,4 @@
-//! Services as processes.
+//! Runs services as child processes.
 
 use std::process::{ExitStatus, Output, Stdio};
 
@@ -14,14 +14,14 @@ use tokio::{
 
 use crate::{TestDatabase, until};
 
-/// A running service; killed when dropped.
+/// A running service, which is killed when dropped.
 pub struct Service(Child);
 
 impl Service {
     /// Starts `program` with these settings (`BREW__...`) and arguments.
     ///
     /// # Panics
-    /// When it cannot be started.
+    /// Panics if the program cannot be started.
     #[must_use]
     pub fn start(program: &str, arguments: &[&str], settings: &[(&str, &str)]) -> Self {
         Self(command(program, arguments, settings).stdout(Stdio::null()).spawn().unwrap())
@@ -30,25 +30,25 @@ impl Service {
     /// Sends a signal.
     ///
     /// # Panics
-    /// When the process has ended.
+    /// Panics if the process has exited.
     pub fn signal(&self, signal: Signal) {
         let pid = self.0.id().expect("a running process");
         kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// When the wait fails.
+    /// Panics if the wait fails.
     pub async fn ended(mut self) -> ExitStatus {
         self.0.wait().await.unwrap()
     }
 }
 
-/// Runs `program` with these settings and arguments to its end.
+/// Runs `program` with these settings and arguments, and waits for it to exit.
 ///
 /// # Panics
-/// When it cannot be started.
+/// Panics if the program cannot be started.
 pub async fn run_to_end(program: &str, arguments: &[&str], settings: &[(&str, &str)]) -> Output {
     command(program, arguments, settings).output().await.unwrap()
 }
@@ -64,11 +64,13 @@ fn command(program: &str, arguments: &[&str], settings: &[(&str, &str)]) -> Comm
     command
 }
 
-/// An address on the loopback for a server that is yet to start. It stays bound, without anybody listening, for as long
-/// as the test lives: so the server can have it, and nobody else gets it who asks for any.
+/// Reserves a loopback address for a server that will start later.
+///
+/// A socket with `SO_REUSEADDR` stays bound to the address, without listening, until the test process exits. The server
+/// can still bind the address, but the kernel does not assign it to a process that binds port 0.
 ///
 /// # Panics
-/// When there is none.
+/// Panics if no port is free.
 #[must_use]
 pub fn free_address() -> String {
     let socket = TcpSocket::new_v4().unwrap();
@@ -79,12 +81,12 @@ pub fn free_address() -> String {
     address
 }
 
-/// Asserts that `program`, on `database`, is ready while that is there and says why when it is not, on its admin port
-/// and by `healthcheck`; that it lives on meanwhile; and that it is ready again.
+/// Asserts that `program` is ready only while `database` accepts connections, according to both its admin port and its
+/// `healthcheck` command. During an outage, it must stay live and report the cause. Afterwards, it must be ready again.
 ///
 /// # Panics
-/// When an assertion fails.
-pub async fn ready_while_the_database_is_there(
+/// Panics if an assertion fails.
+pub async fn assert_readiness_follows_database(
     program: &str,
     database: &TestDatabase,
     settings: &[(&str, &str)],
@@ -94,39 +96,45 @@ pub async fn ready_while_the_database_is_there(
     let mut settings = settings.to_vec();
     settings.extend([("BREW__DATABASE__URL", database.url.as_str()), ("BREW__ADMIN__ADDRESS", &admin)]);
     let _service = Service::start(program, &[], &settings);
-    let ready = async |wanted: &str| {
-        until(wanted, async || asked(&admin, "/readyz").await.filter(|answer| is(answer, wanted))).await;
+    let wait_for_status = async |wanted: &str| {
+        until(wanted, async || {
+            http_get(&admin, "/readyz").await.filter(|response| has_status(response, wanted))
+        })
+        .await;
     };
-    ready("200").await;
-    let healthy = async || run_to_end(program, &["healthcheck"], &settings).await;
-    let found = healthy().await;
-    assert!(found.status.success(), "{found:?}");
+    wait_for_status("200").await;
+    let healthcheck = async || run_to_end(program, &["healthcheck"], &settings).await;
+    let healthy = healthcheck().await;
+    assert!(healthy.status.success(), "{healthy:?}");
     let other = crate::database(Vec::new()).await.client().await;
-    let away = format!(
+    let cut_off = format!(
         "alter database {name} allow_connections false;
          select pg_terminate_backend(pid) from pg_stat_activity where datname = '{name}'"
     );
-    other.batch_execute(&away).await.unwrap();
-    ready("503").await;
-    let unhealthy = healthy().await;
+    other.batch_execute(&cut_off).await.unwrap();
+    wait_for_status("503").await;
+    let unhealthy = healthcheck().await;
     assert!(!unhealthy.status.success());
-    let said = String::from_utf8_lossy(&unhealthy.stderr).into_owned();
-    assert!(said.contains("not ready: database: unavailable"), "{said}");
-    assert!(is(&asked(&admin, "/livez").await.unwrap(), "200"), "alive all the same");
+    let stderr = String::from_utf8_lossy(&unhealthy.stderr).into_owned();
+    assert!(stderr.contains("not ready: database: unavailable"), "{stderr}");
+    assert!(
+        has_status(&http_get(&admin, "/livez").await.unwrap(), "200"),
+        "the service must stay live during the outage"
+    );
     other.batch_execute(&format!("alter database {name} allow_connections true")).await.unwrap();
-    ready("200").await;
+    wait_for_status("200").await;
 }
 
-fn is(answer: &str, status: &str) -> bool {
-    answer.lines().next().is_some_and(|line| line.contains(status))
+fn has_status(response: &str, status: &str) -> bool {
+    response.lines().next().is_some_and(|line| line.contains(status))
 }
 
-/// All that the admin port answers, if there is one.
-pub async fn asked(address: &str, path: &str) -> Option<String> {
+/// Sends a GET request and returns the raw HTTP response, or `None` if the connection fails.
+pub async fn http_get(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.ok()?;
-    Some(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    Some(response)
 }

@@ -1,4 +1,4 @@
-//! A TCP proxy that can lose what comes back, and keep what goes there for later.
+//! A TCP proxy that can drop a server's replies and delay a client's requests.
 
 use std::{
     net::SocketAddr,
@@ -17,29 +17,29 @@ use tokio::{
     sync::watch,
 };
 
-/// What happens to the bytes from the server.
+/// How the proxy treats the server's replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replies {
-    /// They are passed on.
+    /// The proxy forwards the replies.
     Pass,
-    /// They are read and thrown away: the server has done what it was asked, and the client never hears of it.
+    /// The proxy drops the replies. The server executes the request, but the client never gets the result.
     Lost,
 }
 
-/// Whether requests are held.
+/// The rules for holding and refusing requests.
 #[derive(Clone, Copy)]
 struct Holds {
-    /// How often they were held and let go: odd while they are held.
+    /// The number of times that a hold started or ended. It is odd during a hold.
     changes: u64,
-    /// The first that is held over a connection.
+    /// Matches the request at which a connection starts to be held.
     first: fn(&[u8]) -> bool,
-    /// Requests that close their connection.
+    /// Matches the requests for which the proxy closes the connection.
     refused: fn(&[u8]) -> bool,
 }
 
-/// A proxy on a port of the loopback; ends when dropped.
+/// A proxy on a loopback port. It stops when dropped.
 pub struct Proxy {
-    /// Where it listens.
+    /// The address on which the proxy listens.
     pub address: SocketAddr,
     server: watch::Sender<Option<String>>,
     replies: watch::Sender<Replies>,
@@ -54,10 +54,10 @@ struct Traffic {
 }
 
 impl Proxy {
-    /// Listens; connections wait until [`lead_to`](Self::lead_to) says where to.
+    /// Starts listening. Connections wait until [`lead_to`](Self::lead_to) sets the server.
     ///
     /// # Panics
-    /// When there is no port.
+    /// Panics if no port is free.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -69,12 +69,12 @@ impl Proxy {
         Self { address, server, replies, holds, traffic }
     }
 
-    /// Where the server is.
+    /// Sets the server to which new connections are forwarded.
     pub fn lead_to(&self, server: &str) {
         self.server.send_replace(Some(server.to_owned()));
     }
 
-    /// How many connections were ever made to it.
+    /// The total number of connections that the proxy has accepted.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.traffic.connections.load(Ordering::Relaxed)
@@ -86,13 +86,13 @@ impl Proxy {
         self.traffic.reply_bytes.load(Ordering::Relaxed)
     }
 
-    /// From now on, also for connections that are open. One that lost a byte loses all that follows, too.
+    /// Sets how replies are treated, on open connections too. A connection that has lost a reply loses all later ones.
     pub fn replies(&self, replies: Replies) {
         self.replies.send_replace(replies);
     }
 
-    /// Over each connection that is open now, keeps the next request that is a `first`, and all that either side says
-    /// or does after it, until [`release`](Self::release). Later connections pass.
+    /// On each open connection, holds the next request for which `first` returns true. All later traffic and
+    /// disconnects in both directions are held too, until [`release`](Self::release). New connections are not affected.
     pub fn hold(&self, first: fn(&[u8]) -> bool) {
         self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first, ..*holds });
     }
@@ -102,16 +102,16 @@ impl Proxy {
         self.holds.send_modify(|holds| holds.refused = refused);
     }
 
-    /// What was held goes to the server now.
+    /// Ends the hold and forwards the held traffic.
     pub fn release(&self) {
         self.holds.send_modify(|holds| holds.changes += holds.changes & 1);
     }
 }
 
-/// Host and port in a database's URL, for [`Proxy::lead_to`].
+/// The host and port in a database URL, for [`Proxy::lead_to`].
 ///
 /// # Panics
-/// When it names no server.
+/// Panics if the URL has no scheme.
 #[must_use]
 pub fn server_of(url: &str) -> &str {
     let (_, rest) = url.split_once("://").unwrap();
@@ -126,20 +126,26 @@ async fn accept(
     mode: watch::Receiver<Replies>,
     held: watch::Receiver<Holds>,
 ) {
-    let (mut gone, all) = (to.clone(), to);
+    let (mut dropped, all) = (to.clone(), to);
     let serving = async {
         while let Ok((client, _)) = listener.accept().await {
             traffic.connections.fetch_add(1, Ordering::Relaxed);
-            tokio::spawn(carry(client, Arc::clone(&traffic), all.clone(), mode.clone(), held.clone()));
+            tokio::spawn(serve_connection(
+                client,
+                Arc::clone(&traffic),
+                all.clone(),
+                mode.clone(),
+                held.clone(),
+            ));
         }
     };
     tokio::select! {
         () = serving => {}
-        () = async { while gone.changed().await.is_ok() {} } => {}
+        () = async { while dropped.changed().await.is_ok() {} } => {}
     }
 }
 
-async fn carry(
+async fn serve_connection(
     client: TcpStream,
     traffic: Arc<Traffic>,
     mut to: watch::Receiver<Option<String>>,
@@ -152,31 +158,31 @@ async fn carry(
     let Ok(server) = TcpStream::connect(server).await else { return };
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
-    let asked = AtomicBool::new(false);
+    let has_held = AtomicBool::new(false);
     tokio::join!(
-        ask(from_client, to_server, held.clone(), &asked),
-        answer(from_server, to_client, mode, held, &asked, &traffic)
+        forward_requests(from_client, to_server, held.clone(), &has_held),
+        forward_replies(from_server, to_client, mode, held, &has_held, &traffic)
     );
 }
 
-/// Passes requests on. `asked`: one was held, if that began after this connection.
-async fn ask(
+/// Forwards requests to the server. Sets `has_held` when it holds a request, so that replies are held too.
+async fn forward_requests(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut held: watch::Receiver<Holds>,
-    asked: &AtomicBool,
+    has_held: &AtomicBool,
 ) {
-    let began = held.borrow().changes;
+    let opened_at = held.borrow().changes;
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         let holds = *held.borrow();
         if (holds.refused)(&buffer[..read]) {
             return;
         }
-        if is_held(holds, began) && (holds.first)(&buffer[..read]) {
-            asked.store(true, Ordering::Relaxed);
+        if is_held(holds, opened_at) && (holds.first)(&buffer[..read]) {
+            has_held.store(true, Ordering::Relaxed);
         }
-        if asked.load(Ordering::Relaxed) && !let_go(&mut held, began).await {
+        if has_held.load(Ordering::Relaxed) && !wait_for_release(&mut held, opened_at).await {
             return;
         }
         if to.write_all(&buffer[..read]).await.is_err() {
@@ -185,35 +191,35 @@ async fn ask(
     }
 }
 
-/// Waits while requests are held, if that began after `began`. False at the proxy's end.
-async fn let_go(held: &mut watch::Receiver<Holds>, began: u64) -> bool {
-    held.wait_for(|holds| !is_held(*holds, began)).await.is_ok()
+/// Waits for the end of a hold that started after the connection was opened. Returns false if the proxy was dropped.
+async fn wait_for_release(held: &mut watch::Receiver<Holds>, opened_at: u64) -> bool {
+    held.wait_for(|holds| !is_held(*holds, opened_at)).await.is_ok()
 }
 
-fn is_held(holds: Holds, began: u64) -> bool {
-    holds.changes % 2 == 1 && holds.changes != began
+fn is_held(holds: Holds, opened_at: u64) -> bool {
+    holds.changes % 2 == 1 && holds.changes != opened_at
 }
 
-async fn answer(
+async fn forward_replies(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mode: watch::Receiver<Replies>,
     mut held: watch::Receiver<Holds>,
-    asked: &AtomicBool,
+    has_held: &AtomicBool,
     traffic: &Traffic,
 ) {
-    let began = held.borrow().changes;
+    let opened_at = held.borrow().changes;
     let mut buffer = vec![0; 64 * 1024];
     let mut lost = false;
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
         traffic.reply_bytes.fetch_add(read, Ordering::Relaxed);
         lost |= *mode.borrow() == Replies::Lost;
-        if asked.load(Ordering::Relaxed) && !let_go(&mut held, began).await {
+        if has_held.load(Ordering::Relaxed) && !wait_for_release(&mut held, opened_at).await {
             return;
         }
         if !lost && to.write_all(&buffer[..read]).await.is_err() {
             return;
         }
     }
-    let_go(&mut held, began).await;
+    wait_for_release(&mut held, opened_at).await;
 }

@@ -1,4 +1,4 @@
-//! Records for a test to begin with.
+//! Sends the records that a test needs as input.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::until;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends `records`, of each key in this order, and those again that a producer leaves behind: on a busy machine the
-/// first of a new partition may take longer than it waits for.
+/// Sends `records` in order per key, and resends any that were not acknowledged. On a busy machine, the first record of
+/// a new partition can time out.
 ///
 /// # Panics
-/// When the broker does not have all within a minute.
+/// Panics if the broker has not acknowledged all records within a minute.
 pub async fn send(kafka: &KafkaOptions, mut records: Vec<Record<'_>>) {
     until("the broker to have all records", async || {
         let mut producer = Producer::connect(kafka, "test", TIMEOUT).await.ok()?;

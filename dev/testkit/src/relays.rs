@@ -1,4 +1,4 @@
-//! Relays in this process.
+//! Runs relays inside the test process.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use runtime::Health;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Options that suit a test: small batches, so that replicas meet often.
+/// Relay options for tests. Batches are small, so that replicas often compete for shards.
 #[must_use]
 pub fn relay_options() -> Options {
     Options {
@@ -24,7 +24,7 @@ pub fn relay_options() -> Options {
     }
 }
 
-/// A relay of the outbox at `url` with one worker, which does not listen.
+/// The setup of a relay for the outbox at `url`. The relay has one worker and does not `LISTEN` for wake-ups.
 #[must_use]
 pub fn relay_setup(url: &str, kafka: &KafkaOptions, options: Options, mode: Mode) -> Setup {
     let source = Source::new("test", url);
@@ -33,7 +33,7 @@ pub fn relay_setup(url: &str, kafka: &KafkaOptions, options: Options, mode: Mode
     Setup { source, target, options, mode, health, observer: None, wake }
 }
 
-/// Starts a relay of the outbox at `url` with one worker.
+/// Starts a relay for the outbox at `url` with one worker.
 #[must_use]
 pub fn start_relay(
     url: &str,
@@ -50,26 +50,26 @@ pub fn start_relay(
 /// Runs a relay until nothing is pending.
 ///
 /// # Panics
-/// When it fails.
+/// Panics if the relay fails.
 pub async fn drain(url: &str, kafka: &KafkaOptions) -> Report {
     let shutdown = CancellationToken::new();
     start_relay(url, kafka, relay_options(), Mode::UntilDrained, &shutdown).await.unwrap()
 }
 
-/// Says that the outbox in `database` is to be published from the log.
+/// Sets up CDC for the outbox in `database`, and switches the outbox to that mode.
 ///
 /// # Panics
-/// When Postgres refuses.
+/// Panics if Postgres returns an error.
 pub async fn stream(database: &crate::TestDatabase) {
     let mut client = database.client().await;
     outbox::setup_stream(&client).await.unwrap();
     set_mode(&mut client, outbox::Mode::Cdc).await;
 }
 
-/// Says how the outbox is to be published.
+/// Sets the outbox's publish mode.
 ///
 /// # Panics
-/// When Postgres refuses.
+/// Panics if Postgres returns an error.
 pub async fn set_mode(client: &mut tokio_postgres::Client, mode: outbox::Mode) {
     let decider = outbox::Decider { who: "a test", why: "to see what happens" };
     outbox::set_mode(client, mode, decider).await.unwrap();

@@ -1,4 +1,4 @@
-//! A Postgres of one test's own, to be crashed and started again, or replaced by its standby.
+//! A private Postgres server that one test can crash, restart or fail over to a standby.
 
 use std::{
     fs::OpenOptions,
@@ -23,16 +23,16 @@ use crate::{
     until,
 };
 
-/// A server that no other test knows, with all its durability; ended and deleted when dropped.
+/// A server with full durability that belongs to one test. Dropping it stops the server and deletes its data.
 pub struct Server {
     primary: Node,
     standby: Option<Node>,
-    /// Where clients come, since it has another port each time.
+    /// Gives clients a stable address, because the server gets a new port at each start.
     proxy: Proxy,
     data: PathBuf,
-    /// Of its administrator, through the proxy.
+    /// The superuser's URL, which points to the proxy.
     url: String,
-    /// To be deleted.
+    /// The folders to delete on drop.
     folders: Vec<PathBuf>,
 }
 
@@ -40,7 +40,7 @@ pub struct Server {
 struct Node {
     profile: String,
     pid: Pid,
-    /// Host and port.
+    /// The server's host and port.
     address: String,
 }
 
@@ -57,29 +57,29 @@ impl Node {
 }
 
 impl Server {
-    /// Starts one by `brewctl local up`.
+    /// Starts a server with `brewctl local up`.
     ///
     /// # Panics
-    /// When it does not start.
+    /// Panics if the server does not start.
     pub async fn start() -> Self {
         Self::if_any().await.expect("PostgreSQL's server package is installed")
     }
 
-    /// Starts one by `brewctl local up`, if the system has Postgres' programs; else says so.
+    /// Like [`Self::start`], but reports the test as skipped and returns `None` if Postgres is not installed.
     ///
     /// # Panics
-    /// When it does not start.
-    #[allow(clippy::print_stderr, reason = "a test that is not run says so")]
+    /// Panics if the server does not start.
+    #[allow(clippy::print_stderr, reason = "reports a skipped test")]
     pub async fn if_any() -> Option<Self> {
         let profile = profile();
         let proxy = Proxy::start().await;
         let postgres = match up(&profile).await {
             Ok(postgres) => postgres,
-            Err(said) if said.contains("no PostgreSQL on this machine") => {
-                eprintln!("not run: {said}");
+            Err(stderr) if stderr.contains("no PostgreSQL on this machine") => {
+                eprintln!("not run: {stderr}");
                 return None;
             }
-            Err(said) => panic!("{said}"),
+            Err(stderr) => panic!("{stderr}"),
         };
         let primary = Node::new(&profile, &postgres);
         proxy.lead_to(&primary.address);
@@ -90,66 +90,67 @@ impl Server {
         Some(Self { primary, standby: None, proxy, data, url, folders })
     }
 
-    /// A migrated database in it.
+    /// Creates a database on this server and applies `migrations`.
     pub async fn database(&self, migrations: Vec<Migration>) -> TestDatabase {
         database_on(&self.url, migrations).await
     }
 
-    /// Ends it as a crash does: sessions are cut, nothing more is written.
+    /// Crashes the server with an immediate shutdown. Sessions are disconnected, and nothing more is written.
     ///
     /// # Panics
-    /// When it does not run.
+    /// Panics if the server is not running.
     pub async fn crash(&self) {
         self.primary.end(Signal::SIGQUIT).await;
     }
 
-    /// From now on new sessions do not wait for their commits, and nobody writes these down: a crash will lose them.
+    /// Turns `synchronous_commit` off for new sessions and suspends the WAL writer, so a crash loses their commits.
     ///
     /// # Panics
-    /// When it does not run.
-    pub async fn write_no_more(&self) {
+    /// Panics if the server is not running.
+    pub async fn stop_wal_writer(&self) {
         let admin = connect(&self.url).await;
         admin.batch_execute("alter system set synchronous_commit = off").await.unwrap();
         admin.batch_execute("select pg_reload_conf()").await.unwrap();
         let writer = "select pid from pg_stat_activity where backend_type = 'walwriter'";
         let writer: i32 = admin.query_one(writer, &[]).await.unwrap().get(0);
-        kill(Pid::from_raw(writer), Signal::SIGSTOP).expect("it runs");
-        let follows = async || {
+        kill(Pid::from_raw(writer), Signal::SIGSTOP).expect("the process is running");
+        let is_applied = async || {
             let session = connect(&self.url).await;
             let setting: String = session.query_one("show synchronous_commit", &[]).await.unwrap().get(0);
             (setting == "off").then_some(())
         };
-        until("new sessions to follow", follows).await;
+        until("new sessions to use the setting", is_applied).await;
     }
 
-    /// Kills a session's process, as the kernel does for want of memory: the server ends all others, and recovers.
+    /// Kills one backend, as the OOM killer would. The server then ends all other sessions and runs crash recovery.
     ///
     /// # Panics
-    /// When it does not run.
+    /// Panics if the server is not running.
     pub async fn kill_session(&self) {
         let (victim, other) = (connect(&self.url).await, connect(&self.url).await);
         let pid: i32 = victim.query_one("select pg_backend_pid()", &[]).await.unwrap().get(0);
-        kill(Pid::from_raw(pid), Signal::SIGKILL).expect("it runs");
+        kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the process is running");
         until("the other sessions to end", async || other.is_closed().then_some(())).await;
-        let answers = async || tokio_postgres::connect(&self.url, NoTls).await.is_ok().then_some(());
-        until("the server to have recovered", answers).await;
+        let accepts_connections =
+            async || tokio_postgres::connect(&self.url, NoTls).await.is_ok().then_some(());
+        until("the server to have recovered", accepts_connections).await;
     }
 
-    /// Starts it again with its data.
+    /// Restarts the server with its data.
     ///
     /// # Panics
-    /// When it does not start.
+    /// Panics if the server does not start.
     pub async fn restart(&mut self) {
         self.primary = Node::new(&self.primary.profile, &up(&self.primary.profile).await.unwrap());
         self.proxy.lead_to(&self.primary.address);
     }
 
-    /// Gives it a standby, which takes copies of its slots, if `slots` (from Postgres 17 on); no commit is told before
-    /// the standby has it, and no slot goes ahead of it. The server is started again for that.
+    /// Adds a synchronous standby, which requires a restart of the primary. If `sync_slots` is true, the standby also
+    /// synchronizes the logical slots, and no slot can advance past the standby. That needs Postgres 17 or later.
     ///
     /// # Panics
-    /// When the standby does not start.
-    pub async fn add_standby(&mut self, slots: bool) {
+    /// Panics if the standby does not start.
+    pub async fn add_standby(&mut self, sync_slots: bool) {
         let admin = connect(&self.url).await;
         admin.batch_execute("select pg_create_physical_replication_slot('standby')").await.unwrap();
         self.primary.end(Signal::SIGINT).await;
@@ -157,8 +158,8 @@ impl Server {
         let data = self.data.with_extension("standby");
         let copied = tokio::process::Command::new("cp").arg("-a").args([&self.data, &data]).status().await;
         assert!(copied.unwrap().success());
-        follow(&data, self.proxy.address, slots);
-        // As noted of the first, but for its data.
+        configure_standby(&data, self.proxy.address, sync_slots);
+        // The standby's state file is a copy of the primary's, with a different data folder.
         let state = std::fs::read_to_string(local::folder(&self.primary.profile).join("state.json")).unwrap();
         let mut state: Json = serde_json::from_str(&state).unwrap();
         state["postgres"]["how"]["System"]["data"] = data.to_str().into();
@@ -168,18 +169,20 @@ impl Server {
         self.restart().await;
         self.standby = Some(Node::new(&profile, &up(&profile).await.unwrap()));
         let admin = connect(&self.url).await;
-        for setting in
-            slots.then_some("synchronized_standby_slots").into_iter().chain(["synchronous_standby_names"])
+        for setting in sync_slots
+            .then_some("synchronized_standby_slots")
+            .into_iter()
+            .chain(["synchronous_standby_names"])
         {
             admin.batch_execute(&format!("alter system set {setting} = 'standby'")).await.unwrap();
         }
         admin.batch_execute("select pg_reload_conf()").await.unwrap();
     }
 
-    /// Asks the standby.
+    /// Connects to the standby.
     ///
     /// # Panics
-    /// When there is none.
+    /// Panics if there is no standby.
     pub async fn standby(&self) -> Client {
         let [_, standby] = self.addresses();
         connect(&self.url.replace(&self.proxy.address.to_string(), standby)).await
@@ -188,36 +191,36 @@ impl Server {
     /// The host and port of the primary, and of the standby.
     ///
     /// # Panics
-    /// When there is no standby.
+    /// Panics if there is no standby.
     #[must_use]
     pub fn addresses(&self) -> [&str; 2] {
         [&self.primary.address, &self.standby.as_ref().expect("a standby").address]
     }
 
-    /// From now on the standby hears nothing more, and nobody waits for it: a failover will lose what comes.
+    /// Stops replication to the standby, and stops commits from waiting for it. A failover then loses later commits.
     ///
     /// # Panics
-    /// When there is none.
+    /// Panics if there is no standby.
     pub async fn cut_off_standby(&self) {
         let (admin, standby) = (connect(&self.url).await, self.standby().await);
         for (client, setting) in [(&admin, "synchronous_standby_names"), (&standby, "primary_conninfo")] {
             client.batch_execute(&format!("alter system set {setting} = ''")).await.unwrap();
             client.batch_execute("select pg_reload_conf()").await.unwrap();
         }
-        let gone = async || {
-            let hears = admin.query_opt("select from pg_stat_replication", &[]).await.unwrap();
-            hears.is_none().then_some(())
+        let disconnected = async || {
+            let replication = admin.query_opt("select from pg_stat_replication", &[]).await.unwrap();
+            replication.is_none().then_some(())
         };
-        until("the standby to be cut off", gone).await;
+        until("the standby to be cut off", disconnected).await;
     }
 
-    /// The server is gone, by a crash or in `order`; its standby is promoted, and clients come there.
+    /// Stops the primary, promotes the standby and sends clients to it. The primary crashes unless `clean` is true.
     ///
     /// # Panics
-    /// When there is none.
-    pub async fn fail_over(&mut self, order: bool) {
+    /// Panics if there is no standby.
+    pub async fn fail_over(&mut self, clean: bool) {
         let client = self.standby().await;
-        self.primary.end(if order { Signal::SIGINT } else { Signal::SIGQUIT }).await;
+        self.primary.end(if clean { Signal::SIGINT } else { Signal::SIGQUIT }).await;
         let promoted: bool = client.query_one("select pg_promote()", &[]).await.unwrap().get(0);
         assert!(promoted);
         self.primary = self.standby.take().expect("a standby");
@@ -236,15 +239,15 @@ impl Drop for Server {
     }
 }
 
-/// The server of `data` will be a standby of that at `primary`.
-fn follow(data: &Path, primary: SocketAddr, slots: bool) {
+/// Configures the data folder `data` as a standby of `primary`.
+fn configure_standby(data: &Path, primary: SocketAddr, sync_slots: bool) {
     let (host, port) = (primary.ip(), primary.port());
     let mut settings = format!(
         "primary_conninfo = 'host={host} port={port} user=brew password=brew dbname=postgres application_name=standby'
          primary_slot_name = 'standby'
          hot_standby_feedback = on\n"
     );
-    if slots {
+    if sync_slots {
         settings += "sync_replication_slots = on\n";
     }
     let file = OpenOptions::new().append(true).open(data.join("postgresql.auto.conf"));
@@ -265,7 +268,7 @@ async fn up(profile: &str) -> Result<Json, String> {
     Ok(local::try_up(profile, false, &variables).await?["postgres"].take())
 }
 
-/// Host and port of its URL.
+/// The host and port in the server's URL.
 fn address(postgres: &Json) -> String {
     let url = postgres["url"].as_str().expect("a URL");
     let rest = url.split_once('@').map_or(url, |(_, rest)| rest);

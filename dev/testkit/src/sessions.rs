@@ -1,10 +1,10 @@
-//! Sessions on an outbox, for tests that claim by themselves.
+//! Helpers for tests that claim rows directly, without a relay.
 
 use std::time::Duration;
 
 use outbox::{Claim, SessionOptions, Settlement};
 
-/// How to reach the outbox at `url`, without a pooler.
+/// The options for a direct connection to the outbox at `url`, without a pooler.
 #[must_use]
 pub fn session_options(url: &str) -> SessionOptions {
     SessionOptions {
@@ -17,10 +17,10 @@ pub fn session_options(url: &str) -> SessionOptions {
     }
 }
 
-/// Marks all rows of `claim`, and returns how many that were.
+/// Marks all rows of `claim`, and returns their number.
 ///
 /// # Panics
-/// When the claim is lost.
+/// Panics if the claim's transaction fails.
 pub async fn settle_all(claim: Claim<'_>) -> u64 {
     let all: Vec<usize> = (0..claim.len()).collect();
     claim.settle(Settlement { acknowledged: &all, ..Settlement::default() }).await.unwrap()

@@ -1,10 +1,10 @@
-//! The table of spans in docs/operations/telemetry.md.
+//! Checks spans against the table in docs/operations/telemetry.md.
 
-/// Fails unless the table has the span `name`, by what it is, with each of its attributes `keys`; `operation` is its
-/// `messaging.operation.name`, if it has one.
+/// Asserts that the table documents the span `name` with all of its attribute `keys`. `operation` is the span's
+/// `messaging.operation.name`, if it has one. Messaging, RPC, database and HTTP spans are listed by name pattern.
 ///
 /// # Panics
-/// When it has not.
+/// Panics if the span or an attribute is missing from the table.
 pub fn span_in_docs(name: &str, operation: Option<&str>, keys: &[&str]) {
     let docs = include_str!("../../../docs/operations/telemetry.md");
     let row = match operation {

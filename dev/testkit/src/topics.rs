@@ -11,20 +11,20 @@ use uuid::Uuid;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The real Kafka that `make test` started.
+/// The options for the real Kafka that `make test` started.
 ///
 /// # Panics
-/// Outside of `make test`.
+/// Panics if the test was not started by `make test`.
 #[must_use]
 pub fn kafka() -> KafkaOptions {
     KafkaOptions::new(crate::variable("BREW_TEST_KAFKA"))
 }
 
-/// Makes a topic that no other test knows, with `options.partitions`, and its dead letter topic for `consumer`
-/// if one is named.
+/// Creates a topic with a unique name and `options.partitions` partitions. If `consumer` is given, also creates that
+/// consumer's dead-letter topic.
 ///
 /// # Panics
-/// When Kafka refuses.
+/// Panics if Kafka returns an error.
 pub async fn topic(options: &KafkaOptions, consumer: Option<&str>) -> String {
     let name = format!("test.{}", Uuid::new_v4().simple());
     let mut specs = vec![spec(options, name.clone())];
@@ -35,28 +35,28 @@ pub async fn topic(options: &KafkaOptions, consumer: Option<&str>) -> String {
     name
 }
 
-/// Makes a topic of this name, with `options.partitions`.
+/// Creates the topic `name` with `options.partitions` partitions.
 ///
 /// # Panics
-/// When Kafka refuses.
+/// Panics if Kafka returns an error.
 pub async fn make_topic(options: &KafkaOptions, name: &str) {
     admin::create(options, &[spec(options, name.to_owned())], TIMEOUT).await.unwrap();
 }
 
-/// Makes the topic in which exactly-once publishers of the outbox `source` say what they have sent.
+/// Creates the progress topic for the exactly-once publishers of the outbox `source`.
 ///
 /// # Panics
-/// When Kafka refuses.
+/// Panics if Kafka returns an error.
 pub async fn progress_topic(options: &KafkaOptions, source: &str) {
     let partitions = events::topic::PROGRESS_PARTITIONS;
     let spec = spec(options, events::topic::progress(source));
     admin::create(options, &[TopicSpec { partitions, compacted: true, ..spec }], TIMEOUT).await.unwrap();
 }
 
-/// A topic with two copies of each partition, both of which acknowledge, for a cluster of two brokers.
+/// Creates a topic with two replicas and `min.insync.replicas=2`, for a cluster of two brokers.
 ///
 /// # Panics
-/// When Kafka refuses.
+/// Panics if Kafka returns an error.
 pub async fn topic_on_two(options: &KafkaOptions) -> String {
     let name = format!("test.{}", Uuid::new_v4().simple());
     let spec = TopicSpec { replication: 2, min_in_sync: 2, ..spec(options, name.clone()) };
@@ -76,10 +76,10 @@ fn spec(options: &KafkaOptions, name: String) -> TopicSpec {
     }
 }
 
-/// Every record of a topic.
+/// Reads every record of a topic.
 ///
 /// # Panics
-/// When Kafka does not answer.
+/// Panics if Kafka does not respond.
 pub async fn read(topic: &str) -> Vec<Received> {
     read_all(&kafka(), topic, TIMEOUT).await.unwrap()
 }

@@ -1,21 +1,21 @@
-//! Waiting for a condition, to a deadline.
+//! Waits for a condition, with a deadline.
 
 use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const STEP: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks `condition` until it has an answer, and returns that.
+/// Polls `condition` until it returns a value, and returns that value.
 ///
 /// # Panics
-/// When there is none within a minute; the message says `what` was waited for.
+/// Panics if there is no value within a minute. The message includes `what`.
 pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(answer) = condition().await {
-            return answer;
+        if let Some(value) = condition().await {
+            return value;
         }
         assert!(Instant::now() < deadline, "waited {DEADLINE:?} for: {what}");
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
