@@ -1,8 +1,8 @@
-//! Writing: the event is there if and only if the change that it tells of is.
+//! An event is stored if and only if its business change is stored.
 
 use std::collections::BTreeMap;
 
-use outbox::{NewEvent, append, append_all, migrations};
+use outbox::{NewEvent, append, append_already_locked, migrations};
 use sea_orm::{ConnectionTrait, TransactionTrait};
 use serde_json::json;
 use testkit::{TestDatabase, until};
@@ -41,7 +41,7 @@ async fn change_and_event_are_stored_together() {
 }
 
 #[tokio::test]
-async fn what_no_record_can_have_is_refused_by_name() {
+async fn invalid_event_is_rejected_with_the_name_of_the_field() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     let headers = BTreeMap::from([("note".to_owned(), "x".repeat(20_000))]);
@@ -68,7 +68,7 @@ async fn a_failing_second_insert_leaves_neither_row() {
 
     let tx = pool.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
-    // Which Postgres does not store.
+    // Postgres rejects U+0000 in text.
     assert!(append(&tx, sold("sale-\0")).await.is_err());
     assert!(tx.commit().await.is_err() || rows(&database).await == (0, 0));
 
@@ -80,7 +80,7 @@ async fn a_failing_second_insert_leaves_neither_row() {
 }
 
 #[tokio::test]
-async fn a_connection_that_dies_between_the_two_leaves_neither_row() {
+async fn a_connection_lost_between_the_change_and_the_event_leaves_neither_row() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
@@ -102,7 +102,7 @@ async fn many_events_keep_their_order_and_their_fields() {
             NewEvent { payload: json!({"n": n, "text": "\u{1f980} \"'"}), headers, ..sold("sale-1") }
         })
         .collect();
-    let ids = append_all(&tx, events).await.unwrap();
+    let ids = append_already_locked(&tx, events).await.unwrap();
     tx.commit().await.unwrap();
     assert!(ids.is_sorted() && ids.len() == 500);
     let query = "select count(*) from (
@@ -113,7 +113,7 @@ async fn many_events_keep_their_order_and_their_fields() {
     assert_eq!(database.number(query).await, 500);
 }
 
-/// The order contract for any writer: id order is commit order, since the lock comes before the id.
+/// `outbox_append` locks the aggregate before it draws the id, so an aggregate's id order is its commit order.
 #[tokio::test]
 async fn outbox_append_makes_a_later_writer_of_the_aggregate_wait() {
     let database = shop().await;
@@ -133,9 +133,9 @@ async fn outbox_append_makes_a_later_writer_of_the_aggregate_wait() {
     assert!(waiting.await.unwrap() > id);
 }
 
-/// The rights that docs/outbox/writers.md names.
+/// Grants only the privileges that docs/outbox/writers.md lists.
 #[tokio::test]
-async fn a_writer_needs_few_rights() {
+async fn documented_privileges_are_enough_for_a_writer() {
     let database = testkit::database(migrations("shop")).await;
     let (server, name) = database.url.rsplit_once('/').unwrap();
     let role = format!("writer_{name}");

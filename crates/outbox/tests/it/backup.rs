@@ -20,7 +20,7 @@ async fn a_compressed_row_that_is_too_large_when_expanded_is_restored() {
     database
         .execute("create table outbox_rest partition of outbox for values from (now()) to (maxvalue)")
         .await;
-    // Under 0.9 MB as text, 1.1 MB as jsonb, and a few kilobytes as stored.
+    // The payload takes under 0.9 MB as text, 1.1 MB as jsonb, and a few kilobytes as stored.
     let copy = "insert into outbox (aggregate_id, topic, payload) select 'a', 't', payload from source";
     let source = "create table source as select jsonb_agg('abcd'::text) || jsonb_agg(n % 10) as payload
                     from generate_series(1, 55000) n";

@@ -1,18 +1,19 @@
-//! Rows that cannot be sent: their aggregates wait, at no cost to others, until somebody decides.
+//! A row that cannot be sent blocks only its own aggregate, until a retry succeeds or an operator decides.
 
 use std::time::Duration;
 
 use outbox::{
     Action, ClaimLimits, Decider, Error, Session, Settlement, decide, explain, migrations, parked, pause,
-    recall_late, status,
+    requeue_late_rows, status,
 };
 use testkit::{TestDatabase, session_options};
 
 const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
 const ADA: Decider<'_> = Decider { who: "ada", why: "tried it" };
 
-/// A relay in small: sends all rows but those of type `bad`, which it sets aside. Returns what it sent, in order.
-async fn turn(session: &mut Session, pause: Option<Duration>) -> Vec<i64> {
+/// Simulates one relay iteration, and returns the ids that it sent, in order. A row of type `bad` fails and blocks its
+/// aggregate. It is retried after `retry_after`, or parked if that is `None`.
+async fn publish(session: &mut Session, retry_after: Option<Duration>) -> Vec<i64> {
     let pending = session.pending_shards().await.unwrap();
     let claim = session.claim(&pending, 0, ALL).await.unwrap();
     let rows = claim.rows().unwrap();
@@ -27,8 +28,8 @@ async fn turn(session: &mut Session, pause: Option<Duration>) -> Vec<i64> {
         positions(false).filter(|position| !held.contains(rows[*position].aggregate_id)).collect();
     let (mut waiting, mut parked) = (Vec::new(), Vec::new());
     for position in positions(true) {
-        match pause {
-            Some(pause) => waiting.push((position, "not now".to_owned(), pause)),
+        match retry_after {
+            Some(delay) => waiting.push((position, "not now".to_owned(), delay)),
             None => parked.push((position, "never".to_owned())),
         }
     }
@@ -52,37 +53,41 @@ async fn insert(database: &TestDatabase, aggregate: &str, event_type: &str, coun
     database.client().await.batch_execute(&insert).await.unwrap();
 }
 
-/// Row 1 of `a` is bad, 2 and 3 are behind it, 4 is of another aggregate; all is set aside or sent.
-async fn stopped(pause: Option<Duration>) -> (TestDatabase, Session) {
+/// An outbox in which row 1 has failed and blocks aggregate `a`. Rows 2 and 3 of `a` are held. Row 4 of `b` is sent.
+async fn blocked_outbox(retry_after: Option<Duration>) -> (TestDatabase, Session) {
     let database = testkit::database(migrations("shop")).await;
     insert(&database, "a", "bad", 1).await;
     insert(&database, "a", "good", 2).await;
     insert(&database, "b", "good", 1).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    assert_eq!(turn(&mut session, pause).await, [4]);
-    assert_eq!(turn(&mut session, pause).await, [0_i64; 0], "the rows behind are set aside");
+    assert_eq!(publish(&mut session, retry_after).await, [4]);
+    assert_eq!(
+        publish(&mut session, retry_after).await,
+        [0_i64; 0],
+        "the later rows of the aggregate are held"
+    );
     assert!(session.pending_shards().await.unwrap().is_empty(), "nothing is left for a claim");
     (database, session)
 }
 
 #[tokio::test]
 async fn a_parked_row_holds_back_its_aggregate_and_no_other() {
-    let (database, mut session) = stopped(None).await;
+    let (database, mut session) = blocked_outbox(None).await;
     let found = parked(&database.client().await, 0, 10).await.unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].outbox_id, found[0].behind, found[0].parked), (1, 2, true));
     assert_eq!((found[0].reason.as_str(), found[0].attempts), ("never", 1));
-    // What comes later waits too, also after a while.
+    // A row that is inserted later is held too.
     insert(&database, "a", "good", 1).await;
-    assert_eq!(turn(&mut session, None).await, [0_i64; 0]);
+    assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
     let status = status(&database.client().await).await.unwrap();
     assert_eq!((status.parked, status.pending, status.published), (1, 3, 1));
-    assert!(!session.waits().await.unwrap(), "a person decides");
+    assert!(!session.has_scheduled_retries().await.unwrap(), "a parked row has no scheduled retry");
 }
 
 #[tokio::test]
-async fn redrive_sends_the_row_first_and_then_what_waited() {
-    let (database, mut session) = stopped(None).await;
+async fn redrive_sends_the_parked_row_before_the_held_rows() {
+    let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     client.batch_execute("update outbox set event_type = 'good' where id = 1").await.unwrap();
     let dry = decide(&mut client, Action::Redrive, 1, ADA, true).await.unwrap();
@@ -90,10 +95,10 @@ async fn redrive_sends_the_row_first_and_then_what_waited() {
     assert!(session.pending_shards().await.unwrap().is_empty(), "a dry run does nothing");
 
     decide(&mut client, Action::Redrive, 1, ADA, false).await.unwrap();
-    // A row that comes just now does not overtake.
+    // A row that is inserted right after the redrive must not overtake the older rows.
     insert(&database, "a", "good", 1).await;
-    assert_eq!(turn(&mut session, None).await, [1]);
-    assert_eq!(turn(&mut session, None).await, [2, 3, 5]);
+    assert_eq!(publish(&mut session, None).await, [1]);
+    assert_eq!(publish(&mut session, None).await, [2, 3, 5]);
     assert_eq!(database.number("select count(*) from outbox_blocked").await, 0);
     let written = "select count(*) from outbox_decisions where action = 'redrive' and outbox_id = 1
                       and aggregate_id = 'a' and by_whom = 'ada' and why = 'tried it'";
@@ -102,32 +107,32 @@ async fn redrive_sends_the_row_first_and_then_what_waited() {
 
 #[tokio::test]
 async fn a_redriven_row_that_is_still_bad_is_parked_again() {
-    let (database, mut session) = stopped(None).await;
+    let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::Redrive, 1, ADA, false).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [0_i64; 0]);
+    assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
     let found = parked(&client, 0, 10).await.unwrap();
     assert_eq!((found[0].attempts, found[0].parked, found[0].behind), (2, true, 2));
     assert!(session.pending_shards().await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn skipped_and_discarded_rows_let_their_aggregate_go_on() {
+async fn skip_and_discard_unblock_the_aggregate() {
     for action in [Action::SkipHead, Action::Discard] {
-        let (database, mut session) = stopped(None).await;
+        let (database, mut session) = blocked_outbox(None).await;
         let mut client = database.client().await;
         decide(&mut client, action, 1, ADA, false).await.unwrap();
-        assert_eq!(turn(&mut session, None).await, [2, 3], "{action:?}");
+        assert_eq!(publish(&mut session, None).await, [2, 3], "{action:?}");
         let status = status(&client).await.unwrap();
         let left = if action == Action::Discard { (0, 1) } else { (1, 0) };
         assert_eq!((status.parked, status.discarded), left, "{action:?}");
     }
 }
 
-/// What comes behind a row that is parked just then, and let pass, is not held for ever.
+/// One claim holds the new row 5, and parks row 1 with `pass_parked`. Row 5 must not stay held.
 #[tokio::test]
-async fn a_row_that_is_let_pass_lets_go_also_what_comes_behind_it_just_then() {
-    let (database, mut session) = stopped(Some(Duration::from_secs(3600))).await;
+async fn pass_parked_also_releases_rows_held_by_the_same_claim() {
+    let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let due = "update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(due).await.unwrap();
     insert(&database, "a", "good", 1).await;
@@ -136,14 +141,14 @@ async fn a_row_that_is_let_pass_lets_go_also_what_comes_behind_it_just_then() {
     assert_eq!(claim.rows().unwrap().iter().map(|row| row.id).collect::<Vec<_>>(), [1]);
     let parked = [(0, "never".to_owned())];
     claim.settle(Settlement { parked: &parked, pass_parked: true, ..Settlement::default() }).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [2, 3, 5]);
+    assert_eq!(publish(&mut session, None).await, [2, 3, 5]);
     assert_eq!(database.number("select count(*) from outbox where held").await, 0);
 }
 
-/// As in a rolling update: what a publisher of the version before sets free is not below the bound for ever.
+/// During a rolling update, the previous version may release rows below the watermark. They must still be sent.
 #[tokio::test]
-async fn rows_that_an_older_publisher_sets_free_are_sent_first() {
-    let (database, _) = stopped(None).await;
+async fn rows_released_by_an_older_publisher_are_sent_first() {
+    let (database, _) = blocked_outbox(None).await;
     let client = database.client().await;
     client.batch_execute("update outbox_bound set low = (select max(id) from outbox)").await.unwrap();
     let mut next = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -151,49 +156,49 @@ async fn rows_that_an_older_publisher_sets_free_are_sent_first() {
                 update outbox o set held = false from gone where o.aggregate_id = gone.aggregate_id and o.held";
     client.batch_execute(free).await.unwrap();
     insert(&database, "a", "good", 1).await;
-    assert_eq!(turn(&mut next, None).await, [2, 3]);
-    assert_eq!(turn(&mut next, None).await, [5]);
+    assert_eq!(publish(&mut next, None).await, [2, 3]);
+    assert_eq!(publish(&mut next, None).await, [5]);
     assert_eq!(database.number("select count(*) from outbox_recalled").await, 0);
     assert!(next.pending_shards().await.unwrap().is_empty());
 }
 
-/// Skipped is not lost: it can still be sent, behind its successors.
+/// A skipped row is not lost. It can still be sent, after the aggregate's later rows.
 #[tokio::test]
 async fn a_skipped_row_can_be_redriven_later() {
-    let (database, mut session) = stopped(None).await;
+    let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::SkipHead, 1, ADA, false).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [2, 3]);
+    assert_eq!(publish(&mut session, None).await, [2, 3]);
     client.batch_execute("update outbox set event_type = 'good' where id = 1").await.unwrap();
     decide(&mut client, Action::Redrive, 1, ADA, false).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [1]);
+    assert_eq!(publish(&mut session, None).await, [1]);
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 0);
 }
 
-/// An aggregate that waits for one row is not set free by a decision about another.
+/// Row 5 blocks the aggregate, so a decision about row 1 must not unblock it.
 #[tokio::test]
-async fn a_skipped_row_that_is_redriven_sets_nobody_free_behind_another() {
-    let (database, mut session) = stopped(None).await;
+async fn redriving_a_skipped_row_does_not_remove_the_block_of_another_row() {
+    let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::SkipHead, 1, ADA, false).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [2, 3]);
+    assert_eq!(publish(&mut session, None).await, [2, 3]);
     insert(&database, "a", "bad", 1).await;
     insert(&database, "a", "good", 1).await;
-    assert_eq!(turn(&mut session, None).await, [0_i64; 0]);
+    assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
     client.batch_execute("update outbox set event_type = 'good' where id = 1").await.unwrap();
     decide(&mut client, Action::Redrive, 1, ADA, false).await.unwrap();
     for _ in 0..3 {
-        assert_eq!(turn(&mut session, None).await, [0_i64; 0], "row 5 is parked still");
+        assert_eq!(publish(&mut session, None).await, [0_i64; 0], "row 5 is still parked");
     }
     client.batch_execute("update outbox set event_type = 'good' where id = 5").await.unwrap();
     decide(&mut client, Action::Redrive, 5, ADA, false).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [5]);
-    assert_eq!(turn(&mut session, None).await, [1, 6]);
+    assert_eq!(publish(&mut session, None).await, [5]);
+    assert_eq!(publish(&mut session, None).await, [1, 6]);
 }
 
 #[tokio::test]
-async fn nothing_is_decided_about_rows_that_can_be_sent() {
-    let (database, _) = stopped(None).await;
+async fn decisions_about_rows_that_are_not_parked_are_rejected() {
+    let (database, _) = blocked_outbox(None).await;
     let mut client = database.client().await;
     for id in [2, 4, 99] {
         for action in [Action::Redrive, Action::SkipHead, Action::Discard] {
@@ -205,55 +210,55 @@ async fn nothing_is_decided_about_rows_that_can_be_sent() {
 }
 
 #[tokio::test]
-async fn a_row_that_waits_is_tried_again_by_itself() {
-    let (database, mut session) = stopped(Some(Duration::from_secs(3600))).await;
-    assert!(session.waits().await.unwrap());
+async fn a_failed_row_is_retried_automatically() {
+    let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
+    assert!(session.has_scheduled_retries().await.unwrap());
     let client = database.client().await;
     assert!(!parked(&client, 0, 10).await.unwrap()[0].parked);
     let soon = "update outbox set event_type = 'good' where id = 1;
                 update outbox_blocked set retry_at = clock_timestamp() + interval '200 milliseconds'";
     client.batch_execute(soon).await.unwrap();
     let sent = testkit::until("the row to be tried again", async || {
-        let sent = turn(&mut session, None).await;
+        let sent = publish(&mut session, None).await;
         (!sent.is_empty()).then_some(sent)
     })
     .await;
     assert_eq!(sent, [1]);
-    assert_eq!(turn(&mut session, None).await, [2, 3]);
-    assert!(!session.waits().await.unwrap());
+    assert_eq!(publish(&mut session, None).await, [2, 3]);
+    assert!(!session.has_scheduled_retries().await.unwrap());
 }
 
-/// Somebody deletes the row, or marks it by hand: its aggregate does not wait for ever.
+/// An operator may delete or mark the failed row by hand. Its aggregate must not stay blocked.
 #[tokio::test]
-async fn an_aggregate_does_not_wait_for_a_row_that_is_gone() {
-    let (database, mut session) = stopped(Some(Duration::from_secs(3600))).await;
+async fn deleting_a_retrying_row_unblocks_its_aggregate() {
+    let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let gone = "delete from outbox where id = 1; update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(gone).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [0_i64; 0]);
-    assert_eq!(turn(&mut session, None).await, [2, 3]);
+    assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
+    assert_eq!(publish(&mut session, None).await, [2, 3]);
 }
 
-/// A parked row is never tried again, so nothing else would find that it is gone.
+/// A parked row is never retried, so only the requeue scan can detect that it was deleted.
 #[tokio::test]
-async fn an_aggregate_does_not_wait_for_a_parked_row_that_is_gone() {
-    let (database, mut session) = stopped(None).await;
+async fn deleting_a_parked_row_unblocks_its_aggregate() {
+    let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
-    recall_late(&mut client, Duration::ZERO).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [0_i64; 0], "it is there");
+    requeue_late_rows(&mut client, Duration::ZERO).await.unwrap();
+    assert_eq!(publish(&mut session, None).await, [0_i64; 0], "the parked row still exists");
     client.execute("delete from outbox where id = 1", &[]).await.unwrap();
-    recall_late(&mut client, Duration::ZERO).await.unwrap();
-    assert_eq!(turn(&mut session, None).await, [0_i64; 0]);
-    assert_eq!(turn(&mut session, None).await, [2, 3]);
+    requeue_late_rows(&mut client, Duration::ZERO).await.unwrap();
+    assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
+    assert_eq!(publish(&mut session, None).await, [2, 3]);
 }
 
 #[tokio::test]
 async fn held_rows_are_sent_in_order_after_their_block_was_deleted_by_hand() {
-    let (database, mut session) = stopped(None).await;
+    let (database, mut session) = blocked_outbox(None).await;
     database.execute("delete from outbox_blocked").await;
-    recall_late(&mut database.client().await, Duration::ZERO).await.unwrap();
+    requeue_late_rows(&mut database.client().await, Duration::ZERO).await.unwrap();
     let mut sent = Vec::new();
     for _ in 0..4 {
-        sent.extend(turn(&mut session, None).await);
+        sent.extend(publish(&mut session, None).await);
     }
     assert_eq!(sent, [2, 3]);
 }
@@ -265,7 +270,7 @@ async fn a_paused_outbox_has_nothing_to_send() {
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut client = database.client().await;
     assert!(pause(&mut client, true, ADA).await.unwrap());
-    assert!(!pause(&mut client, true, ADA).await.unwrap(), "as before");
+    assert!(!pause(&mut client, true, ADA).await.unwrap(), "already paused");
     assert!(session.pending_shards().await.unwrap().is_empty());
     let why = explain(&mut client, 1).await.unwrap().unwrap();
     assert_eq!(
@@ -273,13 +278,13 @@ async fn a_paused_outbox_has_nothing_to_send() {
         (Some("ada: tried it"), "`brewctl outbox resume --of shop`")
     );
     assert!(pause(&mut client, false, ADA).await.unwrap());
-    assert_eq!(turn(&mut session, None).await, [1, 2]);
+    assert_eq!(publish(&mut session, None).await, [1, 2]);
     assert_eq!(database.number("select count(*) from outbox_decisions").await, 2);
 }
 
 #[tokio::test]
-async fn a_row_is_explained() {
-    let (database, mut session) = stopped(None).await;
+async fn explain_reports_the_state_of_a_row_and_the_claim_that_holds_it() {
+    let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     let mut state = async |id| {
         let found = explain(&mut client, id).await.unwrap().unwrap();
@@ -300,30 +305,30 @@ async fn a_row_is_explained() {
     assert!(explain(&mut client, 99).await.unwrap().is_none());
 }
 
-/// As when a partition has a leader again: thousands of aggregates go on at once, and others need not wait for them.
+/// When a Kafka partition gets a leader again, thousands of aggregates are unblocked at once.
 #[tokio::test]
-async fn a_crowd_that_is_set_free_lets_others_in_between() {
+async fn unblocking_many_aggregates_does_not_starve_others() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
-    let crowd = "insert into outbox (aggregate_id, topic, payload, held)
+    let many_blocked = "insert into outbox (aggregate_id, topic, payload, held)
                  select 'a-' || n % 5000, 't', '{}', true from generate_series(1, 10000) n;
                  insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason, retry_at)
                  select distinct on (aggregate_id) aggregate_id, id, created_at, topic, 'not now', now()
                    from outbox order by aggregate_id, id";
-    client.batch_execute(crowd).await.unwrap();
+    client.batch_execute(many_blocked).await.unwrap();
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    let mut sent = turn(&mut session, None).await.len();
+    let mut sent = publish(&mut session, None).await.len();
     insert(&database, "b", "good", 1).await;
-    let mut before = 0;
+    let mut batches = 0;
     while database.number("select count(published_at) from outbox where aggregate_id = 'b'").await == 0 {
-        before += 1;
-        assert!(before < 3, "it waits for the whole crowd");
-        sent += turn(&mut session, None).await.len();
-        // The row behind each that was sent, and nothing that is done with.
+        batches += 1;
+        assert!(batches < 3, "aggregate b waits for all the unblocked aggregates");
+        sent += publish(&mut session, None).await.len();
+        // Only the successor of each sent row is requeued. Published rows do not stay in the queue.
         assert!(database.number("select count(*) from outbox_recalled").await <= 500);
     }
     while sent < 10_001 {
-        sent += turn(&mut session, None).await.len();
+        sent += publish(&mut session, None).await.len();
     }
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 0);
 }

@@ -1,4 +1,4 @@
-//! Claims: whole shards, one owner, nothing marked that was not settled.
+//! Claims and watermarks. A claim owns whole shards exclusively, and marks only acknowledged rows.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn filled() -> TestDatabase {
     filled_with("select 'a-' || n % 20, 't', '{}' from generate_series(1, 200) n").await
 }
 
-/// With the aggregate, topic and payload that `rows` selects.
+/// An outbox filled by the query `rows`, which selects an aggregate id, a topic and a payload.
 async fn filled_with(rows: &str) -> TestDatabase {
     let database = testkit::database(migrations("shop")).await;
     let fill = format!("insert into outbox (aggregate_id, topic, payload) {rows}");
@@ -23,12 +23,12 @@ async fn filled_with(rows: &str) -> TestDatabase {
     database
 }
 
-fn shards_of(claim: &Claim<'_>) -> std::collections::BTreeSet<String> {
+fn aggregates_of(claim: &Claim<'_>) -> std::collections::BTreeSet<String> {
     claim.rows().unwrap().iter().map(|row| row.aggregate_id.to_owned()).collect()
 }
 
 #[tokio::test]
-async fn two_claims_share_no_aggregate_and_together_have_all() {
+async fn two_claims_share_no_aggregate_and_cover_all_rows() {
     let database = filled().await;
     let mut one = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut two = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -38,7 +38,7 @@ async fn two_claims_share_no_aggregate_and_together_have_all() {
     let first = one.claim(&pending, 17, half).await.unwrap();
     let second = two.claim(&pending, 17, ALL).await.unwrap();
     assert!(!first.is_empty() && !second.is_empty());
-    assert!(shards_of(&first).is_disjoint(&shards_of(&second)));
+    assert!(aggregates_of(&first).is_disjoint(&aggregates_of(&second)));
     assert_eq!(first.len() + second.len(), 200);
 
     let everything: Vec<usize> = (0..first.len()).collect();
@@ -49,7 +49,7 @@ async fn two_claims_share_no_aggregate_and_together_have_all() {
 }
 
 #[tokio::test]
-async fn rows_come_in_id_order_per_shard_at_least_half_and_never_more_than_asked_for() {
+async fn a_claim_fetches_between_half_and_all_of_max_rows_in_id_order() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let pending = session.pending_shards().await.unwrap();
@@ -66,7 +66,7 @@ async fn rows_come_in_id_order_per_shard_at_least_half_and_never_more_than_asked
 
 /// Two hundred rows of 100 kB are more than a publisher should have in memory at once.
 #[tokio::test]
-async fn large_rows_come_in_small_claims() {
+async fn large_rows_are_fetched_in_small_claims() {
     let rows = "select 'a-' || n % 20, 't', to_jsonb(repeat('x', 100000)) from generate_series(1, 200) n";
     let database = filled_with(rows).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -82,14 +82,14 @@ async fn large_rows_come_in_small_claims() {
             assert!(last.insert(row.aggregate_id.to_owned(), row.id).is_none_or(|before| before < row.id));
         }
         (seen, claims) = (seen + claim.len(), claims + 1);
-        assert!(claim.is_cut() || claims > 1, "the first could take but a part");
+        assert!(claim.is_truncated() || claims > 1, "the first claim must be truncated");
         settle_all(claim).await;
     }
     assert!((3..=6).contains(&claims), "83 rows fit, {claims} claims");
 }
 
 #[tokio::test]
-async fn large_claims_one_after_the_other_have_every_row_once() {
+async fn consecutive_large_claims_fetch_every_row_once() {
     let rows = "select 'a-' || n % 500, 't', to_jsonb(repeat('x', 300)) from generate_series(1, 5000) n";
     let database = filled_with(rows).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -103,7 +103,7 @@ async fn large_claims_one_after_the_other_have_every_row_once() {
     assert!(ids.is_sorted_by(|one, next| one < next));
 }
 
-/// What is acknowledged is marked, whatever became of its neighbours; the mark is later than the row.
+/// An acknowledged row is marked even if the rows around it are not. Its `published_at` is after its `created_at`.
 #[tokio::test]
 async fn only_settled_positions_are_marked() {
     let database = filled().await;
@@ -120,9 +120,9 @@ async fn only_settled_positions_are_marked() {
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 197);
 }
 
-/// Postgres ends the claim of a publisher that says nothing; its shards are free, and it cannot mark any more.
+/// Postgres terminates a claim that is idle in its transaction. That frees its shards, and it can no longer mark rows.
 #[tokio::test]
-async fn a_silent_claim_is_ended_by_the_server() {
+async fn an_idle_claim_is_terminated_by_the_server() {
     let database = filled().await;
     let mut silent = session_options(&database.url);
     silent.idle_in_transaction_timeout = Duration::from_millis(100);
@@ -140,8 +140,8 @@ async fn a_silent_claim_is_ended_by_the_server() {
     assert_eq!(database.number("select count(published_at) from outbox").await, 0);
 }
 
-/// Sends all that is pending, six times, while new rows come. Returns what was sent, by id.
-async fn some_turns(database: &TestDatabase, session: &mut Session) -> Vec<i64> {
+/// Inserts two rows and publishes all pending rows, six times. Returns the published ids, sorted.
+async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Vec<i64> {
     let mut sent = Vec::new();
     for _ in 0..6 {
         let fill =
@@ -156,10 +156,10 @@ async fn some_turns(database: &TestDatabase, session: &mut Session) -> Vec<i64> 
     sent
 }
 
-/// Other tests' transactions hold a bound back, since ids of transactions are the whole server's: not for ever.
-async fn until_the_bound_moves(database: &TestDatabase, session: &mut Session, shard: i16) {
-    testkit::until("the bound to move", async || {
-        some_turns(database, session).await;
+/// Transaction ids are shared by the whole server, so other tests' transactions can delay the watermark for a while.
+async fn until_watermark_advances(database: &TestDatabase, session: &mut Session, shard: i16) {
+    testkit::until("the watermark to advance", async || {
+        write_and_publish(database, session).await;
         (session.low_bound(shard) > 0).then_some(())
     })
     .await;
@@ -171,30 +171,30 @@ async fn shard_of(database: &TestDatabase, aggregate: &str) -> i16 {
 }
 
 #[tokio::test]
-async fn the_bound_moves_while_no_transaction_is_old() {
+async fn watermark_advances_while_no_old_transaction_is_open() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    assert_eq!(some_turns(&database, &mut session).await, (1..=12).collect::<Vec<i64>>());
+    assert_eq!(write_and_publish(&database, &mut session).await, (1..=12).collect::<Vec<i64>>());
     let shard = shard_of(&database, "a").await;
-    until_the_bound_moves(&database, &mut session, shard).await;
+    until_watermark_advances(&database, &mut session, shard).await;
 }
 
-/// A report that runs for an hour writes somewhere, too, but not here.
+/// A long report may write to other tables and only read the outbox.
 #[tokio::test]
-async fn a_bound_does_not_wait_for_a_transaction_that_has_not_written_to_the_outbox() {
+async fn watermark_ignores_a_transaction_that_has_not_written_to_the_outbox() {
     let database = testkit::database(migrations("shop")).await;
     let report = database.client().await;
     report.batch_execute("begin; create table report (); select from outbox").await.unwrap();
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let shard = shard_of(&database, "a").await;
-    until_the_bound_moves(&database, &mut session, shard).await;
+    until_watermark_advances(&database, &mut session, shard).await;
     report.batch_execute("commit").await.unwrap();
 }
 
-/// Transaction ids are told without their epoch in `pg_locks`: one that began later is not an old one of the epoch
-/// before.
+/// `pg_locks` shows transaction ids without their epoch. A later transaction must not be mistaken for an old one from
+/// the previous epoch.
 #[tokio::test]
-async fn a_younger_writer_is_not_taken_for_an_old_one() {
+async fn a_newer_writer_is_not_mistaken_for_an_old_one() {
     let database = testkit::database(migrations("shop")).await;
     let (claim, writer) = (database.client().await, database.client().await);
     let own = "select pg_current_xact_id()::text::bigint";
@@ -205,14 +205,17 @@ async fn a_younger_writer_is_not_taken_for_an_old_one() {
     writer.batch_execute(insert).await.unwrap();
     assert_eq!(claim.query_one(oldest, &[]).await.unwrap().get::<_, i64>(0), own);
     claim.batch_execute("commit; begin").await.unwrap();
-    assert!(claim.query_one(oldest, &[]).await.unwrap().get::<_, i64>(0) > own, "the writer's");
+    assert!(
+        claim.query_one(oldest, &[]).await.unwrap().get::<_, i64>(0) > own,
+        "the writer is now the oldest"
+    );
     writer.batch_execute("commit").await.unwrap();
 }
 
-/// The last claim took just all there was, and nobody writes any more: an idle publisher does not read it again and
-/// again.
+/// The last batch was exactly full, and no more rows are written. An idle publisher must not keep scanning the
+/// published rows.
 #[tokio::test]
-async fn looks_alone_prove_that_a_backlog_is_settled() {
+async fn polls_alone_advance_the_watermark_past_a_published_backlog() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let any: Vec<i16> = (0..outbox::SHARDS).collect();
@@ -221,18 +224,18 @@ async fn looks_alone_prove_that_a_backlog_is_settled() {
         assert_eq!(claim.len(), rows);
         settle_all(claim).await;
     }
-    testkit::until("the bound to move", async || {
+    testkit::until("the watermark to advance", async || {
         assert!(session.pending_shards().await.unwrap().is_empty());
-        session.note_bound().await.unwrap();
+        session.save_watermark().await.unwrap();
         (database.number("select low from outbox_bound").await == 200).then_some(())
     })
     .await;
 }
 
-/// Also not of one that began last of all, which no snapshot names. Mostly some other test's began later, so more than
-/// once.
+/// This must also hold for the server's newest transaction, which no snapshot lists as in progress. Another test often
+/// has a newer transaction, so the test makes 30 attempts.
 #[tokio::test]
-async fn looks_alone_do_not_pass_what_a_writer_has_yet_to_commit() {
+async fn polls_do_not_advance_the_watermark_past_an_uncommitted_row() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let shard = shard_of(&database, "a").await;
@@ -249,17 +252,16 @@ async fn looks_alone_do_not_pass_what_a_writer_has_yet_to_commit() {
     }
 }
 
-/// What one session knows, the next begins with.
 #[tokio::test]
-async fn a_bound_that_was_noted_is_where_the_next_session_begins() {
+async fn a_new_session_starts_at_the_saved_watermark() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let shard = shard_of(&database, "a").await;
-    until_the_bound_moves(&database, &mut session, shard).await;
-    // Also of the shards that nobody writes to.
-    testkit::until("the bound of all to move", async || {
-        some_turns(&database, &mut session).await;
-        session.note_bound().await.unwrap();
+    until_watermark_advances(&database, &mut session, shard).await;
+    // The saved watermark covers all shards, so the shards without writes must advance too.
+    testkit::until("the watermark of all shards to advance", async || {
+        write_and_publish(&database, &mut session).await;
+        session.save_watermark().await.unwrap();
         (database.number("select low from outbox_bound").await > 0).then_some(())
     })
     .await;
@@ -267,14 +269,14 @@ async fn a_bound_that_was_noted_is_where_the_next_session_begins() {
     assert_eq!(next.low_bound(shard), database.number("select low from outbox_bound").await);
 }
 
-/// By a writer outside the contract: with an id of its own, or by making a published row pending again by hand.
+/// Only a writer that breaks the contract causes such rows: it chooses its own id, or resets `published_at` by hand.
 #[tokio::test]
-async fn rows_that_come_below_the_bound_are_recalled() {
+async fn pending_rows_below_the_watermark_are_requeued() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    some_turns(&database, &mut session).await;
+    write_and_publish(&database, &mut session).await;
     let mut client = database.client().await;
-    // Between the two lies more than is searched at once.
+    // The two late rows are further apart than the scan reads in one step.
     let late = "insert into outbox (aggregate_id, topic, payload, published_at)
                 select 'b', 't', to_jsonb(repeat('x', 500)), now() from generate_series(1, 20000);
                 update outbox_bound set low = (select max(id) from outbox);
@@ -283,31 +285,31 @@ async fn rows_that_come_below_the_bound_are_recalled() {
     client.batch_execute(late).await.unwrap();
     let mut next = Session::connect(&session_options(&database.url)).await.unwrap();
     assert!(next.pending_shards().await.unwrap().is_empty(), "no claim would find them");
-    let none = outbox::recall_late(&mut client, Duration::from_secs(60)).await.unwrap();
-    assert_eq!(none, 0, "somebody has looked just now");
-    assert_eq!(outbox::recall_late(&mut client, Duration::ZERO).await.unwrap(), 2);
-    let sent = some_turns(&database, &mut next).await;
+    let none = outbox::requeue_late_rows(&mut client, Duration::from_secs(60)).await.unwrap();
+    assert_eq!(none, 0, "the last scan was too recent");
+    assert_eq!(outbox::requeue_late_rows(&mut client, Duration::ZERO).await.unwrap(), 2);
+    let sent = write_and_publish(&database, &mut next).await;
     assert_eq!((sent[0], sent[1], sent.len()), (0, 2, 14));
     assert_eq!(database.number("select count(*) from outbox_recalled").await, 0);
 }
 
-/// As in a test system that is emptied.
+/// A test environment may truncate its outbox and restart the sequence.
 #[tokio::test]
-async fn ids_may_begin_anew() {
+async fn rows_are_published_after_truncate_restarts_the_ids() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let shard = shard_of(&database, "a").await;
-    until_the_bound_moves(&database, &mut session, shard).await;
-    session.note_bound().await.unwrap();
+    until_watermark_advances(&database, &mut session, shard).await;
+    session.save_watermark().await.unwrap();
     database.client().await.batch_execute("truncate outbox restart identity").await.unwrap();
     let mut next = Session::connect(&session_options(&database.url)).await.unwrap();
     for session in [&mut session, &mut next] {
-        let sent = some_turns(&database, session).await;
+        let sent = write_and_publish(&database, session).await;
         assert_eq!(sent.len(), 12);
     }
 }
 
-/// A backlog of one aggregate is older than what others write now, and does not hold it up.
+/// One aggregate's backlog must not delay the newer rows of other aggregates.
 #[tokio::test]
 async fn one_aggregate_does_not_fill_all_claims() {
     let database = testkit::database(migrations("shop")).await;
@@ -327,13 +329,13 @@ async fn one_aggregate_does_not_fill_all_claims() {
         assert!(hot.len() >= 500 && hot.is_sorted());
         settle_all(claim).await;
     }
-    // One in 64 shares the shard with it.
+    // One aggregate in 64 shares the hot aggregate's shard.
     assert!(others >= 90, "{others} of 100");
 }
 
-/// Ids commit out of order: a row that was there first and is committed last is not passed over, whoever wrote it.
+/// Ids commit out of order. The lowest id may commit last and must not be skipped, however the row was inserted.
 #[tokio::test]
-async fn a_row_that_commits_late_is_sent_at_the_next_look() {
+async fn a_row_that_commits_late_is_found_by_the_next_poll() {
     for write in [
         "insert into outbox (aggregate_id, topic, payload) values ('a', 't', '{}')",
         "select outbox_append('a', 't', '{}')",
@@ -342,16 +344,20 @@ async fn a_row_that_commits_late_is_sent_at_the_next_look() {
         let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
         let late = database.client().await;
         late.batch_execute(&format!("begin; {write}")).await.unwrap();
-        assert_eq!(some_turns(&database, &mut session).await, (2..=13).collect::<Vec<i64>>());
-        assert_eq!(session.low_bound(shard_of(&database, "a").await), 0, "a transaction is older");
+        assert_eq!(write_and_publish(&database, &mut session).await, (2..=13).collect::<Vec<i64>>());
+        assert_eq!(
+            session.low_bound(shard_of(&database, "a").await),
+            0,
+            "an older transaction is still open"
+        );
         late.batch_execute("commit").await.unwrap();
-        assert_eq!(some_turns(&database, &mut session).await[0], 1);
+        assert_eq!(write_and_publish(&database, &mut session).await[0], 1);
     }
 }
 
-/// Two publishers have passed a parked row, each on its own. When it is redriven both look below what they passed.
+/// The watermarks of two publishers have passed a parked row. After a redrive, both must find the row.
 #[tokio::test]
-async fn a_bound_does_not_hide_what_is_pending_again() {
+async fn watermark_does_not_hide_a_redriven_row() {
     let database = testkit::database(migrations("shop")).await;
     let mut one = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut two = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -365,8 +371,8 @@ async fn a_bound_does_not_hide_what_is_pending_again() {
     let mut client = database.client().await;
     outbox::decide(&mut client, outbox::Action::SkipHead, 1, ada, false).await.unwrap();
     let shard = shard_of(&database, "a").await;
-    until_the_bound_moves(&database, &mut one, shard).await;
-    until_the_bound_moves(&database, &mut two, shard).await;
+    until_watermark_advances(&database, &mut one, shard).await;
+    until_watermark_advances(&database, &mut two, shard).await;
 
     outbox::decide(&mut client, outbox::Action::Redrive, 1, ada, false).await.unwrap();
     for session in [&mut one, &mut two] {

@@ -29,7 +29,7 @@ async fn every_client_accepts_the_same_forms() {
 }
 
 #[tokio::test]
-async fn a_service_migrates_into_the_named_schema_and_never_beside_existing_tables() {
+async fn migration_uses_the_named_schema_unless_the_tables_exist_in_another() {
     let in_schema = async |installed| TestDatabase {
         url: format!("{}?schema=shop", testkit::database(installed).await.url),
     };

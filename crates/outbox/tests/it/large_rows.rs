@@ -1,4 +1,4 @@
-//! The server sends about one batch of bytes, however large the rows are.
+//! A fetch transfers little more than the batch's byte limit, however large the rows are.
 
 use outbox::{ClaimLimits, Session, migrations};
 use testkit::{Proxy, server_of, session_options, settle_all};
@@ -7,7 +7,7 @@ const BATCH_BYTES: usize = 8 << 20;
 const LIMITS: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 4000 };
 
 #[tokio::test]
-async fn a_backlog_of_large_rows_is_sent_by_the_server_about_once() {
+async fn fetch_of_large_rows_stays_near_the_batch_byte_limit() {
     let compressed = "repeat('x', 400000)";
     let uncompressed = "(select string_agg(md5(n::text), '') from generate_series(1, 12500) n)";
     let requeue = "insert into outbox_recalled select shard, id, created_at from outbox";
@@ -23,7 +23,7 @@ async fn a_backlog_of_large_rows_is_sent_by_the_server_about_once() {
         let options = session_options(&database.url.replace(server, &proxy.address.to_string()));
         let mut marked = 0;
         while marked < 80 {
-            // A new session knows nothing of the rows' size.
+            // A new session has no estimate of the row size yet.
             let (mut session, before) = (Session::connect(&options).await.unwrap(), proxy.reply_bytes());
             marked += settle_all(session.claim_pending(0, LIMITS).await.unwrap()).await;
             let sent = proxy.reply_bytes() - before;

@@ -1,5 +1,5 @@
-//! The outbox against a real Postgres.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Tests of the outbox on a real Postgres.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
 mod append;
 mod backup;
@@ -7,6 +7,7 @@ mod blocked;
 mod claim;
 mod connection_strings;
 mod large_rows;
+mod maintenance;
 mod marks;
 mod plan;
 mod primary;
@@ -15,6 +16,5 @@ mod schema;
 mod sequence;
 mod slot;
 mod tls;
-mod upkeep;
 mod wake;
 mod writers;

@@ -1,4 +1,4 @@
-//! The log shows a row before the table does, while its commit waits for a standby, say (pg-transactional-outbox #4).
+//! CDC can read a row from the WAL before it is visible in the table, for example while its commit waits for a standby.
 
 use outbox::{Mark, Marks, migrations};
 use testkit::session_options;
@@ -13,30 +13,31 @@ async fn insert(client: &Client) -> Mark {
 }
 
 #[tokio::test]
-async fn a_row_that_is_not_seen_yet_is_waited_for_and_one_that_is_gone_is_not() {
+async fn marking_waits_for_an_invisible_row_but_not_for_a_deleted_row() {
     let database = testkit::database(migrations("shop")).await;
     let (late, client) = (database.client().await, database.client().await);
     client.batch_execute("update outbox_stream set marked_lsn = '0/0'").await.unwrap();
     let mut marks = Marks::connect(&session_options(&database.url)).await.unwrap();
     let published = "select count(*) from outbox where published_at is not null";
 
-    let seen = insert(&client).await;
+    let visible = insert(&client).await;
     late.batch_execute("begin").await.unwrap();
-    let unseen = insert(&late).await;
-    marks.add(&[seen, unseen], Some(7));
-    assert_eq!(marks.mark().await.unwrap(), None, "not all is marked");
+    let invisible = insert(&late).await;
+    marks.add(&[visible, invisible], Some(7));
+    assert_eq!(marks.mark().await.unwrap(), None, "one row is not visible yet");
     assert_eq!((marks.len(), database.number(published).await), (1, 1));
-    assert_eq!(marks.mark().await.unwrap(), None, "still not");
+    assert_eq!(marks.mark().await.unwrap(), None, "the row is still not visible");
     late.batch_execute("commit").await.unwrap();
     assert_eq!(marks.mark().await.unwrap(), Some(7));
     assert_eq!((marks.len(), database.number(published).await), (0, 2));
 
-    let gone = insert(&client).await;
+    let deleted = insert(&client).await;
     client.batch_execute("delete from outbox where published_at is null").await.unwrap();
-    marks.add(&[gone, seen], Some(9));
-    // A transaction of another test, in another database, may be older: as far as one can tell it is the row's.
-    let marked = testkit::until("the row to be given up", async || marks.mark().await.unwrap()).await;
-    assert_eq!(marked, 9, "nobody will ever see it");
-    let noted = "select count(*) from outbox_stream where marked_lsn = '0/9'";
-    assert_eq!(database.number(noted).await, 1);
+    marks.add(&[deleted, visible], Some(9));
+    // Another test may have an older transaction open in another database. Until that ends, the row's own transaction
+    // might still be open too.
+    let marked = testkit::until("the deleted row to be skipped", async || marks.mark().await.unwrap()).await;
+    assert_eq!(marked, 9, "a deleted row does not hold back the LSN");
+    let saved = "select count(*) from outbox_stream where marked_lsn = '0/9'";
+    assert_eq!(database.number(saved).await, 1);
 }

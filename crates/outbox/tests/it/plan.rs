@@ -1,22 +1,24 @@
-//! The claim's and the mark's plans, held by the pages that they touch, in the states in which the planner is
-//! tempted: everything pending, and much published; with stale statistics and with fresh ones.
+//! Limits the pages and rows that the poll, the fetch and the mark read.
+//!
+//! The tests cover the states in which the planner tends to choose a bad plan: all rows pending or most rows published,
+//! each with stale and with fresh statistics.
 
 use outbox::{Session, migrations};
 use testkit::session_options;
 use tokio_postgres::Client;
 
 const FETCH: &str = include_str!("../../sql/fetch_pending.sql");
-const PENDING: &str = include_str!("../../sql/poll.sql");
+const POLL: &str = include_str!("../../sql/poll.sql");
 const OBSERVE: &str = include_str!("../../sql/observe_ids.sql");
 const OLDEST: &str = include_str!("../../sql/oldest.sql");
 const MARK: &str = include_str!("../../sql/mark_published.sql");
 const SETTINGS: &str = include_str!("../../sql/plan_settings.sql");
 
-/// A claim of 16 shards and 2,000 rows: the pages of 8,000, and an index descent. A walk past the published rows would
-/// be above 10,000.
+/// Fetching 2,000 rows from 16 of the 64 shards reads the pages of 8,000 rows, plus an index descent. A scan through
+/// the published rows would read more than 10,000 pages.
 const FETCH_PAGES: i64 = 4_000;
-/// A hundred rows, and a descent into each of a new table's four partitions.
-const PENDING_PAGES: i64 = 200;
+/// A poll reads 100 rows, plus an index descent in each of a new outbox's four partitions.
+const POLL_PAGES: i64 = 200;
 const MARK_PAGES: i64 = 2_000;
 
 const MILLION: u32 = 1_000_000;
@@ -28,30 +30,30 @@ async fn pages(client: &Client, sql: &str) -> i64 {
     top["Shared Hit Blocks"].as_i64().unwrap() + top["Shared Read Blocks"].as_i64().unwrap()
 }
 
-async fn check(client: &Client, state: &str) {
-    let prepare = format!("begin; {SETTINGS} prepare look (bigint, boolean) as {PENDING}");
+async fn check_page_limits(client: &Client, state: &str) {
+    let prepare = format!("begin; {SETTINGS} prepare poll (bigint, boolean) as {POLL}");
     client.batch_execute(&prepare).await.unwrap();
-    let pending = pages(client, &format!("execute look ({}, false)", low(client).await)).await;
+    let pending = pages(client, &format!("execute poll ({}, false)", watermark(client).await)).await;
     client.batch_execute(&format!("prepare oldest (bigint) as {OLDEST}")).await.unwrap();
-    let oldest = pages(client, &format!("execute oldest ({})", low(client).await)).await;
+    let oldest = pages(client, &format!("execute oldest ({})", watermark(client).await)).await;
     client.batch_execute(&format!("prepare observe (bigint, timestamptz) as {OBSERVE}")).await.unwrap();
     let observe = pages(client, "execute observe (1, now())").await;
-    assert!(observe <= PENDING_PAGES, "observing the ids touches {observe} pages when {state}");
-    client.batch_execute("deallocate observe; deallocate look; deallocate oldest; rollback").await.unwrap();
-    assert!(pending <= PENDING_PAGES, "the look for pending shards touches {pending} pages when {state}");
-    assert!(oldest <= PENDING_PAGES, "the look for the oldest row touches {oldest} pages when {state}");
+    assert!(observe <= POLL_PAGES, "observing the ids touches {observe} pages when {state}");
+    client.batch_execute("deallocate observe; deallocate poll; deallocate oldest; rollback").await.unwrap();
+    assert!(pending <= POLL_PAGES, "the poll touches {pending} pages when {state}");
+    assert!(oldest <= POLL_PAGES, "finding the oldest row touches {oldest} pages when {state}");
     let fetch = fetch_pages(client).await;
     assert!(fetch <= FETCH_PAGES, "fetch touches {fetch} pages when {state}");
 }
 
-/// The bound: what is pending begins behind it.
-async fn low(client: &Client) -> i64 {
+/// The highest possible watermark, which is just below the first pending row.
+async fn watermark(client: &Client) -> i64 {
     let low = "select min(id) - 1 from outbox where published_at is null and not held";
     client.query_one(low, &[]).await.unwrap().get(0)
 }
 
 async fn fetch_pages(client: &Client) -> i64 {
-    let low = low(client).await;
+    let low = watermark(client).await;
     fetch_pages_above(client, low).await
 }
 
@@ -83,31 +85,31 @@ async fn plans_hold_with_all_pending_and_after_a_million_published_rows() {
     client.batch_execute(off).await.unwrap();
 
     fill(&client, MILLION).await;
-    check(&client, "a million are pending, never analyzed").await;
+    check_page_limits(&client, "a million are pending, never analyzed").await;
     client.batch_execute("analyze outbox").await.unwrap();
-    check(&client, "a million are pending, just analyzed").await;
+    check_page_limits(&client, "a million are pending, just analyzed").await;
 
     client.batch_execute("update outbox set published_at = clock_timestamp()").await.unwrap();
     client.batch_execute("vacuum outbox").await.unwrap();
     fill(&client, 20_000).await;
-    check(&client, "a million are published, statistics of before").await;
+    check_page_limits(&client, "a million are published, stale statistics").await;
     client.batch_execute("analyze outbox").await.unwrap();
-    check(&client, "a million are published, just analyzed").await;
+    check_page_limits(&client, "a million are published, just analyzed").await;
 
-    mark_stays_in_its_rows(&client).await;
+    check_mark_pages(&client).await;
 
     let wait = "insert into outbox (aggregate_id, topic, payload, held)
                 select 'blocked', 't', '{}', true from generate_series(1, 20000)";
     let before = fetch_pages(&client).await;
     client.batch_execute(wait).await.unwrap();
     let behind = fetch_pages(&client).await;
-    // The one partition's size is a page or two of the plan's own.
-    assert!(behind <= before + 20, "20,000 rows that wait cost a claim {before} to {behind} pages");
-    check(&client, "20,000 wait").await;
+    // The tolerance allows for the few pages that depend on the size of the partition.
+    assert!(behind <= before + 20, "20,000 held rows raise a fetch from {before} to {behind} pages");
+    check_page_limits(&client, "20,000 rows are held").await;
 }
 
-/// Marking 100 rows touches some pages a row (heap, two indexes, the new version), whatever the table's size.
-async fn mark_stays_in_its_rows(client: &Client) {
+/// Marking touches a few pages per row (the heap, two indexes and the new version), whatever the table's size.
+async fn check_mark_pages(client: &Client) {
     client.batch_execute(&format!("begin; {SETTINGS}")).await.unwrap();
     let prepare = format!("prepare mark (bigint[], timestamptz, timestamptz, timestamptz[]) as {MARK}");
     client.batch_execute(&prepare).await.unwrap();
@@ -121,7 +123,7 @@ async fn mark_stays_in_its_rows(client: &Client) {
     assert!(pages <= MARK_PAGES, "marking 100 rows touches {pages} pages");
 }
 
-/// What a mark costs is mostly what it writes: with an index entry it would be twice as much.
+/// A mark must be a HOT update. Its cost is mostly its writes, and a new index entry would double them.
 #[tokio::test]
 async fn a_mark_touches_no_index() {
     let database = testkit::database(migrations("shop")).await;
@@ -144,9 +146,9 @@ async fn a_mark_touches_no_index() {
     assert!(all == 2_000 && in_place >= 1_900, "{in_place} of {all}");
 }
 
-/// A partition that is away for long makes as many as it has aggregates.
+/// A long outage of a Kafka partition blocks every aggregate in that partition.
 #[tokio::test]
-async fn twenty_thousand_aggregates_that_wait_cost_a_claim_nothing() {
+async fn twenty_thousand_blocked_aggregates_do_not_slow_a_claim() {
     const BLOCKED: &str = include_str!("../../sql/blocked.sql");
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
@@ -161,22 +163,22 @@ async fn twenty_thousand_aggregates_that_wait_cost_a_claim_nothing() {
         let (shards, names): (Vec<i16>, Vec<String>) = (0..64).map(|n| (n, format!("'a-{n}'"))).unzip();
         let execute = format!("execute blocked (array{shards:?}, array[{}])", names.join(","));
         let blocked = pages(&client, &execute).await;
-        client.batch_execute(&format!("prepare look (bigint, boolean) as {PENDING}")).await.unwrap();
-        let look = pages(&client, "execute look (0, false)").await;
+        client.batch_execute(&format!("prepare poll (bigint, boolean) as {POLL}")).await.unwrap();
+        let poll = pages(&client, "execute poll (0, false)").await;
         client
-            .batch_execute("deallocate blocked; deallocate look; rollback; analyze outbox_blocked")
+            .batch_execute("deallocate blocked; deallocate poll; rollback; analyze outbox_blocked")
             .await
             .unwrap();
-        // The rows that are due, and a descent for each name.
-        assert!(blocked <= 1_500, "who waits touches {blocked} pages, {state}");
-        assert!(look <= 1_500, "the look touches {look} pages, {state}");
+        // The limit allows for the due retries, plus an index descent per aggregate id.
+        assert!(blocked <= 1_500, "finding blocked aggregates touches {blocked} pages, {state}");
+        assert!(poll <= 1_500, "the poll touches {poll} pages, {state}");
     }
 }
 
-/// Somebody holds a snapshot, so that nothing which was published since can be cleaned up. A claim that knows how far
-/// it is does not read it again; one that does not, reads all of it.
+/// An old snapshot prevents vacuum from cleaning up the rows that were published since. A fetch above the watermark
+/// skips those rows, whereas a fetch from id 0 reads them all.
 #[tokio::test]
-async fn what_is_published_under_a_held_snapshot_costs_a_claim_nothing() {
+async fn rows_published_under_an_old_snapshot_do_not_slow_a_claim() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     fill(&client, 20_000).await;
@@ -192,30 +194,30 @@ async fn what_is_published_under_a_held_snapshot_costs_a_claim_nothing() {
     assert!(bounded <= at_start + at_start / 10, "{at_start} pages before, {bounded} after");
 }
 
-/// A publisher that started on an outbox which is known to be empty looks at what came since as cheaply as one that
-/// starts now: a plan that was chosen for the empty table would read all of it for each shard.
+/// A plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A session that
+/// started then must poll as cheaply as a new session.
 #[tokio::test]
-async fn a_session_that_began_with_an_empty_outbox_does_not_walk_a_full_one() {
-    const LOOKS: i64 = 10;
+async fn a_session_opened_on_an_empty_outbox_does_not_scan_it_once_full() {
+    const POLLS: i64 = 10;
     let database = testkit::database(migrations("shop")).await;
     database.client().await.batch_execute("analyze outbox").await.unwrap();
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
-    for _ in 0..LOOKS {
+    for _ in 0..POLLS {
         assert!(session.pending_shards().await.unwrap().is_empty());
     }
     fill(&database.client().await, 20_000).await;
-    for _ in 0..LOOKS {
+    for _ in 0..POLLS {
         assert!(session.pending_shards().await.unwrap().len() > 32);
     }
     drop(session);
     let read = rows_read(&database).await;
-    assert!(read <= LOOKS * 64 * 2, "{LOOKS} looks read {read} rows");
+    assert!(read <= POLLS * 64 * 2, "{POLLS} polls read {read} rows");
 }
 
-/// One that stands by claims nothing, and learns of no bound by it; when it takes over it does not read what another
-/// has published meanwhile.
+/// A standby publisher makes no claims, so no claim advances its watermark. When it takes over, it must not read the
+/// rows that another publisher has published in the meantime.
 #[tokio::test]
-async fn a_session_that_only_looks_passes_what_others_have_settled() {
+async fn a_standby_session_skips_rows_that_others_have_published() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     fill(&database.client().await, 20_000).await;
@@ -228,12 +230,12 @@ async fn a_session_that_only_looks_passes_what_others_have_settled() {
     assert!(!session.pending_shards().await.unwrap().is_empty());
     drop(session);
     let read = rows_read(&database).await - before;
-    assert!(read <= 100, "a look read {read} rows");
+    assert!(read <= 100, "a poll read {read} rows");
 }
 
-/// They are asked for every few seconds, beside those who write.
+/// The gauges are queried every few seconds, and compete with the writers.
 #[tokio::test]
-async fn gauges_do_not_read_what_was_published() {
+async fn gauges_do_not_read_published_rows() {
     let database = testkit::database(migrations("shop")).await;
     let connect = async || outbox::connect(&session_options(&database.url)).await.unwrap();
     let client = connect().await;
@@ -251,12 +253,15 @@ async fn gauges_do_not_read_what_was_published() {
     assert!(read <= 100, "gauges read {read} rows");
 }
 
-/// How many rows of the outbox were ever read. Waits until the relays' sessions have ended: what one has read is
-/// counted at the latest then.
+/// The total number of outbox rows read so far. Waits for the relay sessions to end first, because a session may not
+/// report its statistics until then.
 async fn rows_read(database: &testkit::TestDatabase) -> i64 {
     let sessions = "select count(*) from pg_stat_activity
                      where datname = current_database() and application_name = 'brew-relay'";
-    testkit::until("the session's end", async || (database.number(sessions).await == 0).then_some(())).await;
+    testkit::until("the relay sessions to end", async || {
+        (database.number(sessions).await == 0).then_some(())
+    })
+    .await;
     database.number(ROWS_READ).await
 }
 
@@ -268,7 +273,7 @@ const ROWS_READ: &str = "select sum(read)::bigint
 
 /// The watermarks of the other shards pass a hot shard's backlog, so their fetches do not read it again.
 #[tokio::test]
-async fn a_backlog_of_one_shard_is_not_read_for_the_others() {
+async fn a_backlog_in_one_shard_is_not_read_for_other_shards() {
     let database = testkit::database(migrations("shop")).await;
     let backlog = "insert into outbox (aggregate_id, topic, payload)
                    select 'hot', 't', '{}' from generate_series(1, 20000)";

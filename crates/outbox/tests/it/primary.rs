@@ -1,4 +1,4 @@
-//! Every client finds the primary when the URL also leads to a standby.
+//! Every client finds the primary when the URL also points to a standby.
 
 use outbox::{Changes, Session, migrations};
 use sea_orm::{ConnectionTrait, DatabaseConnection};

@@ -1,4 +1,4 @@
-//! Progress records that publishers before version 1.1.0 wrote have no event ids.
+//! Publishers before version 1.1.0 wrote progress records without event ids.
 
 use outbox::{Sent, Session, migrations};
 use testkit::session_options;

@@ -1,10 +1,10 @@
-//! What the table refuses, what it fills in, and what must never change about it.
+//! The table's constraints and defaults, and the properties of the schema that must never change.
 
 use outbox::{Session, migrations, status};
 use testkit::session_options;
 
 #[tokio::test]
-async fn three_columns_are_enough() {
+async fn an_insert_needs_only_three_columns() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     client
@@ -28,11 +28,11 @@ async fn three_columns_are_enough() {
 }
 
 #[tokio::test]
-async fn rows_that_could_not_be_sent_are_not_born() {
+async fn unpublishable_rows_are_rejected_on_insert() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let long = "x".repeat(970_000);
-    // Ten bytes each in the table, and 131,072 in a record.
+    // Each number takes 10 bytes in the table, but 131,072 bytes as text in a record.
     let numbers = ["1e131071"; 200].join(",");
     for (insert, constraint) in [
         (
@@ -94,10 +94,10 @@ async fn rows_that_could_not_be_sent_are_not_born() {
     assert_eq!(error.as_db_error().unwrap().constraint(), Some("outbox_one_state"));
 }
 
-/// Postgres reads them from their text at each insert and each mark, which is dear. A cast in the shard's expression
-/// is reckoned out each time.
+/// Postgres parses every check constraint again for each insert and each mark, which is expensive. It would also
+/// evaluate a cast in the shard's expression each time.
 #[tokio::test]
-async fn an_insert_pays_for_few_rules() {
+async fn an_insert_evaluates_few_constraints_and_no_trigger_or_cast() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let rules = "select coalesce(string_agg(conname, ' ' order by conname), '') from pg_constraint
@@ -115,7 +115,7 @@ async fn an_insert_pays_for_few_rules() {
     assert_eq!(database.number(casts).await, 0);
 }
 
-/// A cached sequence hands one session ids that are below those of a later commit.
+/// With a sequence cache, a session could draw an id that is lower than an id that is already committed.
 #[tokio::test]
 async fn the_sequence_caches_nothing_and_the_shard_count_is_frozen() {
     let database = testkit::database(migrations("shop")).await;
@@ -129,7 +129,7 @@ async fn the_sequence_caches_nothing_and_the_shard_count_is_frozen() {
 }
 
 #[tokio::test]
-async fn migrations_go_down_and_up_again_and_twice() {
+async fn migrations_can_be_repeated_reverted_and_run_concurrently() {
     let database = testkit::database(migrations("shop")).await;
     let pool = database.pool().await;
     database::migrate(&pool, migrations("shop")).await.unwrap();
@@ -145,7 +145,7 @@ async fn migrations_go_down_and_up_again_and_twice() {
 }
 
 #[tokio::test]
-async fn a_source_name_that_is_no_name_is_refused() {
+async fn an_invalid_source_name_is_rejected() {
     let database = testkit::database(Vec::new()).await;
     let pool = database.pool().await;
     assert!(database::migrate(&pool, migrations("It's mine")).await.is_err());

@@ -1,4 +1,4 @@
-//! The watermark when an operator changes the id sequence.
+//! The watermark and the marks stay correct when an operator changes the id sequence.
 
 use outbox::{ClaimLimits, Session, migrations};
 use testkit::{TestDatabase, session_options, settle_all, until};
@@ -26,7 +26,7 @@ async fn published() -> (TestDatabase, Session) {
     until("the watermark", async || {
         publish(&mut session).await;
         session.pending_shards().await.unwrap();
-        session.note_bound().await.unwrap();
+        session.save_watermark().await.unwrap();
         (database.number("select low from outbox_bound").await >= 6).then_some(())
     })
     .await;
@@ -68,7 +68,8 @@ async fn the_watermark_does_not_pass_ids_that_a_writer_has_cached() {
     }
 }
 
-/// Two pending rows with the id 1. The second belongs to `aggregate`, and the row with the id 2 is the newest.
+/// An outbox with two pending rows that share the id 1, and a newer row with the id 2. The second row belongs to
+/// `aggregate`, and the others belong to `a`.
 async fn with_a_shared_id(aggregate: &str) -> (TestDatabase, Session) {
     let database = testkit::database(migrations("shop")).await;
     database.execute("select outbox_append('a', 't', '1'); alter sequence outbox_id_seq restart").await;

@@ -1,13 +1,13 @@
-//! The replication slot, while several want something of it.
+//! Concurrent operations on the replication slot.
 
 use outbox::{Decider, Mode, SlotState, check_stream, migrations, set_mode, setup_stream};
 use testkit::until;
 
 const DECIDER: Decider<'_> = Decider { who: "a test", why: "to see what happens" };
 
-/// It takes as long as a transaction that is open, and looks incomplete meanwhile, as one does whose maker has died.
+/// Creating a slot waits for open transactions. Until then, the slot looks as incomplete as one whose creator crashed.
 #[tokio::test]
-async fn a_slot_that_somebody_is_making_is_left_to_him() {
+async fn mode_switch_keeps_a_slot_that_another_session_is_creating() {
     let database = testkit::database(migrations("shop")).await;
     let mut client = database.client().await;
     setup_stream(&client).await.unwrap();
@@ -23,7 +23,7 @@ async fn a_slot_that_somebody_is_making_is_left_to_him() {
         let found = check_stream(&client).await.unwrap();
         matches!(found.slot, SlotState::Making { .. }).then_some(())
     };
-    until("the slot to be in the making", made).await;
+    until("the slot creation to start", made).await;
     assert!(set_mode(&mut client, Mode::Cdc, DECIDER).await.unwrap());
     writer.batch_execute("commit").await.unwrap();
     making.await.unwrap().unwrap();

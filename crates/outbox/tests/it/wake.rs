@@ -1,5 +1,7 @@
-//! What wake-ups cost those who write. A NOTIFY takes a lock of the whole server until its transaction has committed,
-//! so one in each business transaction would have all writers wait for each other, even when nobody listens.
+//! The cost of wake-ups for writers.
+//!
+//! A NOTIFY holds a server-wide lock until its transaction has committed. A NOTIFY in each business transaction would
+//! therefore serialize all writers, even if no session listens.
 
 use std::{
     collections::BTreeMap,
@@ -16,16 +18,16 @@ use tokio_util::sync::CancellationToken;
 
 const WRITERS: u32 = 64;
 const COMMITS: u32 = 25;
-/// Sent last, by the test.
+/// The payload of the last notification, which the test sends itself.
 const END: &str = "end";
 
-/// Counts what is heard until the end.
-async fn count_heard(database: &TestDatabase) -> JoinHandle<u128> {
+/// Counts the notifications that arrive before [`END`].
+async fn count_notifications(database: &TestDatabase) -> JoinHandle<u128> {
     let (client, mut connection) = tokio_postgres::connect(&database.url, NoTls).await.unwrap();
     let mut messages = stream::poll_fn(move |context| connection.poll_message(context));
     let (ready, is_ready) = tokio::sync::oneshot::channel();
     let counting = tokio::spawn(async move {
-        let mut heard = 0;
+        let mut received = 0;
         let listen = async {
             client.batch_execute("listen brew_outbox").await.unwrap();
             ready.send(()).unwrap();
@@ -34,15 +36,15 @@ async fn count_heard(database: &TestDatabase) -> JoinHandle<u128> {
         let count = async {
             while let Some(message) = messages.try_next().await.unwrap() {
                 match message {
-                    AsyncMessage::Notification(told) if told.payload() == END => return,
-                    AsyncMessage::Notification(_) => heard += 1,
+                    AsyncMessage::Notification(notification) if notification.payload() == END => return,
+                    AsyncMessage::Notification(_) => received += 1,
                     _ => {}
                 }
             }
             panic!("the connection has ended");
         };
         tokio::select! { () = listen => {}, () = count => {} }
-        heard
+        received
     });
     is_ready.await.unwrap();
     counting
@@ -67,29 +69,29 @@ async fn write(pool: &DatabaseConnection, wake: &Wake) {
     join_all((0..WRITERS).map(writer)).await;
 }
 
-/// How many NOTIFYs all commits together have made, and how long they took.
-async fn run(hints: bool) -> (u128, Duration) {
+/// Runs the writers. Returns the number of NOTIFYs that their commits caused, and the elapsed time.
+async fn run(wake_ups: bool) -> (u128, Duration) {
     let database = testkit::database(migrations("shop")).await;
-    let (pool, heard) = (database.pool().await, count_heard(&database).await);
+    let (pool, received) = (database.pool().await, count_notifications(&database).await);
     let (wake, shutdown) = (Wake::default(), CancellationToken::new());
-    let began = Instant::now();
-    let passing = hints.then(|| tokio::spawn(notify(pool.clone(), wake.clone(), shutdown.clone())));
+    let started = Instant::now();
+    let notifier = wake_ups.then(|| tokio::spawn(notify(pool.clone(), wake.clone(), shutdown.clone())));
     write(&pool, &wake).await;
     shutdown.cancel();
-    if let Some(passing) = passing {
-        passing.await.unwrap().unwrap();
+    if let Some(notifier) = notifier {
+        notifier.await.unwrap().unwrap();
     }
-    let took = began.elapsed();
+    let elapsed = started.elapsed();
     let end = format!("notify brew_outbox, '{END}'");
     database.client().await.batch_execute(&end).await.unwrap();
     assert_eq!(database.number("select count(*) from outbox").await, i64::from(WRITERS * COMMITS));
-    (heard.await.unwrap(), took)
+    (received.await.unwrap(), elapsed)
 }
 
 #[tokio::test]
-async fn many_commits_make_few_notifies_and_none_when_hints_are_off() {
-    let (heard, took) = run(true).await;
-    let most = took.as_millis() / 10 + 1;
-    assert!((1..=most).contains(&heard), "{heard} NOTIFYs in {took:?}");
+async fn many_commits_cause_few_notifies_and_none_when_wake_ups_are_off() {
+    let (received, elapsed) = run(true).await;
+    let most = elapsed.as_millis() / 10 + 1;
+    assert!((1..=most).contains(&received), "{received} NOTIFYs in {elapsed:?}");
     assert_eq!(run(false).await.0, 0, "a NOTIFY is in the writers' transactions");
 }

@@ -1,4 +1,4 @@
-//! The recipes in docs/outbox/writers.md, and the slips that drivers make.
+//! The recipes in docs/outbox/writers.md, and common mistakes with database drivers.
 
 use futures::{StreamExt, stream};
 use outbox::migrations;

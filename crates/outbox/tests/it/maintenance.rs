@@ -1,13 +1,16 @@
-//! Partitions made ahead, filled from the default partition, and dropped when everything in them is long settled.
+//! Partition maintenance creates daily partitions in advance, and moves rows out of the default partition. It drops a
+//! partition once all of its rows have been published or discarded for longer than the retention.
 
 use std::time::Duration;
 
-use outbox::{Claim, ClaimLimits, Kept, Session, Settlement, Upkeep, keep, migrations};
-use testkit::{TestDatabase, session_options};
+use outbox::{
+    Claim, ClaimLimits, MaintenanceOptions, MaintenanceReport, Session, maintain_partitions, migrations,
+};
+use testkit::{TestDatabase, session_options, settle_all};
 use tokio_postgres::Client;
 
 const HOUR: Duration = Duration::from_secs(3600);
-const UPKEEP: Upkeep = Upkeep {
+const OPTIONS: MaintenanceOptions = MaintenanceOptions {
     days_ahead: 2,
     retention: Some(Duration::from_secs(48 * 3600)),
     lock_timeout: Duration::from_millis(100),
@@ -18,7 +21,7 @@ const WRITE: &str = "insert into outbox (aggregate_id, topic, payload, created_a
                             now() - $2::text::interval
                        from generate_series(1, $3::int) n";
 
-/// Whose publisher has not been there for days.
+/// An outbox without daily partitions, as if no publisher had run for days.
 async fn outbox() -> (TestDatabase, Client) {
     let database = testkit::database(migrations("shop")).await;
     database.drop_days().await;
@@ -26,13 +29,13 @@ async fn outbox() -> (TestDatabase, Client) {
     (database, client)
 }
 
-/// Rows of `created` ago, published so long ago, if at all.
+/// Inserts `rows` rows. `created` and `published` are intervals before now. With `None`, the rows are pending.
 async fn write(client: &Client, created: &str, published: Option<&str>, rows: i32) {
     client.execute(WRITE, &[&created, &published, &rows]).await.unwrap();
 }
 
-async fn kept(client: &mut Client) -> Kept {
-    keep(client, UPKEEP).await.unwrap()
+async fn maintain(client: &mut Client) -> MaintenanceReport {
+    maintain_partitions(client, OPTIONS).await.unwrap()
 }
 
 async fn claim_all(session: &mut Session) -> Claim<'_> {
@@ -41,23 +44,19 @@ async fn claim_all(session: &mut Session) -> Claim<'_> {
     session.claim(&pending, 0, limits).await.unwrap()
 }
 
-async fn mark_all(claim: Claim<'_>) -> u64 {
-    let all: Vec<usize> = (0..claim.len()).collect();
-    claim.settle(Settlement { acknowledged: &all, ..Settlement::default() }).await.unwrap()
-}
-
-async fn conserved(database: &TestDatabase, written: i64) {
-    let there = database.number("select count(*) from outbox").await;
+/// Asserts that each of the `written` rows is either in the table or counted as pruned.
+async fn assert_no_row_lost(database: &TestDatabase, written: i64) {
+    let stored = database.number("select count(*) from outbox").await;
     let pruned = database.number("select coalesce(sum(rows), 0)::bigint from outbox_prunes").await;
-    assert_eq!(there + pruned, written, "{there} there, {pruned} pruned");
+    assert_eq!(stored + pruned, written, "{stored} stored, {pruned} pruned");
 }
 
 #[tokio::test]
-async fn a_new_outbox_has_what_the_upkeep_would_make() {
+async fn a_new_outbox_already_has_its_partitions() {
     let database = testkit::database(migrations("shop")).await;
     let mut client = database.client().await;
-    let first = kept(&mut client).await;
-    // One more if the day has changed since.
+    let first = maintain(&mut client).await;
+    // One partition is created if midnight has passed since the migration.
     assert!(first.made.len() <= 1 && first.moved == 0, "{first:?}");
     for created in ["0", "-1 day", "-47 hours"] {
         write(&client, created, None, 1).await;
@@ -66,39 +65,39 @@ async fn a_new_outbox_has_what_the_upkeep_would_make() {
 }
 
 #[tokio::test]
-async fn days_are_made_ahead_and_take_the_rows_of_the_default_partition_along() {
+async fn partitions_are_created_ahead_and_receive_the_rows_of_the_default_partition() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 100).await;
     write(&client, "30 days", Some("1 hour"), 10).await;
     write(&client, "-1 day", None, 1).await;
-    // Beyond what is made ahead.
+    // This row is further in the future than `days_ahead`.
     write(&client, "-50 days", None, 1).await;
 
-    let first = kept(&mut client).await;
+    let first = maintain(&mut client).await;
     assert_eq!((first.made.len(), first.moved, first.left), (5, 112, vec![]));
     assert_eq!(database.number("select count(*) from outbox_default").await, 0);
-    assert_eq!(kept(&mut client).await, Kept::default(), "a second run has nothing to do");
+    assert_eq!(maintain(&mut client).await, MaintenanceReport::default(), "a second run has nothing to do");
     let no_room = "select count(*) from pg_class k join pg_inherits i on i.inhrelid = k.oid
                     where i.inhparent = 'outbox'::regclass and k.reloptions is distinct from array['fillfactor=48']";
-    assert_eq!(database.number(no_room).await, 0, "for the marks");
-    conserved(&database, 112).await;
+    assert_eq!(database.number(no_room).await, 0, "every partition leaves room for HOT marks");
+    assert_no_row_lost(&database, 112).await;
 
     write(&client, "0", None, 1).await;
     assert_eq!(database.number("select count(*) from outbox_default").await, 0);
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
-    assert_eq!(claim.len(), 103, "all that waits is found in the partitions");
-    assert_eq!(mark_all(claim).await, 103);
+    assert_eq!(claim.len(), 103, "all pending rows are found in the partitions");
+    assert_eq!(settle_all(claim).await, 103);
 }
 
-/// Upkeep makes a day's table, then attaches it, and may be held up in between: a migration must reach it all the same.
+/// Maintenance creates a day's table first, and may attach it much later. A migration in between must also alter it.
 #[tokio::test]
-async fn a_day_that_was_made_before_a_migration_is_attached_after_it() {
+async fn a_partition_created_before_a_migration_is_attached_after_it() {
     let mut before = migrations("shop");
     before.pop();
     let database = testkit::database(before).await;
     let mut client = database.client().await;
-    let make = "
+    let create_table = "
         do $$
         declare
             first timestamptz := date_trunc('day', now() - interval '30 days', 'UTC');
@@ -108,46 +107,48 @@ async fn a_day_that_was_made_before_a_migration_is_attached_after_it() {
                                 created_at >= %L and created_at < %L)) with (fillfactor = 48)',
                            day, day || '_day', first, first + interval '1 day');
         end $$";
-    client.batch_execute(make).await.unwrap();
+    client.batch_execute(create_table).await.unwrap();
     database::migrate(&database.pool().await, migrations("shop")).await.unwrap();
     write(&client, "30 days", None, 3).await;
-    let run = kept(&mut client).await;
+    let run = maintain(&mut client).await;
     assert!(run.moved == 3 && run.left.is_empty(), "{run:?}");
     assert_eq!(database.number("select count(*) from outbox_default").await, 0);
 }
 
-/// As after days without a publisher. Attaching a day reads the whole default partition while everybody waits.
+/// The default partition grows large after days without a publisher. Attaching a partition scans all of it, and blocks
+/// other sessions during the scan.
 #[tokio::test]
 async fn a_large_default_partition_is_emptied_in_chunks_when_it_is_published() {
     let (database, mut client) = outbox().await;
     for created in ["2 days", "1 day", "0"] {
         write(&client, created, None, 7000).await;
     }
-    let first = kept(&mut client).await;
+    let first = maintain(&mut client).await;
     assert!(first.made.is_empty() && first.moved == 0, "{first:?}");
     assert!(first.left.len() == 1 && first.left[0].1.contains("21000 unpublished row(s)"), "{first:?}");
 
     let publish =
         "update outbox set published_at = now() where id % 3 > 0 or created_at < now() - interval '1 hour'";
     client.execute(publish, &[]).await.unwrap();
-    // Past days are moved whole, and then something is in the way.
+    // Past days are moved completely. The open claim then blocks the rest.
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
-    let second = kept(&mut client).await;
+    let second = maintain(&mut client).await;
     assert_eq!((second.made.len(), second.moved, second.left.len()), (0, 18_666, 1), "{second:?}");
     drop(claim);
     drop(session);
-    // Autovacuum may be at the table just now.
-    let third = keep(&mut client, Upkeep { lock_timeout: HOUR, ..UPKEEP }).await.unwrap();
+    // Autovacuum may hold a lock on the table.
+    let third =
+        maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }).await.unwrap();
     assert_eq!((third.made.len(), third.moved, third.left), (5, 2334, vec![]));
     let bytes = "select pg_relation_size('outbox_default')";
-    assert_eq!(database.number(bytes).await, 0, "nor is there room left to be read");
+    assert_eq!(database.number(bytes).await, 0, "the default partition has no empty pages left to scan");
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 2334);
-    conserved(&database, 21_000).await;
+    assert_no_row_lost(&database, 21_000).await;
 }
 
 #[tokio::test]
-async fn only_what_was_settled_long_ago_is_dropped() {
+async fn a_partition_is_dropped_only_when_all_rows_were_settled_before_the_retention() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 50).await;
     write(&client, "11 days", Some("9 days"), 50).await;
@@ -160,9 +161,9 @@ async fn only_what_was_settled_long_ago_is_dropped() {
     client.execute(parked, &[]).await.unwrap();
     write(&client, "0", Some("0"), 7).await;
 
-    let run = kept(&mut client).await;
+    let run = maintain(&mut client).await;
     assert_eq!(run.pruned.iter().map(|(_, rows)| *rows).collect::<Vec<_>>(), [50]);
-    conserved(&database, 209).await;
+    assert_no_row_lost(&database, 209).await;
     for statement in [
         "update outbox set published_at = now() - interval '3 days' where published_at is null and parked_at is null",
         "update outbox set parked_at = null, discarded_at = now() - interval '3 days' where parked_at is not null",
@@ -170,102 +171,108 @@ async fn only_what_was_settled_long_ago_is_dropped() {
             and created_at < now() - interval '2 days'",
     ] {
         client.execute(statement, &[]).await.unwrap();
-        assert_eq!(kept(&mut client).await.pruned.len(), 1, "{statement}");
+        assert_eq!(maintain(&mut client).await.pruned.len(), 1, "{statement}");
     }
-    conserved(&database, 209).await;
+    assert_no_row_lost(&database, 209).await;
     assert_eq!(database.number("select count(*) from outbox").await, 7);
 }
 
-/// The race: a row that is written to an old partition while it is being pruned.
+/// A writer inserts a row into an old partition while that partition is being pruned.
 #[tokio::test]
-async fn an_event_committed_between_the_look_and_the_lock_is_kept() {
+async fn an_event_committed_between_the_check_and_the_lock_is_not_pruned() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 5).await;
-    let none = Upkeep { retention: None, ..UPKEEP };
-    keep(&mut client, none).await.unwrap();
+    let none = MaintenanceOptions { retention: None, ..OPTIONS };
+    maintain_partitions(&mut client, none).await.unwrap();
 
-    // A reader is in the way of the lock, and with no snapshot not in that of the index.
+    // This reader blocks the lock on the table. It holds no snapshot, so it does not block the index build.
     let mut other = database.client().await;
     let reader = other.transaction().await.unwrap();
     reader.batch_execute("select from outbox").await.unwrap();
-    let given_up = kept(&mut client).await;
-    assert_eq!((given_up.pruned.len(), given_up.left.len()), (0, 1), "{given_up:?}");
+    let timed_out = maintain(&mut client).await;
+    assert_eq!((timed_out.pruned.len(), timed_out.left.len()), (0, 1), "{timed_out:?}");
     reader.rollback().await.unwrap();
 
     let mut writer = database.client().await;
     let late = writer.transaction().await.unwrap();
     late.execute(WRITE, &[&"10 days", &None::<&str>, &1]).await.unwrap();
-    // Its row cannot be seen, and its lock is waited for.
-    let patient = Upkeep { lock_timeout: HOUR, ..UPKEEP };
-    let waiting = tokio::spawn(async move { keep(&mut client, patient).await });
+    // Pruning cannot see the writer's row yet, but has to wait for the writer's lock.
+    let long_timeout = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
+    let waiting = tokio::spawn(async move { maintain_partitions(&mut client, long_timeout).await });
     let blocked = "select count(*) from pg_stat_activity
                     where wait_event_type = 'Lock' and query like 'set local enable_seqscan%'
                       and datname = current_database()";
-    testkit::until("the pruning waits", async || (database.number(blocked).await == 1).then_some(())).await;
+    testkit::until("pruning to wait for the lock", async || {
+        (database.number(blocked).await == 1).then_some(())
+    })
+    .await;
     late.commit().await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap().pruned, [], "the late row is seen under the lock");
-    conserved(&database, 6).await;
+    assert_no_row_lost(&database, 6).await;
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 1);
 }
 
 #[tokio::test]
-async fn a_claim_that_is_open_is_not_disturbed_and_nobody_waits_longer_than_the_lock_timeout() {
+async fn maintenance_times_out_instead_of_disturbing_an_open_claim() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 10).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
 
-    let run = kept(&mut client).await;
+    let run = maintain(&mut client).await;
     assert!(run.moved == 0 && run.left.iter().any(|(_, why)| why == "lock timeout"), "{run:?}");
     write(&client, "0", None, 1).await;
-    assert_eq!(mark_all(claim).await, 10);
-    assert_eq!(kept(&mut client).await.moved, 11);
-    conserved(&database, 11).await;
+    assert_eq!(settle_all(claim).await, 10);
+    assert_eq!(maintain(&mut client).await.moved, 11);
+    assert_no_row_lost(&database, 11).await;
 }
 
-/// However long a claim is open, it and the upkeep do not wait for each other.
+/// A claim and partition maintenance do not deadlock, however long the claim stays open.
 #[tokio::test]
-async fn a_claim_that_meets_a_new_partition_is_marked() {
+async fn a_claim_can_mark_while_maintenance_waits_to_attach_a_partition() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 10).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
-    let patient = Upkeep { lock_timeout: HOUR, statement_timeout: HOUR, ..UPKEEP };
-    let keeping = tokio::spawn(async move { keep(&mut client, patient).await });
+    let long_timeout = MaintenanceOptions { lock_timeout: HOUR, statement_timeout: HOUR, ..OPTIONS };
+    let maintenance = tokio::spawn(async move { maintain_partitions(&mut client, long_timeout).await });
     let waits = "select count(*) from pg_stat_activity
                   where wait_event_type = 'Lock' and datname = current_database()";
-    testkit::until("it waits", async || (database.number(waits).await == 1).then_some(())).await;
-    assert_eq!(mark_all(claim).await, 10);
-    let kept = keeping.await.unwrap().unwrap();
-    assert_eq!((kept.made.len(), kept.left), (3, vec![]));
-    conserved(&database, 10).await;
+    testkit::until("maintenance to wait for the lock", async || {
+        (database.number(waits).await == 1).then_some(())
+    })
+    .await;
+    assert_eq!(settle_all(claim).await, 10);
+    let report = maintenance.await.unwrap().unwrap();
+    assert_eq!((report.made.len(), report.left), (3, vec![]));
+    assert_no_row_lost(&database, 10).await;
 }
 
-/// A writer that comes while a day gets its partition must not have chosen the default partition.
+/// An insert that starts while its day's partition is being attached must not be routed to the default partition.
 #[tokio::test]
-async fn an_insert_that_meets_a_new_partition_does_not_fail() {
+async fn an_insert_succeeds_while_its_partition_is_being_attached() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 1).await;
     let mut other = database.client().await;
     let holder = other.transaction().await.unwrap();
     holder.batch_execute("lock table outbox_default in share mode").await.unwrap();
 
-    let patient = Upkeep { lock_timeout: HOUR, ..UPKEEP };
-    let keeping = tokio::spawn(async move { keep(&mut client, patient).await });
+    let long_timeout = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
+    let maintenance = tokio::spawn(async move { maintain_partitions(&mut client, long_timeout).await });
     let waiting = async |count| {
         let blocked = "select count(*) from pg_stat_activity
                         where wait_event_type = 'Lock' and datname = current_database()";
-        testkit::until("they wait", async || (database.number(blocked).await == count).then_some(())).await;
+        testkit::until("lock waits", async || (database.number(blocked).await == count).then_some(())).await;
     };
     waiting(1).await;
     let writer = database.client().await;
     let writing = tokio::spawn(async move { write(&writer, "0", None, 1).await });
     waiting(2).await;
     holder.rollback().await.unwrap();
-    assert_eq!(keeping.await.unwrap().unwrap().made.len(), 3);
+    assert_eq!(maintenance.await.unwrap().unwrap().made.len(), 3);
     writing.await.unwrap();
     assert_eq!(database.number("select count(*) from outbox_default").await, 0);
-    conserved(&database, 2).await;
+    assert_no_row_lost(&database, 2).await;
 }
 
 #[tokio::test]
@@ -281,8 +288,8 @@ async fn a_poll_that_starts_while_rows_are_moved_sees_them() {
         testkit::until("lock waits", async || (database.number(sql).await == count).then_some(())).await;
     };
 
-    let (kept, shards, ()) = tokio::join!(
-        keep(&mut client, Upkeep { lock_timeout: HOUR, ..UPKEEP }),
+    let (report, shards, ()) = tokio::join!(
+        maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }),
         async {
             waiting(1).await;
             session.pending_shards().await
@@ -292,7 +299,7 @@ async fn a_poll_that_starts_while_rows_are_moved_sees_them() {
             reader.batch_execute("commit").await.unwrap();
         }
     );
-    assert_eq!(kept.unwrap().moved, 1);
+    assert_eq!(report.unwrap().moved, 1);
     assert_eq!(shards.unwrap().len(), 1);
 }
 
@@ -310,20 +317,23 @@ async fn a_row_committed_during_the_wait_for_the_lock_survives_any_default_isola
             testkit::until("the lock wait", async || (database.number(waits).await == 1).then_some(())).await;
             writer.batch_execute("commit").await.unwrap();
         };
-        let (kept, ()) = tokio::join!(keep(&mut client, Upkeep { lock_timeout: HOUR, ..UPKEEP }), commit);
-        assert_eq!(kept.unwrap().made.len(), 3);
-        conserved(&database, 1).await;
+        let (report, ()) = tokio::join!(
+            maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }),
+            commit
+        );
+        assert_eq!(report.unwrap().made.len(), 3);
+        assert_no_row_lost(&database, 1).await;
     }
 }
 
 #[tokio::test]
-async fn a_partition_that_cannot_be_attached_or_dropped_is_named_and_stops_no_other() {
+async fn a_partition_that_cannot_be_attached_or_dropped_is_reported_and_stops_no_other() {
     let (database, mut client) = outbox().await;
     for day in ["2020-01-01", "2020-01-02"] {
         let old = format!("insert into outbox values (default, 'a', 't', '1', '{day}', '{day}')");
         client.batch_execute(&old).await.unwrap();
     }
-    keep(&mut client, Upkeep { retention: None, ..UPKEEP }).await.unwrap();
+    maintain_partitions(&mut client, MaintenanceOptions { retention: None, ..OPTIONS }).await.unwrap();
     let obstacles = "
         create view archive as table outbox_20200101;
         create table outbox_20200103 (note text);
@@ -332,10 +342,10 @@ async fn a_partition_that_cannot_be_attached_or_dropped_is_named_and_stops_no_ot
         insert into outbox values (default, 'a', 't', '1', '2020-01-03'), (default, 'a', 't', '1', '2020-01-04')";
     client.batch_execute(obstacles).await.unwrap();
 
-    let run = kept(&mut client).await;
+    let run = maintain(&mut client).await;
     let left: Vec<&str> = run.left.iter().map(|(table, _)| table.as_str()).collect();
     assert_eq!(left, ["outbox_20200103", "outbox_20200105", "outbox_20200101"], "{run:?}");
     assert_eq!(run.made, ["outbox_20200104"]);
     assert_eq!(run.pruned, [("outbox_20200102".to_owned(), 1)]);
-    conserved(&database, 5).await;
+    assert_no_row_lost(&database, 5).await;
 }
