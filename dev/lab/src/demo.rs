@@ -1,4 +1,4 @@
-//! The whole story, step by step: what was done, what was seen, what it proves.
+//! `brewctl demo`: runs a publisher crash and the order saga, and prints each step with its result and meaning.
 
 mod saga;
 mod stack;
@@ -34,29 +34,29 @@ pub struct Args {
 }
 
 struct Step {
-    did: String,
-    saw: String,
+    action: String,
+    result: String,
     proves: &'static str,
-    good: bool,
+    passed: bool,
 }
 
-/// The steps so far.
+/// The steps that have run so far.
 #[derive(Default)]
-struct Story(Vec<Step>);
+struct StepLog(Vec<Step>);
 
-impl Story {
-    /// `seen` must be `wanted`.
-    fn tell<T: PartialEq + std::fmt::Display>(
+impl StepLog {
+    /// Records and prints a step. The step passes if `actual` equals `expected`.
+    fn check<T: PartialEq + std::fmt::Display>(
         &mut self,
-        did: impl Into<String>,
-        seen: T,
-        wanted: &T,
+        action: impl Into<String>,
+        actual: T,
+        expected: &T,
         proves: &'static str,
     ) {
-        let (did, good) = (did.into(), seen == *wanted);
-        let saw = if good { seen.to_string() } else { format!("{seen}, expected {wanted}") };
-        note(format_args!("  {did}: {saw}"));
-        self.0.push(Step { did, saw, proves, good });
+        let (action, passed) = (action.into(), actual == *expected);
+        let result = if passed { actual.to_string() } else { format!("{actual}, expected {expected}") };
+        note(format_args!("  {action}: {result}"));
+        self.0.push(Step { action, result, proves, passed });
     }
 }
 
@@ -69,54 +69,53 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let began = Instant::now();
     let profile = Profile::named("demo");
-    let (story, setting, findings) =
-        local::with_servers(&profile, async |state| on_own_infrastructure(&state, &args).await).await?;
-    show(&story, &setting);
+    let (log, setting, findings) =
+        local::with_servers(&profile, async |state| run_steps(&state, &args).await).await?;
+    show(&log, &setting);
     findings::show(&findings);
     Ok(conclude(
-        &story,
+        &log,
         "the crash left duplicates in Kafka, each event took effect once, and every order finished",
         began,
     ))
 }
 
-/// PASS if every step was good, and what that means.
-fn conclude(story: &Story, meaning: &str, began: Instant) -> ExitCode {
-    let good = story.0.iter().all(|step| step.good);
+/// Prints PASS and `meaning` if every step passed, and FAIL otherwise.
+fn conclude(log: &StepLog, meaning: &str, began: Instant) -> ExitCode {
+    let passed = log.0.iter().all(|step| step.passed);
     let text =
-        if good { format!("PASS: {meaning}") } else { "FAIL: see the steps marked with ✗".to_owned() };
-    line(format_args!("{}  ({:.1} s)", verdict(&text, good), began.elapsed().as_secs_f32()));
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if passed { format!("PASS: {meaning}") } else { "FAIL: see the steps marked with ✗".to_owned() };
+    line(format_args!("{}  ({:.1} s)", verdict(&text, passed), began.elapsed().as_secs_f32()));
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-async fn on_own_infrastructure(
+async fn run_steps(
     state: &State,
     args: &Args,
-) -> anyhow::Result<(Story, Vec<String>, Vec<verify::Finding>)> {
-    let mut story = Story::default();
-    tell(state, args, &mut story).await?;
-    let findings = saga::tell(state, &mut story).await?;
-    Ok((story, state.describe(), findings))
+) -> anyhow::Result<(StepLog, Vec<String>, Vec<verify::Finding>)> {
+    let mut log = StepLog::default();
+    crash_publisher(state, args, &mut log).await?;
+    let findings = saga::run(state, &mut log).await?;
+    Ok((log, state.describe(), findings))
 }
 
-async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<()> {
+async fn crash_publisher(state: &State, args: &Args, log: &mut StepLog) -> anyhow::Result<()> {
     let (count, batch) = (i64::from(args.count), i64::from(args.batch_size));
-    steps::db_init(state).await?;
-    steps::topic_create(state).await?;
+    steps::prepare_servers(state).await?;
     steps::run_service(state, args.count).await?;
-    story.tell(
+    log.check(
         format!("place {count} orders through gRPC; count orders"),
         steps::db_count(state).await?,
         &count,
         "orders are stored",
     );
-    story.tell(
+    log.check(
         "count outbox rows",
         steps::outbox_count(state).await?,
         &count,
         "each order commits with its event",
     );
-    story.tell(
+    log.check(
         "count pending rows",
         steps::outbox_pending(state).await?,
         &count,
@@ -127,13 +126,13 @@ async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<(
         steps::chaos_kill_publisher(state, args.batch_size, &steps::Delivery::default(), false).await?;
     let published = crash.starting_with("PUB ") as i64;
     let how = if crash.crashed && crash.starting_with("CRASH ") == 1 { "crashed" } else { "did not crash" };
-    story.tell(
+    log.check(
         format!("crash a publisher after {batch} acks"),
         format!("{published} sent, {how}"),
         &format!("{batch} sent, crashed"),
         "records are sent before rows are marked",
     );
-    story.tell(
+    log.check(
         "count pending rows",
         steps::outbox_pending(state).await?,
         &count,
@@ -141,14 +140,14 @@ async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<(
     );
 
     let run = steps::run_publisher(state, None, &steps::Delivery::default(), false).await?.must_succeed()?;
-    story.tell(
+    log.check(
         "run a publisher until nothing is pending",
         format!("{} sent", run.starting_with("PUB ")),
         &format!("{count} sent"),
         "no event is lost: pending rows are sent again",
     );
-    story.tell("count pending rows", steps::outbox_pending(state).await?, &0, "the outbox is drained");
-    story.tell(
+    log.check("count pending rows", steps::outbox_pending(state).await?, &0, "the outbox is drained");
+    log.check(
         "count records in Kafka",
         steps::end_offsets(state, events::topic::ORDERS).await?.iter().sum::<i64>(),
         &(count + batch),
@@ -157,27 +156,22 @@ async fn tell(state: &State, args: &Args, story: &mut Story) -> anyhow::Result<(
 
     let run = steps::run_consumer(state, false).await?.must_succeed()?;
     let sums = run.lines.last().cloned().context("the consumer printed nothing")?;
-    story.tell(
+    log.check(
         "run inventory-service over the topic",
         sums,
         &format!("processed={} inserted={count} skipped={batch}", count + batch),
         "each event takes effect once",
     );
-    story.tell(
-        "count applied events",
-        steps::dup_count(state).await?,
-        &count,
-        "exactly one effect per order",
-    );
+    log.check("count applied events", steps::dup_count(state).await?, &count, "exactly one effect per order");
     Ok(())
 }
 
-fn show(story: &Story, setting: &[String]) {
+fn show(log: &StepLog, setting: &[String]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header(["", "step", "result", "what it proves"]);
-    for step in &story.0 {
-        table.add_row([if step.good { "✓" } else { "✗" }, &step.did, &step.saw, step.proves]);
+    for step in &log.0 {
+        table.add_row([if step.passed { "✓" } else { "✗" }, &step.action, &step.result, step.proves]);
     }
     line("");
     setting.iter().for_each(line);

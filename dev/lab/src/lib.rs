@@ -1,6 +1,6 @@
-//! The commands that start, load, break and measure a shop: local servers, the lab's steps, the demos, storm and bench.
+//! Commands that start, load, break and benchmark the shop: local servers, the lab steps, the demos, storm and bench.
 //!
-//! Each module has the arguments of its command and a `run` function. Only the `brew` program uses this crate.
+//! Each public module has the arguments of its command and a `run` function. Only `brewctl` uses this crate.
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]
 
 pub mod bench;
@@ -11,6 +11,8 @@ pub mod local;
 #[cfg_attr(target_os = "linux", path = "resources/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "resources/unsupported.rs")]
 mod resources;
+mod sample_orders;
+mod service_process;
 pub mod shop;
 pub mod steps;
 pub mod trace;

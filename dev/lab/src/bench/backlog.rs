@@ -1,5 +1,5 @@
-//! Whether the rate depends on how much has piled up, and on a snapshot that is held meanwhile, which keeps dead rows
-//! and dead index entries where they are.
+//! Measures whether the drain rate depends on the size of the backlog. It can also hold a snapshot open, which prevents
+//! Postgres from removing dead rows and dead index entries.
 
 use messaging::Ends;
 use serde::Serialize;
@@ -8,58 +8,62 @@ use crate::output::note;
 
 use super::{
     Args,
-    drain::{Sample, Until, judge, reach, rest},
-    ground::{Ground, Part, TIMEOUT},
-    judge::Checked,
-    meter::{Meter, Span, wait_for_quiet},
-    running::{Running, make_outbox},
+    correctness::Checked,
+    drain::{Sample, Until, check_topic, vacuum_and_checkpoint, watch_drain},
+    environment::{Environment, Part, TIMEOUT},
+    meter::{Measurement, Meter, wait_for_quiet},
     seed::fill,
+    services::{create_outbox, start_publisher},
 };
 
-/// Rows a transaction of those that write the backlog: nobody would wait for as many small ones.
-const ROWS: usize = 1000;
+/// Writing a large backlog in small transactions would take too long.
+const ROWS_PER_TRANSACTION: usize = 1000;
 
-/// One long drain.
+/// The result of draining one large backlog.
 #[derive(Debug, Serialize)]
-pub(crate) struct Flatness {
+pub(crate) struct BacklogDrain {
     pub(crate) held_snapshot: bool,
-    pub(crate) span: Span,
-    /// Events a second in the first tenth of the events, and so on to the last.
+    pub(crate) span: Measurement,
+    /// Events per second in each tenth of the backlog.
     pub(crate) tenths: Vec<f64>,
     pub(crate) resident_mb: f64,
     pub(crate) samples: Vec<Sample>,
 }
 
-pub(crate) async fn measure(ground: &Ground, args: &Args, events: u64) -> anyhow::Result<Checked<Flatness>> {
-    let client = make_outbox(ground, Part::Backlog).await?;
-    let topic = ground.topic(Part::Backlog).await?;
+pub(crate) async fn measure(
+    env: &Environment,
+    args: &Args,
+    events: u64,
+) -> anyhow::Result<Checked<BacklogDrain>> {
+    let client = create_outbox(env, Part::Backlog).await?;
+    let topic = env.create_topic(Part::Backlog).await?;
     note(format_args!("  writing {events} events ..."));
-    fill(ground, Part::Backlog, &topic, events, ROWS).await?;
-    rest(&client).await?;
-    // Ends with its connection.
-    let holder = ground.connect(Part::Backlog).await?;
+    fill(env, Part::Backlog, &topic, events, ROWS_PER_TRANSACTION).await?;
+    vacuum_and_checkpoint(&client).await?;
+    // The snapshot is released when this connection is dropped.
+    let holder = env.connect(Part::Backlog).await?;
     if args.held_snapshot {
         let hold = "begin isolation level repeatable read; select count(*) from outbox_shard";
         holder.batch_execute(hold).await?;
     }
-    wait_for_quiet(ground, args.quiet_wait).await?;
-    let ends = Ends::of(&ground.kafka()?, &topic, TIMEOUT).await?;
+    wait_for_quiet(env, args.quiet_wait).await?;
+    let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
     let until = Until::Records(events);
-    let ahead = until.ahead(&ends).await?;
-    let mut publisher = Running::publisher(ground, Part::Backlog, &[])?;
-    let meter = Meter::start(ground, Some(publisher.pid()?), &client).await?;
-    let samples = reach(&ends, until, ahead, &mut publisher).await?;
+    let start = until.read_start(&ends).await?;
+    let mut publisher = start_publisher(env, Part::Backlog, &[])?;
+    let meter = Meter::start(env, Some(publisher.pid()?), &client).await?;
+    let samples = watch_drain(&ends, until, start, &mut publisher).await?;
     let seconds = samples.last().map_or(0.0, |last| last.seconds);
     let span = meter.stop(events, seconds, &client).await?;
     drop(holder);
-    let resident_mb = publisher.close().await?;
-    let check = judge(ground, &topic, events, &client).await?;
+    let resident_mb = publisher.stop_with_peak_mb().await?;
+    let check = check_topic(env, &topic, events, &client).await?;
     let tenths = tenths(&samples);
     let held_snapshot = args.held_snapshot;
-    Ok(Checked::new(check, Flatness { held_snapshot, span, tenths, resident_mb, samples }))
+    Ok(Checked::new(check, BacklogDrain { held_snapshot, span, tenths, resident_mb, samples }))
 }
 
-/// The rate in each tenth of the events.
+/// Returns the drain rate in each tenth of the events.
 fn tenths(samples: &[Sample]) -> Vec<f64> {
     let all = samples.last().map_or(0, |last| last.events);
     let at = |tenth: i64| samples.iter().find(|sample| sample.events >= all * tenth / 10);
@@ -75,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drain_that_slows_down_shows_it() {
+    fn tenths_reveal_a_slowing_drain() {
         let sample = |seconds: f64, events| Sample { seconds, events };
         let steady: Vec<_> = (0..=20).map(|at| sample(f64::from(at), i64::from(at) * 50)).collect();
         assert_eq!(tenths(&steady), [50.0; 10]);

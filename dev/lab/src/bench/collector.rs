@@ -1,4 +1,4 @@
-//! Where the spans of a measured service go: taken over OTLP as by a collector, counted and forgotten.
+//! An OTLP collector that counts the spans of a measured service and discards them.
 
 use std::sync::{
     Arc,
@@ -32,7 +32,7 @@ impl TraceService for Count {
 
 /// A running collector.
 pub(crate) struct Collector {
-    /// For `OTEL_EXPORTER_OTLP_ENDPOINT`.
+    /// The value for `OTEL_EXPORTER_OTLP_ENDPOINT`.
     pub(crate) url: String,
     count: Count,
     stop: CancellationToken,
@@ -40,7 +40,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// Starts one on a free port of the loopback.
+    /// Starts a collector on a free loopback port.
     pub(crate) async fn start() -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("failed to bind a collector")?;
         let url = format!("http://{}", listener.local_addr()?);
@@ -54,7 +54,7 @@ impl Collector {
         Ok(Self { url, count, stop, running })
     }
 
-    /// Ends it, after those that send to it, and returns how many spans came.
+    /// Stops the collector and returns the number of spans received. Stop the services that send to it first.
     pub(crate) async fn close(self) -> anyhow::Result<u64> {
         self.stop.cancel();
         self.running.await?.context("the span collector failed")?;

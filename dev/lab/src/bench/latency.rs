@@ -1,5 +1,7 @@
-//! How long after its commit an event can be read from Kafka. Open loop: each transaction has its time, whatever the
-//! ones before it took. One process writes and reads, so one clock is at both ends.
+//! Measures the time from an event's commit until it is readable in Kafka.
+//!
+//! The load is an open loop: each transaction starts at its scheduled time, however long earlier ones took. One process
+//! writes and reads, so both timestamps come from the same clock.
 
 use std::{
     collections::BTreeMap,
@@ -19,65 +21,66 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Args,
-    drain::{judge, warm_up},
-    ground::{Ground, Part, TIMEOUT},
-    judge::Checked,
-    meter::{Meter, Span, wait_for_quiet},
-    running::{Running, make_outbox},
+    correctness::Checked,
+    drain::{check_topic, warm_up},
+    environment::{Environment, Part, TIMEOUT},
+    meter::{Measurement, Meter, wait_for_quiet},
     seed::{EVENT_TYPE, payload, traceparent},
+    services::{create_outbox, start_publisher},
 };
 
-/// Transactions a second.
+/// Transactions per second.
 pub(crate) const RATE: u64 = 1000;
 
-/// Each writes events of its own aggregates.
+/// Each connection writes to its own set of aggregates.
 const CONNECTIONS: u64 = 16;
 const AGGREGATES: u64 = 625 * CONNECTIONS;
 
-/// That a publisher works off before the load, so that it is no new one on an empty table.
+/// Events published before the load starts, so that the publisher is warm and the table is not empty.
 const WARMUP_EVENTS: u64 = 10_000;
 
-/// Of the load, before anything counts; at most as long as what counts.
+/// The unmeasured start of the load. It is capped at the measured duration.
 const WARMUP: Duration = Duration::from_secs(3);
 
-/// For the last events to come.
+/// The maximum wait for the last events to arrive.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// Some quantiles of a time, in milliseconds.
+/// Quantiles of a duration, in milliseconds.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Times {
+pub(crate) struct Quantiles {
     pub(crate) p50_ms: f64,
     pub(crate) p95_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) max_ms: f64,
 }
 
-impl Times {
+impl Quantiles {
     pub(crate) fn of(us: &Histogram<u64>) -> Self {
         let at = |quantile| us.value_at_quantile(quantile) as f64 / 1000.0;
         Self { p50_ms: at(0.5), p95_ms: at(0.95), p99_ms: at(0.99), max_ms: us.max() as f64 / 1000.0 }
     }
 }
 
-/// What one run came to.
+/// The result of one run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Latency {
     /// Whether the writer sent wake-ups.
     pub(crate) notify: bool,
     pub(crate) per_second: u64,
-    pub(crate) commit_to_readable: Times,
-    /// From the scheduled time, so with the commit, and with what the writer was late.
-    pub(crate) scheduled_to_readable: Times,
-    /// Where this is long, the machine was too busy, and so are the tails of the others.
-    pub(crate) writer_late: Times,
-    /// Of the whole load, warm-up and all.
-    pub(crate) span: Span,
+    pub(crate) commit_to_readable: Quantiles,
+    /// Includes the transaction and the writer's delay.
+    pub(crate) scheduled_to_readable: Quantiles,
+    /// How late transactions started. High values mean that the machine was too busy, which also inflates the tails of
+    /// the other latencies.
+    pub(crate) writer_late: Quantiles,
+    /// Covers the whole load, including the warm-up.
+    pub(crate) span: Measurement,
     pub(crate) resident_mb: f64,
-    /// Commit to readable: quantile and milliseconds, for the plot.
+    /// Pairs of quantile and commit-to-readable milliseconds, for the plot.
     pub(crate) curve: Vec<(f64, f64)>,
 }
 
-/// A transaction of the writer.
+/// The timestamps of one of the writer's transactions.
 struct Written {
     id: i64,
     due: Instant,
@@ -87,45 +90,45 @@ struct Written {
 
 type Seen = Arc<Mutex<BTreeMap<i64, Instant>>>;
 
-/// With wake-ups in [`Part::Notified`], else without.
-pub(crate) async fn measure(ground: &Ground, args: &Args, part: Part) -> anyhow::Result<Checked<Latency>> {
+/// The writer sends wake-ups with `NOTIFY` only in [`Part::Notified`].
+pub(crate) async fn measure(env: &Environment, args: &Args, part: Part) -> anyhow::Result<Checked<Latency>> {
     let notify = part == Part::Notified;
-    let client = make_outbox(ground, part).await?;
-    let topic = ground.topic(part).await?;
-    let mut publisher = Running::publisher(ground, part, &[])?;
-    let ends = Ends::of(&ground.kafka()?, &topic, TIMEOUT).await?;
+    let client = create_outbox(env, part).await?;
+    let topic = env.create_topic(part).await?;
+    let mut publisher = start_publisher(env, part, &[])?;
+    let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
     let before = WARMUP_EVENTS.min(args.events);
-    warm_up(ground, part, &ends, before, &mut publisher, &client).await?;
+    warm_up(env, part, &ends, before, &mut publisher, &client).await?;
     let (seen, stop) = (Seen::default(), CancellationToken::new());
-    let reader = follow(&ground.kafka()?, &topic, TIMEOUT, hear(&seen), stop.clone()).await?;
-    wait_for_quiet(ground, args.quiet_wait).await?;
+    let reader = follow(&env.kafka()?, &topic, TIMEOUT, record_first_reads(&seen), stop.clone()).await?;
+    wait_for_quiet(env, args.quiet_wait).await?;
 
     let warmup = WARMUP.min(args.latency);
     let events = (RATE as f64 * (warmup + args.latency).as_secs_f64()) as u64;
-    let db = connect(&ground.url(part)?).await?;
-    let meter = Meter::start(ground, Some(publisher.pid()?), &client).await?;
+    let db = connect(&env.url(part)?).await?;
+    let meter = Meter::start(env, Some(publisher.pid()?), &client).await?;
     let began = Instant::now();
     let written = write(&db, &topic, events, notify).await?;
     let span = meter.stop(events, began.elapsed().as_secs_f64(), &client).await?;
     db.close().await?;
     let deadline = Instant::now() + GRACE;
     while locked(&seen).len() < written.len() && Instant::now() < deadline {
-        publisher.must_run()?;
+        publisher.ensure_running()?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     stop.cancel();
     reader.await??;
-    let resident_mb = publisher.close().await?;
+    let resident_mb = publisher.stop_with_peak_mb().await?;
 
-    let check = judge(ground, &topic, before + events, &client).await?;
+    let check = check_topic(env, &topic, before + events, &client).await?;
     let seen = std::mem::take(&mut *locked(&seen));
-    let times = measured(&written, &seen, warmup)?;
+    let times = histograms(&written, &seen, warmup)?;
     let latency = Latency {
         notify,
         per_second: RATE,
-        commit_to_readable: Times::of(&times.readable),
-        scheduled_to_readable: Times::of(&times.scheduled),
-        writer_late: Times::of(&times.late),
+        commit_to_readable: Quantiles::of(&times.readable),
+        scheduled_to_readable: Quantiles::of(&times.scheduled),
+        writer_late: Quantiles::of(&times.late),
         span,
         resident_mb,
         curve: curve(&times.readable),
@@ -137,8 +140,8 @@ fn locked(seen: &Seen) -> std::sync::MutexGuard<'_, BTreeMap<i64, Instant>> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Notes when each event was first read.
-fn hear(seen: &Seen) -> impl FnMut(Received) + Send + 'static {
+/// Returns a callback that records when each event is first read.
+fn record_first_reads(seen: &Seen) -> impl FnMut(Received) + Send + 'static {
     let seen = Arc::clone(seen);
     move |record| {
         let now = Instant::now();
@@ -148,11 +151,11 @@ fn hear(seen: &Seen) -> impl FnMut(Received) + Send + 'static {
     }
 }
 
-/// A pool in which every connection is open by now: later, the first transactions would wait for theirs.
+/// Opens all connections of the pool now, so that the first transactions do not wait for theirs.
 async fn connect(url: &str) -> anyhow::Result<DatabaseConnection> {
     let mut options = ConnectOptions::new(url);
     options.max_connections(u32::try_from(CONNECTIONS)? + 1).sqlx_logging(false);
-    // It would put another round trip before each transaction.
+    // The test would add a round trip to each transaction.
     options.test_before_acquire(false);
     let db = Database::connect(options).await?;
     let open = try_join_all((0..=CONNECTIONS).map(|_| db.begin())).await?;
@@ -175,11 +178,11 @@ async fn write(
     let start = Instant::now() + Duration::from_millis(200);
     let writers = (0..CONNECTIONS).map(|writer| {
         let numbers = (writer..events).step_by(CONNECTIONS as usize);
-        tokio::spawn(write_some(db.clone(), topic.to_owned(), start, numbers, wake.clone(), bar.clone()))
+        tokio::spawn(write_events(db.clone(), topic.to_owned(), start, numbers, wake.clone(), bar.clone()))
     });
     let mut written = Vec::new();
-    for some in try_join_all(writers).await? {
-        written.extend(some?);
+    for writes in try_join_all(writers).await? {
+        written.extend(writes?);
     }
     bar.finish_and_clear();
     done.cancel();
@@ -189,7 +192,7 @@ async fn write(
     Ok(written)
 }
 
-async fn write_some(
+async fn write_events(
     db: DatabaseConnection,
     topic: String,
     start: Instant,
@@ -212,43 +215,43 @@ async fn write_some(
         tokio::time::sleep_until(due.into()).await;
         let began = Instant::now();
         let tx = db.begin().await?;
-        let id = outbox::append(&tx, event).await?;
+        let ids = outbox::append_already_locked(&tx, vec![event]).await?;
         tx.commit().await?;
         let committed = Instant::now();
         wake.wake();
-        written.push(Written { id: id.0, due, began, committed });
+        written.extend(ids.iter().map(|id| Written { id: id.0, due, began, committed }));
         bar.inc(1);
     }
     Ok(written)
 }
 
-/// The times of what was due after `warmup`, in microseconds.
-struct Measured {
+/// Latencies in microseconds of the transactions that were scheduled after the warm-up.
+struct Histograms {
     readable: Histogram<u64>,
     scheduled: Histogram<u64>,
     late: Histogram<u64>,
 }
 
-fn measured(
+fn histograms(
     written: &[Written],
     seen: &BTreeMap<i64, Instant>,
     warmup: Duration,
-) -> anyhow::Result<Measured> {
+) -> anyhow::Result<Histograms> {
     let new = || Histogram::new(3);
-    let mut times = Measured { readable: new()?, scheduled: new()?, late: new()? };
+    let mut times = Histograms { readable: new()?, scheduled: new()?, late: new()? };
     let us = |from: Instant, to: Instant| u64::try_from(to.saturating_duration_since(from).as_micros());
-    let first = written.iter().map(|one| one.due).min();
-    for one in written.iter().filter(|one| first.is_some_and(|first| one.due >= first + warmup)) {
-        times.late.record(us(one.due, one.began)?)?;
-        // What never came is lost, and then there are no figures.
-        let Some(at) = seen.get(&one.id) else { continue };
-        times.readable.record(us(one.committed, *at)?)?;
-        times.scheduled.record(us(one.due, *at)?)?;
+    let first = written.iter().map(|tx| tx.due).min();
+    for tx in written.iter().filter(|tx| first.is_some_and(|first| tx.due >= first + warmup)) {
+        times.late.record(us(tx.due, tx.began)?)?;
+        // An event that never arrived fails the correctness check, which discards these results.
+        let Some(at) = seen.get(&tx.id) else { continue };
+        times.readable.record(us(tx.committed, *at)?)?;
+        times.scheduled.record(us(tx.due, *at)?)?;
     }
     Ok(times)
 }
 
-/// From the median towards the slowest, so that each step to the right is as much rarer as the one before.
+/// Samples quantiles up to p99.97 on a logarithmic scale, with ten steps per factor of ten.
 fn curve(us: &Histogram<u64>) -> Vec<(f64, f64)> {
     let quantiles = (0..=35).map(|step| 1.0 - 10_f64.powf(-f64::from(step) / 10.0));
     quantiles.map(|quantile| (quantile, us.value_at_quantile(quantile) as f64 / 1000.0)).collect()

@@ -1,36 +1,35 @@
-//! What a span of time cost: CPU of everybody, log of Postgres, memory.
+//! Measures the CPU time and the WAL volume of a benchmark round.
 
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tokio_postgres::Client;
 
-use super::ground::Ground;
-pub(crate) use crate::resources::peak_resident_mb;
+use super::environment::Environment;
 use crate::resources::{cpu_s, family_cpu_s, machine_cpu_s};
 
-/// A span in which the rest of the machine used more cores than this was disturbed.
+/// A round counts as disturbed if other processes used more than this number of cores.
 const QUIET_CORES: f64 = 0.3;
 
-/// One measured span.
+/// The duration and resource use of one round.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Span {
+pub(crate) struct Measurement {
     pub(crate) events: u64,
     pub(crate) seconds: f64,
-    /// Of the service that is measured; where there is none, of this process.
+    /// CPU time of the measured service, or of this process if the round has no service.
     pub(crate) client_cpu_s: f64,
-    /// None: not ours, so not looked at.
+    /// A server's CPU time is `None` unless the benchmark started its process.
     pub(crate) postgres_cpu_s: Option<f64>,
     pub(crate) kafka_cpu_s: Option<f64>,
-    /// Cores that neither of them used, nor this process; not known where one of them is not ours.
+    /// Cores used by unrelated processes. `None` if the CPU time of Postgres or Kafka is unknown.
     pub(crate) other_cores: Option<f64>,
     pub(crate) wal_bytes: i64,
-    /// Of these, images of whole pages, which the first change of a page after a checkpoint writes. None where
-    /// Postgres has no pg_walinspect.
+    /// The part of `wal_bytes` that is full-page images. Postgres writes one when a page first changes after a
+    /// checkpoint. `None` without the `pg_walinspect` extension.
     pub(crate) wal_image_bytes: Option<i64>,
 }
 
-impl Span {
+impl Measurement {
     pub(crate) fn rate(&self) -> f64 {
         self.events as f64 / self.seconds
     }
@@ -44,7 +43,7 @@ impl Span {
     }
 }
 
-/// CPU seconds since each began.
+/// Cumulative CPU seconds of each process and of the whole machine.
 #[derive(Clone, Copy)]
 struct Reading {
     service: f64,
@@ -55,38 +54,42 @@ struct Reading {
 }
 
 impl Reading {
-    fn now(ground: &Ground, service: Option<i32>) -> anyhow::Result<Self> {
+    fn now(env: &Environment, service: Option<i32>) -> anyhow::Result<Self> {
         let pid = |pid: Option<i32>| pid.map(cpu_s).transpose();
         Ok(Self {
             service: pid(service)?.unwrap_or_default(),
-            postgres: ground.postgres_pid().ok().map(family_cpu_s).transpose()?,
-            kafka: pid(ground.kafka_pid().ok())?,
+            postgres: env.state.postgres_pid().map(family_cpu_s).transpose()?,
+            kafka: pid(env.state.kafka_pid())?,
             this: cpu_s(i32::try_from(std::process::id())?)?,
             machine: machine_cpu_s()?,
         })
     }
 }
 
-/// A span that has begun.
-pub(crate) struct Meter<'g> {
-    ground: &'g Ground,
+/// A measurement in progress.
+pub(crate) struct Meter<'e> {
+    env: &'e Environment,
     service: Option<i32>,
     began: Instant,
     before: Reading,
     wal: i64,
 }
 
-impl<'g> Meter<'g> {
-    /// Begins a span, in which `service` is measured. `db` is any connection to Postgres.
-    pub(crate) async fn start(ground: &'g Ground, service: Option<i32>, db: &Client) -> anyhow::Result<Self> {
+impl<'e> Meter<'e> {
+    /// Starts measuring the process with the id `service`. `db` can be any connection to the Postgres server.
+    pub(crate) async fn start(
+        env: &'e Environment,
+        service: Option<i32>,
+        db: &Client,
+    ) -> anyhow::Result<Self> {
         let wal = wal_position(db).await?;
-        let before = Reading::now(ground, service)?;
-        Ok(Self { ground, service, began: Instant::now(), before, wal })
+        let before = Reading::now(env, service)?;
+        Ok(Self { env, service, began: Instant::now(), before, wal })
     }
 
-    /// Ends the span. `seconds` is how long it took until the work was done, which may be a little less than until now.
-    pub(crate) async fn stop(self, events: u64, seconds: f64, db: &Client) -> anyhow::Result<Span> {
-        let now = Reading::now(self.ground, self.service)?;
+    /// Ends the measurement. `seconds` is the duration of the work, which may have finished shortly before this call.
+    pub(crate) async fn stop(self, events: u64, seconds: f64, db: &Client) -> anyhow::Result<Measurement> {
+        let now = Reading::now(self.env, self.service)?;
         let elapsed = self.began.elapsed().as_secs_f64();
         let wal = wal_position(db).await?;
         let before = self.before;
@@ -97,7 +100,7 @@ impl<'g> Meter<'g> {
             let ours = service + this + postgres + kafka;
             ((now.machine - before.machine - ours) / elapsed).max(0.0)
         });
-        Ok(Span {
+        Ok(Measurement {
             events,
             seconds,
             client_cpu_s: if self.service.is_some() { service } else { this },
@@ -110,15 +113,15 @@ impl<'g> Meter<'g> {
     }
 }
 
-/// How many bytes of log Postgres has written since it was made.
+/// Returns the current WAL insert position, in bytes.
 pub(crate) async fn wal_position(db: &Client) -> anyhow::Result<i64> {
     let sql = "select pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint";
     Ok(db.query_one(sql, &[]).await?.try_get(0)?)
 }
 
-/// Bytes of page images in the log between two positions; none if Postgres cannot say.
+/// Returns the bytes of full-page images between two WAL positions, or `None` if Postgres cannot report them.
 async fn wal_images(from: i64, to: i64, db: &Client) -> Option<i64> {
-    // What is looked at must be on the disk. A commit that has written something sees to that.
+    // `pg_walinspect` reads only flushed WAL. A synchronous commit that writes a record forces the flush.
     let flush = "
         begin;
         set local synchronous_commit = on;
@@ -131,13 +134,13 @@ async fn wal_images(from: i64, to: i64, db: &Client) -> Option<i64> {
     db.query_one(sql, &[&from, &to]).await.ok()?.try_get(0).ok()
 }
 
-/// Waits for a second in which the rest of the machine is quiet, at most `limit`.
-pub(crate) async fn wait_for_quiet(ground: &Ground, limit: Duration) -> anyhow::Result<()> {
+/// Waits up to `limit` for one second in which other processes are nearly idle.
+pub(crate) async fn wait_for_quiet(env: &Environment, limit: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
-        let (before, began) = (Reading::now(ground, None)?, Instant::now());
+        let (before, began) = (Reading::now(env, None)?, Instant::now());
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let now = Reading::now(ground, None)?;
+        let now = Reading::now(env, None)?;
         let ours = |reading: &Reading| {
             reading.this + reading.postgres.unwrap_or_default() + reading.kafka.unwrap_or_default()
         };

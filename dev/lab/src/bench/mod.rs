@@ -1,21 +1,22 @@
-//! What the outbox, its relay and a consumer cost and reach, in one run with the ceilings of the machine.
-//! docs/outbox/performance.md describes the method and its limits.
+//! `brewctl bench`: measures the outbox, the relay and a consumer, together with baselines for Postgres and Kafka
+//! alone. docs/outbox/performance.md describes the method and its limits.
 
 mod backlog;
-mod ceilings;
+mod baselines;
 mod collector;
 mod consumer;
+mod correctness;
 mod drain;
-mod ground;
-mod judge;
+mod environment;
 mod latency;
 mod meter;
+mod order_rule;
 mod place_order;
 mod plot;
 mod replicas;
 mod report;
-mod running;
 mod seed;
+mod services;
 mod shop;
 mod traced;
 
@@ -29,16 +30,16 @@ use crate::{
     output::{line, note},
 };
 
-use ceilings::{FetchAndMark, Produce};
+use baselines::{FetchAndMark, Produce};
+use correctness::Checked;
 use drain::Drain;
-use ground::{Ground, Part};
-use judge::Checked;
-use report::{Figures, Rates};
+use environment::{Environment, Part};
+use report::{Rates, Results};
 
-/// Events that a publisher is warmed up with.
+/// Number of events that warm up a publisher.
 const WARMUP: u64 = 50_000;
 
-/// What can be measured.
+/// The benchmarks that `--only` can select.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Measure {
     /// Throughput of each publish mode, and of Postgres and Kafka alone.
@@ -94,13 +95,13 @@ pub struct Args {
     out: PathBuf,
 }
 
-/// Exit codes: 0 every part was correct, else 1, and that part has no figures.
+/// Exits with 1 if a benchmark fails its correctness check. The results of that benchmark are omitted.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
-    let ground = Ground::up().await?;
-    let measured = interrupt.unless(measure(&ground, &args)).await;
+    let env = Environment::start().await?;
+    let measured = interrupt.run_until_signal(measure(&env, &args)).await;
     note("cleaning up ...");
-    ground.clear().await?;
+    env.clean_up().await?;
     let figures = measured?;
 
     std::fs::create_dir_all(&args.out).with_context(|| format!("failed to create {}", args.out.display()))?;
@@ -113,7 +114,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         report::show(&figures);
     }
     note(format_args!("bench.json and bench.svg are in {}", args.out.display()));
-    Ok(if figures.hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if figures.all_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 impl Args {
@@ -122,61 +123,62 @@ impl Args {
     }
 }
 
-async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Figures> {
+async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Results> {
     if cfg!(debug_assertions) {
         note("this is a debug build, so its results are not meaningful; `make bench` uses a release build");
     }
-    let mut figures = Figures::of(ground.setting().await?);
+    let mut figures = Results { setting: env.describe().await?, ..Results::default() };
     note("warming up the broker ...");
-    let produce = Produce::open(ground, WARMUP.min(args.events)).await?;
+    let produce = Produce::open(env, WARMUP.min(args.events)).await?;
     if args.wants(Measure::Rates) {
         note("throughput ...");
-        figures.rates = Some(rates(ground, args, produce).await?);
+        figures.rates = Some(rates(env, args, produce).await?);
     } else {
         produce.close().await;
     }
     if args.wants(Measure::Tracing) {
         note("tracing ...");
-        figures.traced = traced::measure(ground, args).await?;
+        figures.traced = traced::measure(env, args).await?;
     }
     if args.wants(Measure::Latency) {
-        // Whichever came first was slower by half: the broker had not compiled yet what small requests take.
+        // Without this warm-up, the first run is 50 % slower, because the broker's JVM has not yet compiled the code
+        // that handles small requests.
         note("latency warm-up ...");
-        latency::measure(ground, args, Part::Unmeasured).await?;
+        latency::measure(env, args, Part::Unmeasured).await?;
         note("latency with NOTIFY ...");
-        figures.latency.push(latency::measure(ground, args, Part::Notified).await?);
+        figures.latency.push(latency::measure(env, args, Part::Notified).await?);
         note("latency without NOTIFY ...");
-        figures.latency.push(latency::measure(ground, args, Part::Unnotified).await?);
+        figures.latency.push(latency::measure(env, args, Part::Unnotified).await?);
     }
     if args.wants(Measure::Consumer) {
         note("consumer ...");
-        figures.consumer = Some(consumer::measure(ground, args).await?);
+        figures.consumer = Some(consumer::measure(env, args).await?);
     }
     if args.wants(Measure::PlaceOrder) {
         note("PlaceOrder ...");
-        figures.place_order = Some(place_order::measure(ground, args).await?);
+        figures.place_order = Some(place_order::measure(env, args).await?);
     }
     if args.wants(Measure::Replicas) {
         note("replicas ...");
-        figures.replicas = Some(replicas::measure(ground, args).await?);
+        figures.replicas = Some(replicas::measure(env, args).await?);
     }
     if args.wants(Measure::Shop) {
         note("the whole shop ...");
-        figures.shop = shop::measure(ground, args).await?;
+        figures.shop = shop::measure(env, args).await?;
     }
     if let Some(events) = args.backlog {
         note("backlog ...");
-        figures.backlog = Some(backlog::measure(ground, args, events).await?);
+        figures.backlog = Some(backlog::measure(env, args, events).await?);
     }
     Ok(figures)
 }
 
-/// The drain and its ceilings, in turns, so that they have the same machine.
-async fn rates(ground: &Ground, args: &Args, mut produce: Produce<'_>) -> anyhow::Result<Rates> {
-    let mut fetch_and_mark = FetchAndMark::open(ground).await?;
+/// Measures each publish mode and both baselines. Their rounds alternate, so that other load affects them equally.
+async fn rates(env: &Environment, args: &Args, mut produce: Produce<'_>) -> anyhow::Result<Rates> {
+    let mut fetch_and_mark = FetchAndMark::open(env).await?;
     let mut drains = Vec::new();
     for part in [Part::Drain, Part::Cdc, Part::ExactlyOnce] {
-        drains.push(Drain::open(ground, part, &[], WARMUP.min(args.events)).await?);
+        drains.push(Drain::open(env, part, &[], WARMUP.min(args.events)).await?);
     }
     'rounds: for round in 1..=args.repeats {
         note(format_args!("  round {round} of {}", args.repeats));
@@ -199,7 +201,7 @@ async fn rates(ground: &Ground, args: &Args, mut produce: Produce<'_>) -> anyhow
         drain,
         cdc,
         exactly_once,
-        fetch_and_mark: fetch_and_mark.spans,
+        fetch_and_mark: fetch_and_mark.rounds,
         produce: produce.close().await,
     })
 }

@@ -1,159 +1,141 @@
-//! What the outbox row costs the transaction that places an order. Said by SQL: the statements of `PlaceOrder` in its
-//! database, on one connection, with and without the row in turns; not through gRPC, where the cost would be lost in
-//! what is common to both.
+//! Measures the cost of the outbox row in the transaction that places an order.
+//!
+//! The benchmark calls order-service's `place_order` use case directly, one order at a time. Through gRPC, the cost
+//! would be hidden by overhead that both variants share.
+//!
+//! The use case always appends its event, so the variant without the row is derived from it. A trigger discards the
+//! row, which keeps it out of the WAL and the commit. The duration of the append statement is then subtracted.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use events::header;
+use events::{Sku, topic};
 use hdrhistogram::Histogram;
-use outbox::NewEvent;
-use sea_orm::{
-    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend, Statement,
-    TransactionTrait, Value,
+use order_service::{
+    app::place_order,
+    domain::{NewOrder, RequestedLine},
 };
+use sea_orm::DatabaseConnection;
 use serde::Serialize;
+use tokio::sync::watch;
 use tokio_postgres::Client;
 
 use crate::output::note;
 
 use super::{
     Args,
-    drain::rest,
-    ground::{Ground, Part},
-    latency::Times,
+    drain::vacuum_and_checkpoint,
+    environment::{Environment, Part},
+    latency::Quantiles,
     meter::{wait_for_quiet, wal_position},
-    running::migrate,
-    seed::{payload, traceparent},
+    services::migrate,
 };
 
-/// Orders with the row, then as many without, and again: what else happens on the machine happens to both.
-const TURN: u64 = 20;
+/// The two variants alternate after this number of orders, so that other load affects them equally.
+const ORDERS_PER_ROUND: u64 = 20;
 
-/// Of each kind.
+/// The limits for the number of orders per variant.
 const ORDERS: std::ops::RangeInclusive<u64> = 100..=2000;
 
-/// Transactions of one kind.
+/// The topic whose rows [`DISCARD_TRIGGER`] discards.
+const DISCARDED_TOPIC: &str = "discarded";
+
+const DISCARD_TRIGGER: &str = "
+    create function discard_row() returns trigger language plpgsql as 'begin return null; end';
+    create trigger discard_row before insert on outbox
+       for each row when (new.topic = 'discarded') execute function discard_row()";
+
+/// The duration and the WAL bytes per order of one variant.
 #[derive(Debug, Serialize)]
-pub(crate) struct Kind {
-    pub(crate) times: Times,
+pub(crate) struct Variant {
+    pub(crate) times: Quantiles,
     pub(crate) wal_bytes: f64,
 }
 
-/// Both kinds.
+/// The results with and without the outbox row.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cost {
     pub(crate) orders: u64,
-    pub(crate) with: Kind,
-    pub(crate) without: Kind,
+    pub(crate) with: Variant,
+    pub(crate) without: Variant,
 }
 
 impl Cost {
-    /// How much longer the median is with the row, in percent of the one without.
+    /// The percentage by which the outbox row increases the median duration.
     pub(crate) fn percent(&self) -> f64 {
         (self.with.times.p50_ms / self.without.times.p50_ms - 1.0) * 100.0
     }
 }
 
-pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Cost> {
-    let client = ground.database(Part::PlaceOrder).await?;
-    let url = ground.url(Part::PlaceOrder)?;
+pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Cost> {
+    let client = env.create_database(Part::PlaceOrder).await?;
+    let url = env.url(Part::PlaceOrder)?;
     migrate("order-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
-    let mut options = ConnectOptions::new(url);
-    options.max_connections(1).test_before_acquire(false).sqlx_logging(false);
-    let db = Database::connect(options).await?;
-    let orders = (args.events / 100).clamp(*ORDERS.start(), *ORDERS.end());
+    client.batch_execute(DISCARD_TRIGGER).await?;
+    // The pool checks a connection after each use. With a second connection, the next order does not wait for that.
+    let options = database::Options { url: url.into(), max_connections: 2, acquire_timeout_ms: 10_000 };
+    let mut db = database::connect_for_lookups(&options).await?;
+    let (sender, last_append) = watch::channel(None);
+    db.set_metric_callback(move |info| {
+        if info.statement.sql.contains("insert into outbox") {
+            sender.send_replace(Some(info.elapsed));
+        }
+    });
+    let round = async |topic: &str, totals: &mut Totals| {
+        let before = wal_position(&client).await?;
+        for _ in 0..ORDERS_PER_ROUND {
+            let mut took = place(&db, topic).await?;
+            if topic == DISCARDED_TOPIC {
+                let append: Option<Duration> = *last_append.borrow();
+                took = took.saturating_sub(append.context("the outbox insert was not timed")?);
+            }
+            totals.duration_us.record(u64::try_from(took.as_micros())?)?;
+        }
+        totals.wal_bytes += wal_position(&client).await? - before;
+        anyhow::Ok(())
+    };
 
-    let mut with = Taken::new()?;
-    let mut without = Taken::new()?;
-    // The first ones only fill the caches.
-    for row in [true, false] {
-        Taken::new()?.turn(&db, &client, row).await?;
+    // An unmeasured round of each variant warms the caches.
+    for topic in [topic::ORDERS, DISCARDED_TOPIC] {
+        round(topic, &mut Totals::new()?).await?;
     }
-    rest(&client).await?;
-    wait_for_quiet(ground, args.quiet_wait).await?;
-    for _ in 0..orders.div_ceil(TURN) {
-        with.turn(&db, &client, true).await?;
-        without.turn(&db, &client, false).await?;
+    vacuum_and_checkpoint(&client).await?;
+    wait_for_quiet(env, args.quiet_wait).await?;
+    let (mut with, mut without) = (Totals::new()?, Totals::new()?);
+    let orders = (args.events / 100).clamp(*ORDERS.start(), *ORDERS.end());
+    for _ in 0..orders.div_ceil(ORDERS_PER_ROUND) {
+        round(topic::ORDERS, &mut with).await?;
+        round(DISCARDED_TOPIC, &mut without).await?;
     }
     db.close().await?;
-    let orders = with.us.len();
-    let cost = Cost { orders, with: with.kind(), without: without.kind() };
+    let cost = Cost { orders: with.duration_us.len(), with: with.per_order(), without: without.per_order() };
     note(format_args!("  PlaceOrder: {:+.1} % with the outbox row", cost.percent()));
     Ok(cost)
 }
 
-struct Taken {
-    us: Histogram<u64>,
+/// The measurements of one variant so far.
+struct Totals {
+    duration_us: Histogram<u64>,
     wal_bytes: i64,
 }
 
-impl Taken {
+impl Totals {
     fn new() -> anyhow::Result<Self> {
-        Ok(Self { us: Histogram::new(3)?, wal_bytes: 0 })
+        Ok(Self { duration_us: Histogram::new(3)?, wal_bytes: 0 })
     }
 
-    async fn turn(&mut self, db: &DatabaseConnection, client: &Client, row: bool) -> anyhow::Result<()> {
-        let before = wal_position(client).await?;
-        for _ in 0..TURN {
-            let took = place(db, row).await?;
-            self.us.record(u64::try_from(took.as_micros())?)?;
-        }
-        self.wal_bytes += wal_position(client).await? - before;
-        Ok(())
-    }
-
-    fn kind(&self) -> Kind {
-        Kind { times: Times::of(&self.us), wal_bytes: self.wal_bytes as f64 / self.us.len().max(1) as f64 }
+    fn per_order(&self) -> Variant {
+        let wal_bytes = self.wal_bytes as f64 / self.duration_us.len().max(1) as f64;
+        Variant { times: Quantiles::of(&self.duration_us), wal_bytes }
     }
 }
 
-/// The statements of `place_order` in order-service, for an order of two lines.
-async fn place(db: &DatabaseConnection, row: bool) -> anyhow::Result<Duration> {
-    let key = uuid::Uuid::new_v4().to_string();
+/// Places an order with two lines, and returns how long the use case took.
+async fn place(db: &DatabaseConnection, topic: &str) -> anyhow::Result<Duration> {
+    let lines = ["latte", "mocha"].map(|sku| RequestedLine { sku: Sku(sku.to_owned()), quantity: 1 });
+    let (customer, key) = ("a customer of the bench".to_owned(), uuid::Uuid::new_v4().to_string());
+    let order = NewOrder::parse(customer, lines.into(), key, "tok_good".to_owned())?;
     let began = Instant::now();
-    let tx = db.begin().await?;
-    let by_key = "select id, customer, status, total_minor from orders where idempotency_key = $1";
-    query(&tx, by_key, [key.clone().into()]).await?;
-    let menu = "select sku, name, price_minor, currency from menu where sku in ($1, $2)";
-    query(&tx, menu, ["latte".into(), "mocha".into()]).await?;
-    let order = "
-        insert into orders (customer, status, total_minor, currency, version, idempotency_key, request_fingerprint)
-        values ($1, 'pending', 870, 'EUR', 1, $2, $3)
-        on conflict (idempotency_key) do nothing returning id";
-    let fingerprint: Value = vec![0_u8; 32].into();
-    let made = query(&tx, order, ["a customer of the bench".into(), key.into(), fingerprint]).await?;
-    let id: i64 = made.first().context("the order was not inserted")?.try_get_by_index(0)?;
-    let lines = "
-        insert into order_lines (order_id, position, sku, quantity, unit_price_minor)
-        values ($1, 1, 'latte', 1, 420), ($1, 2, 'mocha', 1, 450)";
-    query(&tx, lines, [id.into()]).await?;
-    if row {
-        outbox::append(&tx, event(id)?).await?;
-    }
-    tx.commit().await?;
+    place_order(db, topic, Duration::from_secs(60), order).await?;
     Ok(began.elapsed())
-}
-
-fn event(id: i64) -> anyhow::Result<NewEvent> {
-    let aggregate_id = format!("order-{id}");
-    Ok(NewEvent {
-        payload: serde_json::from_str(&payload(u64::try_from(id)?, &aggregate_id))?,
-        aggregate_id,
-        topic: events::topic::ORDERS.to_owned(),
-        event_type: "order.created".to_owned(),
-        headers: BTreeMap::from([(header::TRACEPARENT.to_owned(), traceparent(true))]),
-    })
-}
-
-async fn query<const N: usize>(
-    tx: &DatabaseTransaction,
-    sql: &str,
-    values: [Value; N],
-) -> anyhow::Result<Vec<sea_orm::QueryResult>> {
-    let statement = Statement::from_sql_and_values(DbBackend::Postgres, sql, values);
-    Ok(tx.query_all_raw(statement).await?)
 }

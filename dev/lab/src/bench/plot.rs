@@ -1,4 +1,4 @@
-//! The figures as a picture: each drain over time, and latency towards its tail.
+//! Plots the drain rates over time and the latency percentiles.
 
 use std::path::Path;
 
@@ -6,25 +6,25 @@ use plotters::prelude::*;
 
 use super::{
     drain::{Round, Sample},
-    report::Figures,
+    report::Results,
 };
 
 const SIZE: (u32, u32) = (900, 900);
 
-/// Draws into an SVG file.
-pub(crate) fn draw(figures: &Figures, file: &Path) -> anyhow::Result<()> {
+/// Writes both plots to one SVG file.
+pub(crate) fn draw(figures: &Results, file: &Path) -> anyhow::Result<()> {
     let root = SVGBackend::new(file, SIZE).into_drawing_area();
     root.fill(&WHITE)?;
-    let (above, below) = root.split_vertically(SIZE.1 / 2);
-    drains(figures, &above)?;
-    latencies(figures, &below)?;
+    let (top, bottom) = root.split_vertically(SIZE.1 / 2);
+    drains(figures, &top)?;
+    latencies(figures, &bottom)?;
     root.present()?;
     Ok(())
 }
 
 type Area<'f> = DrawingArea<SVGBackend<'f>, plotters::coord::Shift>;
 
-fn drains(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
+fn drains(figures: &Results, area: &Area<'_>) -> anyhow::Result<()> {
     let Some(rates) = &figures.rates else { return Ok(()) };
     let mut lines: Vec<(String, Vec<(f64, f64)>)> = Vec::new();
     for (name, drained) in rates.modes() {
@@ -33,10 +33,10 @@ fn drains(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
             |(number, round): (i32, &Round)| (format!("{name} {number}"), rate_over_time(&round.samples));
         lines.extend((1..).zip(rounds).map(line));
     }
-    let ceilings = [("fetch and mark", &rates.fetch_and_mark), ("produce", &rates.produce)];
+    let baselines = [("fetch and mark", &rates.fetch_and_mark), ("produce", &rates.produce)];
     let end = highest(&lines, |(seconds, _)| *seconds);
-    for (name, spans) in ceilings {
-        let best = spans.iter().map(super::meter::Span::rate).fold(0.0, f64::max);
+    for (name, rounds) in baselines {
+        let best = rounds.iter().map(super::meter::Measurement::rate).fold(0.0, f64::max);
         lines.push((format!("baseline: {name}"), vec![(0.0, best), (end, best)]));
     }
     let mut chart = ChartBuilder::on(area)
@@ -55,7 +55,7 @@ fn drains(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
     legend(&mut chart, &lines)
 }
 
-/// Rates between samples, each at the end of its time.
+/// Returns the rate between each pair of samples, placed at the later sample's time.
 fn rate_over_time(samples: &[Sample]) -> Vec<(f64, f64)> {
     samples
         .windows(2)
@@ -67,8 +67,8 @@ fn rate_over_time(samples: &[Sample]) -> Vec<(f64, f64)> {
         .collect()
 }
 
-fn latencies(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
-    // Each step to the right is ten times as rare.
+fn latencies(figures: &Results, area: &Area<'_>) -> anyhow::Result<()> {
+    // The x axis is logarithmic: 1 is p90, 2 is p99 and 3 is p99.9.
     let curve = |(quantile, ms): &(f64, f64)| (-(1.0 - quantile).log10(), *ms);
     let lines: Vec<(String, Vec<(f64, f64)>)> = figures
         .latency
@@ -91,7 +91,7 @@ fn latencies(figures: &Figures, area: &Area<'_>) -> anyhow::Result<()> {
         .x_labels(4)
         .x_desc("percentile")
         .y_desc("milliseconds")
-        .x_label_formatter(&|rare: &f64| format!("{:.1}", 100.0 * (1.0 - 10_f64.powf(-rare))))
+        .x_label_formatter(&|nines: &f64| format!("{:.1}", 100.0 * (1.0 - 10_f64.powf(-nines))))
         .draw()?;
     legend(&mut chart, &lines)
 }

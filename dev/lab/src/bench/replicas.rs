@@ -1,5 +1,5 @@
-//! Whether replicas add capacity. One machine cannot give each replica its own cores, so each gets its own slow link
-//! from Postgres instead.
+//! Measures whether replicas add capacity. One machine cannot give each replica its own cores, so each gets its own
+//! slow link from Postgres instead.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,17 +18,17 @@ use tokio::{
 
 use super::{
     Args,
-    drain::{Until, all_marked, judge, reach, rest},
-    ground::{Ground, Part, TIMEOUT},
-    judge::Checked,
-    running::{Running, make_outbox},
+    correctness::Checked,
+    drain::{Until, check_topic, vacuum_and_checkpoint, wait_until_marked, watch_drain},
+    environment::{Environment, Part, TIMEOUT},
     seed::fill,
+    services::{create_outbox, start_publisher},
 };
 
 const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
-/// A link may catch up by this much, which makes up for the timer's resolution.
+/// A link may catch up by this much time, which compensates for the timer's resolution.
 const BURST: Duration = Duration::from_millis(10);
-/// Long enough for each replica to have seen the others' announcements.
+/// The wait for each replica to see the other replicas' announcements.
 const SETTLE: Duration = Duration::from_millis(1500);
 
 /// Drain rates in events per second.
@@ -38,40 +38,36 @@ pub(crate) struct ScaleOut {
     pub(crate) four_replicas: f64,
 }
 
-pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Checked<ScaleOut>> {
-    let mut client = make_outbox(ground, Part::Replicas).await?;
-    let topic = ground.topic(Part::Replicas).await?;
-    let ends = Ends::of(&ground.kafka()?, &topic, TIMEOUT).await?;
+pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Checked<ScaleOut>> {
+    let mut client = create_outbox(env, Part::Replicas).await?;
+    let topic = env.create_topic(Part::Replicas).await?;
+    let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
     let events = args.events * 3 / 10;
     let decider = Decider { who: "brew bench", why: "build a backlog" };
     let (mut links, mut publishers, mut rates) = (JoinSet::new(), Vec::new(), [0.0; 2]);
     for (replicas, rate) in [1, 4].into_iter().zip(&mut rates) {
         outbox::pause(&mut client, true, decider).await?;
         while publishers.len() < replicas {
-            let url = capped_link(&ground.url(Part::Replicas)?, &mut links).await?;
-            publishers.push(Running::publisher(
-                ground,
-                Part::Replicas,
-                &[("BREW__SOURCES__BENCH__URL", url)],
-            )?);
+            let url = capped_link(&env.url(Part::Replicas)?, &mut links).await?;
+            publishers.push(start_publisher(env, Part::Replicas, &[("BREW__SOURCES__BENCH__URL", url)])?);
         }
-        fill(ground, Part::Replicas, &topic, events, 10).await?;
-        rest(&client).await?;
+        fill(env, Part::Replicas, &topic, events, 10).await?;
+        vacuum_and_checkpoint(&client).await?;
         tokio::time::sleep(SETTLE).await;
 
         let until = Until::Records(u64::try_from(ends.sum().await?)? + events);
-        let ahead = until.ahead(&ends).await?;
+        let start = until.read_start(&ends).await?;
         outbox::pause(&mut client, false, decider).await?;
-        let samples = reach(&ends, until, ahead, &mut publishers[0]).await?;
+        let samples = watch_drain(&ends, until, start, &mut publishers[0]).await?;
         *rate = events as f64 / samples.last().context("nothing was published")?.seconds;
-        all_marked(&client, TIMEOUT).await?;
+        wait_until_marked(&client, TIMEOUT).await?;
     }
     for publisher in publishers {
-        publisher.close().await?;
+        publisher.stop().await?;
     }
     let [one_replica, four_replicas] = rates;
     Ok(Checked::new(
-        judge(ground, &topic, 2 * events, &client).await?,
+        check_topic(env, &topic, 2 * events, &client).await?,
         ScaleOut { one_replica, four_replicas },
     ))
 }

@@ -1,4 +1,4 @@
-//! The figures as tables: what was measured beside what the machine gives, and first of all whether it was correct.
+//! Formats the benchmark results as tables or JSON. Correctness is printed before the measurements.
 
 use std::collections::BTreeMap;
 
@@ -9,37 +9,37 @@ use serde_json::json;
 use crate::output::{align_numbers, line, table, verdict};
 
 use super::{
-    backlog::Flatness,
+    backlog::BacklogDrain,
     consumer::Consumed,
+    correctness::{Check, Checked},
     drain::Drained,
-    ground::Setting,
-    judge::{Check, Checked},
-    latency::{Latency, Times},
-    meter::Span,
-    place_order::{Cost, Kind},
+    environment::Setup,
+    latency::{Latency, Quantiles},
+    meter::Measurement,
+    place_order::{Cost, Variant},
     replicas::ScaleOut,
     shop::ShopRuns,
     traced::Traced,
 };
 
 const NONE: &str = "-";
-const NOT_OURS: &str = "n/a";
+const NOT_MEASURED: &str = "n/a";
 
-/// Drains and ceilings.
+/// The throughput of the publish modes and of the baselines.
 #[derive(Serialize)]
 pub(crate) struct Rates {
-    /// By polling.
+    /// The polling mode.
     pub(crate) drain: Checked<Drained>,
     pub(crate) cdc: Checked<Drained>,
     pub(crate) exactly_once: Checked<Drained>,
-    pub(crate) fetch_and_mark: Vec<Span>,
-    pub(crate) produce: Vec<Span>,
+    pub(crate) fetch_and_mark: Vec<Measurement>,
+    pub(crate) produce: Vec<Measurement>,
 }
 
-/// Everything.
-#[derive(Serialize)]
-pub(crate) struct Figures {
-    pub(crate) setting: Setting,
+/// The results of all benchmarks.
+#[derive(Default, Serialize)]
+pub(crate) struct Results {
+    pub(crate) setting: Setup,
     pub(crate) rates: Option<Rates>,
     pub(crate) traced: Vec<Traced>,
     pub(crate) latency: Vec<Checked<Latency>>,
@@ -47,34 +47,20 @@ pub(crate) struct Figures {
     pub(crate) place_order: Option<Cost>,
     pub(crate) replicas: Option<Checked<ScaleOut>>,
     pub(crate) shop: Option<Checked<ShopRuns>>,
-    pub(crate) backlog: Option<Checked<Flatness>>,
+    pub(crate) backlog: Option<Checked<BacklogDrain>>,
 }
 
 impl Rates {
-    /// The relay's modes.
+    /// Returns the name and the result of each publish mode.
     pub(crate) fn modes(&self) -> [(&'static str, &Checked<Drained>); 3] {
         [("polling", &self.drain), ("CDC", &self.cdc), ("exactly-once", &self.exactly_once)]
     }
 }
 
-impl Figures {
-    /// None yet.
-    pub(crate) fn of(setting: Setting) -> Self {
-        Self {
-            setting,
-            rates: None,
-            traced: Vec::new(),
-            latency: Vec::new(),
-            consumer: None,
-            place_order: None,
-            replicas: None,
-            shop: None,
-            backlog: None,
-        }
-    }
-
-    fn drained(&self) -> Option<&Drained> {
-        self.rates.as_ref()?.drain.figures.as_ref()
+impl Results {
+    /// The medians of the polling mode.
+    fn polling(&self) -> Option<Summary> {
+        Summary::of_drain(&self.rates.as_ref()?.drain)
     }
 
     fn consumed(&self) -> Option<&Consumed> {
@@ -95,37 +81,33 @@ impl Figures {
         checks
     }
 
-    /// Whether every part was correct.
-    pub(crate) fn hold(&self) -> bool {
-        self.checks().iter().all(|(_, check)| check.holds())
+    /// Whether every benchmark passed its correctness check.
+    pub(crate) fn all_passed(&self) -> bool {
+        self.checks().iter().all(|(_, check)| check.passed())
     }
 }
 
-/// Everything, with the medians beside it.
-pub(crate) fn json(figures: &Figures) -> anyhow::Result<String> {
+/// Returns all results and their medians as JSON.
+pub(crate) fn json(figures: &Results) -> anyhow::Result<String> {
     let rates = figures.rates.as_ref();
+    let traced = figures.traced.iter().map(|traced| (traced.name(), Summary::of_drain(&traced.drained)));
     let medians = json!({
-        "drain": figures.drained().map(|drained| Summary::of(&drained.spans())),
-        "cdc": rates.and_then(|rates| rates.cdc.figures.as_ref()).map(|drained| Summary::of(&drained.spans())),
-        "exactly_once": rates
-            .and_then(|rates| rates.exactly_once.figures.as_ref())
-            .map(|drained| Summary::of(&drained.spans())),
+        "drain": figures.polling(),
+        "cdc": rates.and_then(|rates| Summary::of_drain(&rates.cdc)),
+        "exactly_once": rates.and_then(|rates| Summary::of_drain(&rates.exactly_once)),
         "fetch_and_mark": rates.map(|rates| Summary::of(&rates.fetch_and_mark)),
         "produce": rates.map(|rates| Summary::of(&rates.produce)),
-        "traced": figures.traced.iter().map(|traced| {
-            let summary = traced.drained.figures.as_ref().map(|drained| Summary::of(&drained.spans()));
-            (traced.name(), summary)
-        }).collect::<BTreeMap<_, _>>(),
+        "traced": traced.collect::<BTreeMap<_, _>>(),
         "consumer": figures.consumed().map(|consumed| Summary::of(&consumed.rounds)),
     });
     Ok(serde_json::to_string_pretty(&json!({"medians": medians, "measured": figures}))?)
 }
 
-pub(crate) fn show(figures: &Figures) {
+pub(crate) fn show(figures: &Results) {
     figures.setting.lines().iter().for_each(line);
     line("\ncorrectness");
     line(correctness(figures));
-    let good = figures.hold();
+    let good = figures.all_passed();
     let text = if good { "all correct" } else { "NOT CORRECT: results of the failed parts are omitted" };
     line(verdict(text, good));
     if figures.rates.is_some() || figures.consumed().is_some() {
@@ -162,14 +144,14 @@ pub(crate) fn show(figures: &Figures) {
         line("\nthe whole shop");
         runs.show();
     }
-    if let Some(flatness) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
-        let others = flatness.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));
+    if let Some(drain) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
+        let others = drain.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));
         line(format_args!("\nbacklog; cores used by other processes: {others}"));
-        line(backlog(figures, flatness));
+        line(backlog(figures, drain));
     }
 }
 
-fn correctness(figures: &Figures) -> Table {
+fn correctness(figures: &Results) -> Table {
     let mut table = table();
     table.set_header(["", "events", "lost", "duplicates", "out of order", "other errors"]);
     for (name, check) in figures.checks() {
@@ -186,7 +168,7 @@ fn correctness(figures: &Figures) -> Table {
     table
 }
 
-fn rates(figures: &Figures) -> Table {
+fn rates(figures: &Results) -> Table {
     let mut table = table();
     table.set_header([
         "",
@@ -202,15 +184,17 @@ fn rates(figures: &Figures) -> Table {
         "other\ncores",
     ]);
     if let Some(rates) = &figures.rates {
-        let ceiling = Summary::of(&rates.fetch_and_mark);
+        let baseline = Summary::of(&rates.fetch_and_mark);
         for (name, drained) in rates.modes() {
-            let Some(drained) = &drained.figures else { continue };
-            let (name, summary) = (format!("outbox-publisher, {name}"), Summary::of(&drained.spans()));
-            table.add_row(row(&name, &summary, Some(&ceiling), Some(drained.resident_mb)));
+            let (Some(summary), Some(drained)) = (Summary::of_drain(drained), &drained.figures) else {
+                continue;
+            };
+            let name = format!("outbox-publisher, {name}");
+            table.add_row(row(&name, &summary, Some(&baseline), Some(drained.resident_mb)));
         }
-        table.add_row(row("fetch and mark, no Kafka", &ceiling, Some(&ceiling), None));
+        table.add_row(row("fetch and mark, no Kafka", &baseline, Some(&baseline), None));
         let produce = Summary::of(&rates.produce);
-        table.add_row(row("produce, no Postgres", &produce, Some(&ceiling), None));
+        table.add_row(row("produce, no Postgres", &produce, Some(&baseline), None));
     }
     if let Some(consumed) = figures.consumed() {
         let summary = Summary::of(&consumed.rounds);
@@ -220,7 +204,7 @@ fn rates(figures: &Figures) -> Table {
     table
 }
 
-fn traced(figures: &Figures) -> Table {
+fn traced(figures: &Results) -> Table {
     let mut table = table();
     table.set_header([
         "",
@@ -231,7 +215,7 @@ fn traced(figures: &Figures) -> Table {
         "peak\nMB",
         "other\ncores",
     ]);
-    let of = |traced: &Traced| traced.drained.figures.as_ref().map(|drained| Summary::of(&drained.spans()));
+    let of = |traced: &Traced| Summary::of_drain(&traced.drained);
     let untraced = figures.traced.iter().find(|traced| traced.percent.is_none()).and_then(of);
     for traced in &figures.traced {
         let (Some(summary), Some(drained)) = (of(traced), &traced.drained.figures) else { continue };
@@ -251,8 +235,8 @@ fn traced(figures: &Figures) -> Table {
     table
 }
 
-fn row(name: &str, summary: &Summary, ceiling: Option<&Summary>, resident_mb: Option<f64>) -> Vec<String> {
-    let share = |ceiling: &Summary| format!("{:.0} %", summary.per_second / ceiling.per_second * 100.0);
+fn row(name: &str, summary: &Summary, baseline: Option<&Summary>, resident_mb: Option<f64>) -> Vec<String> {
+    let share = |baseline: &Summary| format!("{:.0} %", summary.per_second / baseline.per_second * 100.0);
     let number =
         |value: Option<f64>, none: &str| value.map_or(none.to_owned(), |value| format!("{value:.1}"));
     let whole = |value: Option<f64>| value.map_or(NONE.to_owned(), |value| format!("{value:.0}"));
@@ -263,10 +247,10 @@ fn row(name: &str, summary: &Summary, ceiling: Option<&Summary>, resident_mb: Op
     vec![
         name.to_owned(),
         format!("{:.0}{}", summary.per_second, if summary.disturbed { "*" } else { "" }),
-        ceiling.map_or(NONE.to_owned(), share),
+        baseline.map_or(NONE.to_owned(), share),
         number(Some(summary.client_cpu_s), NONE),
-        number(summary.postgres_cpu_s, NOT_OURS),
-        number(summary.kafka_cpu_s, NOT_OURS),
+        number(summary.postgres_cpu_s, NOT_MEASURED),
+        number(summary.kafka_cpu_s, NOT_MEASURED),
         number(all, NONE),
         whole(Some(summary.wal_bytes)),
         whole(summary.wal_bytes_without_images),
@@ -275,8 +259,8 @@ fn row(name: &str, summary: &Summary, ceiling: Option<&Summary>, resident_mb: Op
     ]
 }
 
-/// Medians over the rounds that were quiet; over all where none was. CPU in seconds for a million events, log in bytes
-/// for one.
+/// Medians over the undisturbed rounds, or over all rounds if every round was disturbed. CPU time is in seconds per
+/// million events, and WAL is in bytes per event.
 #[derive(Serialize)]
 struct Summary {
     per_second: f64,
@@ -286,19 +270,26 @@ struct Summary {
     wal_bytes: f64,
     wal_bytes_without_images: Option<f64>,
     other_cores: Option<f64>,
-    /// In some rounds, other processes used more of the machine than they should.
+    /// Whether other processes disturbed at least one round.
     disturbed: bool,
 }
 
 impl Summary {
-    fn of(spans: &[Span]) -> Self {
-        let quiet: Vec<&Span> = spans.iter().filter(|span| span.quiet()).collect();
-        let disturbed = quiet.len() < spans.len();
-        let chosen = if quiet.is_empty() { spans.iter().collect() } else { quiet };
-        let all = |value: &dyn Fn(&Span) -> Option<f64>| {
+    /// Returns `None` if the drain failed its correctness check.
+    fn of_drain(drained: &Checked<Drained>) -> Option<Self> {
+        let rounds: Vec<Measurement> =
+            drained.figures.as_ref()?.rounds.iter().map(|round| round.span.clone()).collect();
+        Some(Self::of(&rounds))
+    }
+
+    fn of(rounds: &[Measurement]) -> Self {
+        let quiet: Vec<&Measurement> = rounds.iter().filter(|span| span.quiet()).collect();
+        let disturbed = quiet.len() < rounds.len();
+        let chosen = if quiet.is_empty() { rounds.iter().collect() } else { quiet };
+        let all = |value: &dyn Fn(&Measurement) -> Option<f64>| {
             median(chosen.iter().filter_map(|span| value(span)).collect())
         };
-        let per_event = |bytes: i64, span: &Span| bytes as f64 / span.events as f64;
+        let per_event = |bytes: i64, span: &Measurement| bytes as f64 / span.events as f64;
         Self {
             per_second: all(&|span| Some(span.rate())).unwrap_or_default(),
             client_cpu_s: all(&|span| Some(span.per_million(span.client_cpu_s))).unwrap_or_default(),
@@ -319,7 +310,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     values.get(values.len() / 2).copied()
 }
 
-fn latencies(figures: &Figures) -> Table {
+fn latencies(figures: &Results) -> Table {
     let mut table = table();
     table.set_header(["", "p50", "p95", "p99", "max", "relay\ncores", "peak\nMB", "other\ncores"]);
     for latency in figures.latency.iter().filter_map(|latency| latency.figures.as_ref()) {
@@ -340,7 +331,7 @@ fn latencies(figures: &Figures) -> Table {
     table
 }
 
-fn times<const N: usize>(name: String, times: &Times, more: [String; N]) -> Vec<String> {
+fn times<const N: usize>(name: String, times: &Quantiles, more: [String; N]) -> Vec<String> {
     let of = [times.p50_ms, times.p95_ms, times.p99_ms, times.max_ms];
     [name].into_iter().chain(of.map(|ms| format!("{ms:.2}"))).chain(more).collect()
 }
@@ -348,9 +339,9 @@ fn times<const N: usize>(name: String, times: &Times, more: [String; N]) -> Vec<
 fn place_order(cost: &Cost) -> Table {
     let mut table = table();
     table.set_header(["", "p50 ms", "p95 ms", "p99 ms", "max ms", "WAL\nB/order", "cost at p50"]);
-    let mut add = |name: &str, kind: &Kind, percent: String| {
-        let wal = format!("{:.0}", kind.wal_bytes);
-        table.add_row(times(name.to_owned(), &kind.times, [wal, percent]));
+    let mut add = |name: &str, variant: &Variant, percent: String| {
+        let wal = format!("{:.0}", variant.wal_bytes);
+        table.add_row(times(name.to_owned(), &variant.times, [wal, percent]));
     };
     add(&format!("without, {} orders", cost.orders), &cost.without, String::new());
     add("with", &cost.with, format!("{:+.1} %", cost.percent()));
@@ -358,18 +349,19 @@ fn place_order(cost: &Cost) -> Table {
     table
 }
 
-fn backlog(figures: &Figures, flatness: &Flatness) -> Table {
+fn backlog(figures: &Results, drain: &BacklogDrain) -> Table {
     let mut table = table();
     table.set_header(["", "events/s", "vs small backlog"]);
-    let empty = figures.drained().map(|drained| Summary::of(&drained.spans()).per_second);
+    let small_backlog_rate = figures.polling().map(|summary| summary.per_second);
     let mut add = |name: String, rate: f64| {
-        let share = empty.map_or(NONE.to_owned(), |empty| format!("{:.0} %", rate / empty * 100.0));
+        let share =
+            small_backlog_rate.map_or(NONE.to_owned(), |small| format!("{:.0} %", rate / small * 100.0));
         table.add_row([name, format!("{rate:.0}"), share]);
     };
-    empty.into_iter().for_each(|rate| add("small backlog".to_owned(), rate));
-    let held = if flatness.held_snapshot { ", snapshot held" } else { "" };
-    add(format!("{} events{held}", flatness.span.events), flatness.span.rate());
-    for (tenth, rate) in (1..).zip(&flatness.tenths) {
+    small_backlog_rate.into_iter().for_each(|rate| add("small backlog".to_owned(), rate));
+    let held = if drain.held_snapshot { ", snapshot held" } else { "" };
+    add(format!("{} events{held}", drain.span.events), drain.span.rate());
+    for (tenth, rate) in (1..).zip(&drain.tenths) {
         add(format!("  part {tenth} of 10"), *rate);
     }
     align_numbers(&mut table);
@@ -380,8 +372,8 @@ fn backlog(figures: &Figures, flatness: &Flatness) -> Table {
 mod tests {
     use super::*;
 
-    fn span(seconds: f64, other_cores: f64) -> Span {
-        Span {
+    fn span(seconds: f64, other_cores: f64) -> Measurement {
+        Measurement {
             events: 1000,
             seconds,
             client_cpu_s: 0.1,
@@ -394,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn disturbed_rounds_are_left_out_where_there_are_others() {
+    fn summary_ignores_disturbed_rounds_unless_all_are_disturbed() {
         let summary = Summary::of(&[span(1.0, 0.0), span(10.0, 1.5), span(2.0, 0.1)]);
         assert_eq!((summary.per_second, summary.disturbed), (1000.0, true));
         assert_eq!((summary.client_cpu_s, summary.postgres_cpu_s), (100.0, None));

@@ -1,34 +1,34 @@
-//! The events of a bench, and writing many of them at once.
+//! Generates benchmark events and inserts them in bulk.
 
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use super::ground::{Ground, Part};
+use super::environment::{Environment, Part};
 
 pub(crate) const EVENT_TYPE: &str = "bench.event";
 
 /// Size of a payload as JSON text, in bytes.
 const PAYLOAD_BYTES: usize = 300;
 
-/// Each writes events of its own aggregates, so that in each aggregate the order of ids is the order of commits.
+/// Each writer has its own aggregates, so an aggregate's ids follow commit order.
 const WRITERS: u64 = 4;
 
-/// So many statements of a writer are under way at once.
+/// The maximum number of statements that one writer has in flight.
 const PIPELINED: usize = 4;
 
-const OUTBOX: &str = "
+const INSERT: &str = "
     insert into outbox (aggregate_id, topic, payload, event_type, headers)
     select e.aggregate_id, $3, e.payload::jsonb, $4, $5::text::jsonb
       from unnest($1::text[], $2::text[]) with ordinality as e(aggregate_id, payload, position)
      order by e.position";
 
-/// How many aggregates share so many events.
+/// Returns the number of aggregates over which `events` events are spread.
 pub(crate) fn aggregates(events: u64) -> u64 {
     (events / 20).clamp(16, 10_000)
 }
 
-/// What event `number` says: half of it told by chance, half of it words.
+/// Returns the payload of event `number`. About half of it is random values, and half is English text.
 pub(crate) fn payload(number: u64, aggregate: &str) -> String {
     const WORDS: &str = "leave at the door please ring twice fragile goods inside handle with care ";
     let mut random = fastrand::Rng::with_seed(number);
@@ -44,29 +44,29 @@ pub(crate) fn payload(number: u64, aggregate: &str) -> String {
     text + r#""}"#
 }
 
-/// A trace context, as every event of a service has one.
+/// Returns a new W3C trace context. Every event of a real service has one.
 pub(crate) fn traceparent(sampled: bool) -> String {
     let id = Uuid::new_v4().simple().to_string();
     format!("00-{id}-{}-0{}", &id[..16], u8::from(sampled))
 }
 
-/// Of how many traces in a part one is sampled.
-fn one_sampled_of(part: Part) -> u64 {
+/// Returns n if the part samples one trace in n.
+fn sampling_interval(part: Part) -> u64 {
     if part == Part::TracedTenth { 10 } else { 1 }
 }
 
-/// Writes `events` events for `topic` into a part's outbox, in transactions of `rows` rows each.
+/// Inserts `events` events for `topic` into the part's outbox, in transactions of `rows` rows each.
 pub(crate) async fn fill(
-    ground: &Ground,
+    env: &Environment,
     part: Part,
     topic: &str,
     events: u64,
     rows: usize,
 ) -> anyhow::Result<()> {
     let write = async |writer: u64| {
-        let client = ground.connect(part).await?;
+        let client = env.connect(part).await?;
         client.batch_execute("set synchronous_commit = off").await?;
-        write(&client, writer, (part, topic), events, rows).await
+        write(&client, writer, part, topic, events, rows).await
     };
     try_join_all((0..WRITERS).map(write)).await?;
     Ok(())
@@ -75,19 +75,20 @@ pub(crate) async fn fill(
 async fn write(
     client: &Client,
     writer: u64,
-    (part, topic): (Part, &str),
+    part: Part,
+    topic: &str,
     events: u64,
     rows: usize,
 ) -> anyhow::Result<()> {
-    let statement = &client.prepare(OUTBOX).await?;
-    let of = one_sampled_of(part);
-    let headers: &Vec<String> = &(0..of)
+    let statement = &client.prepare(INSERT).await?;
+    let interval = sampling_interval(part);
+    let headers: &Vec<String> = &(0..interval)
         .map(|number| serde_json::json!({ "traceparent": traceparent(number == 0) }).to_string())
         .collect();
     let mut random = fastrand::Rng::with_seed(events + writer);
-    let of_its_own = aggregates(events) / WRITERS;
+    let aggregates_per_writer = aggregates(events) / WRITERS;
     let event = move |number: u64| {
-        let aggregate = format!("bench-{}", random.u64(..of_its_own) * WRITERS + writer);
+        let aggregate = format!("bench-{}", random.u64(..aggregates_per_writer) * WRITERS + writer);
         let payload = payload(number, &aggregate);
         (aggregate, payload)
     };
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_is_json_of_its_size_and_says_what_it_is() {
+    fn payload_is_json_with_fixed_size_and_event_number() {
         for number in [0, 7, 9_999_999] {
             let text = payload(number, "bench-9999");
             assert_eq!(text.len(), PAYLOAD_BYTES);

@@ -1,13 +1,13 @@
-//! The whole shop on its default settings: completed orders at low load, at capacity and beyond it.
+//! Measures the whole shop with its default settings: at low load, at capacity and under overload.
 
 use anyhow::Context;
-use operations::{client::Server, verify::at_rest};
+use operations::{client::Server, verify::audit_until_settled};
 use serde::Serialize;
 
 use super::{
     Args,
-    ground::Ground,
-    judge::{Check, Checked},
+    correctness::{Check, Checked},
+    environment::Environment,
 };
 use crate::{
     load::{self, Plan, Run},
@@ -48,8 +48,8 @@ impl ShopRuns {
     }
 }
 
-pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Option<Checked<ShopRuns>>> {
-    let state = &ground.state;
+pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Option<Checked<ShopRuns>>> {
+    let state = &env.state;
     if !state.is_local() {
         note(
             "  skipped on servers from DATABASE_URL or KAFKA_BROKERS, which may hold a real shop; use `brewctl load`",
@@ -57,8 +57,7 @@ pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Opti
         return Ok(None);
     }
     let pgbench_per_second = load::pgbench(state, args.shop_duration).await?;
-    steps::db_init(state).await?;
-    steps::topic_create(state).await?;
+    steps::prepare_servers(state).await?;
     let shop = shop::open(state, 0).await?;
     let server = Server::at(&format!("http://{}", shop.orders))?;
     let run = async |plan| load::measure(plan, &server, Some(state), Some(&shop)).await;
@@ -90,7 +89,7 @@ pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Opti
         runs.with_stored_orders = Some(run(plan).await?);
     }
 
-    let (totals, findings) = at_rest(&state.servers()?, load::REST).await?;
+    let (totals, findings) = audit_until_settled(&state.servers()?, load::SETTLE_LIMITS).await?;
     shop.close().await?;
     let mut other: Vec<String> = findings
         .iter()

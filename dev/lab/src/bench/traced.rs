@@ -1,25 +1,25 @@
-//! What tracing costs the relay: the same drain without it, with every trace sampled, and with one in ten, in turns.
+//! Measures the cost of tracing in the relay: with tracing off, with every trace sampled, and with one in ten sampled.
 
 use serde::Serialize;
 
 use super::{
     Args, WARMUP,
     collector::Collector,
+    correctness::Checked,
     drain::{Drain, Drained},
-    ground::{Ground, Part},
-    judge::Checked,
+    environment::{Environment, Part},
 };
 
-/// Where a publisher's spans go; empty: nowhere.
+/// The variable that names the publisher's span collector. An empty value turns tracing off.
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-/// One of them.
+/// The result for one sampling rate.
 #[derive(Debug, Serialize)]
 pub(crate) struct Traced {
-    /// Of 100 events, so many belong to a trace that is sampled; none: tracing is off.
+    /// The percentage of events whose trace is sampled, or `None` if tracing is off.
     pub(crate) percent: Option<u64>,
     pub(crate) drained: Checked<Drained>,
-    /// Spans that came to the collector.
+    /// The number of spans that the collector received.
     pub(crate) collected: u64,
 }
 
@@ -33,14 +33,14 @@ impl Traced {
     }
 }
 
-/// Drains in turns, so that all have the same machine.
-pub(crate) async fn measure(ground: &Ground, args: &Args) -> anyhow::Result<Vec<Traced>> {
+/// The rounds of the three publishers alternate, so that other load affects them equally.
+pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Vec<Traced>> {
     let mut running = Vec::new();
     for (part, percent) in [(Part::Untraced, None), (Part::Traced, Some(100)), (Part::TracedTenth, Some(10))]
     {
         let collector = Collector::start().await?;
         let endpoint = if percent.is_some() { collector.url.clone() } else { String::new() };
-        let drain = Drain::open(ground, part, &[(ENDPOINT, endpoint)], WARMUP.min(args.events)).await?;
+        let drain = Drain::open(env, part, &[(ENDPOINT, endpoint)], WARMUP.min(args.events)).await?;
         running.push((percent, drain, collector));
     }
     'rounds: for _ in 0..args.repeats {

@@ -1,93 +1,95 @@
-//! The second half: the whole shop, with orders that end in every way, and a publisher killed among them.
+//! The second half of the demo: runs the whole shop, places orders with different outcomes, and kills a publisher.
 
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use operations::{
     client::Server,
-    verify::{Finding, Patience, at_rest},
+    verify::{Finding, WaitLimits, audit_until_settled},
 };
 
 use crate::{
     local::State,
     output::note,
-    shop::{self, Ordered},
+    shop::{self, WatchedOrder},
     steps,
 };
 
-use super::Story;
+use super::StepLog;
 
-/// How long the shop may take to come to rest.
-const REST: Patience = Patience { whole: Duration::from_secs(45), quiet: Duration::from_secs(45) };
+/// The maximum wait for the shop to finish all orders.
+const SETTLE_LIMITS: WaitLimits =
+    WaitLimits { whole: Duration::from_secs(45), quiet: Duration::from_secs(45) };
 
-/// The number of a publisher among the shop's processes.
+/// The index of a publisher among the shop's processes.
 const PUBLISHER: usize = 5;
 
 struct Case {
-    what: &'static str,
+    description: &'static str,
     lines: &'static [(&'static str, i32)],
     token: &'static str,
-    end: &'static str,
+    outcome: &'static str,
     proves: &'static str,
 }
 
 const CASES: [Case; 6] = [
     Case {
-        what: "a latte and a croissant",
+        description: "a latte and a croissant",
         lines: &[("latte", 1), ("croissant", 1)],
         token: "tok_good",
-        end: "completed",
+        outcome: "completed",
         proves: "payment is captured and stock is committed",
     },
     Case {
-        what: "six panettoni with five in stock",
+        description: "six panettoni with five in stock",
         lines: &[("espresso", 1), ("panettone", 6)],
         token: "tok_good",
-        end: "cancelled (out_of_stock)",
+        outcome: "cancelled (out_of_stock)",
         proves: "the payment is released",
     },
     Case {
-        what: "a declined card",
+        description: "a declined card",
         lines: &[("mocha", 2)],
         token: "tok_declined",
-        end: "cancelled (payment_declined)",
+        outcome: "cancelled (payment_declined)",
         proves: "the stock is released",
     },
     Case {
-        what: "the provider charges, then times out",
+        description: "the provider charges, then times out",
         lines: &[("flat-white", 1)],
         token: "tok_timeout_once",
-        end: "completed",
+        outcome: "completed",
         proves: "a retry after a timeout charges only once",
     },
     Case {
-        what: "the provider charges, then returns 500",
+        description: "the provider charges, then returns 500",
         lines: &[("americano", 3)],
         token: "tok_500_after_once",
-        end: "completed",
+        outcome: "completed",
         proves: "a retry after an error charges only once",
     },
     Case {
-        what: "a payment that fails at capture",
+        description: "a payment that fails at capture",
         lines: &[("cappuccino", 1)],
         token: "tok_capture_declined",
-        end: "cancelled (capture_failed)",
+        outcome: "cancelled (capture_failed)",
         proves: "a confirmed order can be compensated",
     },
 ];
 
-/// On a terminal, a line for each order that changes while it goes its way; elsewhere a line for each change.
-struct Live {
+/// Shows the orders' progress. A terminal gets one updating line per order. Other outputs get a line per status change.
+struct Progress {
     screen: MultiProgress,
     rows: Vec<ProgressBar>,
 }
 
-impl Live {
+impl Progress {
     fn new() -> anyhow::Result<Self> {
         let screen = MultiProgress::new();
         let style = ProgressStyle::with_template("  {spinner} {prefix:42} {msg}")?;
         let rows = CASES.iter().map(|case| {
-            let row = screen.add(ProgressBar::new_spinner().with_style(style.clone()).with_prefix(case.what));
+            let row = screen
+                .add(ProgressBar::new_spinner().with_style(style.clone()).with_prefix(case.description));
             row.enable_steady_tick(Duration::from_millis(100));
             row
         });
@@ -95,10 +97,11 @@ impl Live {
         Ok(Self { screen, rows })
     }
 
-    fn tell(&self, row: &ProgressBar, case: &Case, now: &Ordered) {
-        let text = format!("{:<10} {:<28} {:>5.1} s", now.order_id, now.end(), now.took.as_secs_f32());
+    fn update(&self, row: &ProgressBar, case: &Case, now: &WatchedOrder) {
+        let text =
+            format!("{:<10} {:<28} {:>5.1} s", now.order_id, now.status_text(), now.took.as_secs_f32());
         if self.screen.is_hidden() {
-            note(format_args!("    {:42} {text}", case.what));
+            note(format_args!("    {:42} {text}", case.description));
         } else {
             row.set_message(text);
         }
@@ -111,49 +114,50 @@ impl Live {
     }
 }
 
-/// Places an order of each case at once, and watches each to its end.
-pub(super) async fn place_all(order_service: &Server) -> anyhow::Result<Vec<Ordered>> {
-    let live = Live::new()?;
-    let orders = CASES.iter().zip(&live.rows).map(|(case, row)| {
-        shop::place_and_watch(order_service, case.lines, case.token, |now| live.tell(row, case, now))
+/// Places one order per case concurrently, and watches each until it is final.
+pub(super) async fn place_all(order_service: &Server) -> anyhow::Result<Vec<WatchedOrder>> {
+    let progress = Progress::new()?;
+    let orders = CASES.iter().zip(&progress.rows).map(|(case, row)| {
+        shop::place_and_watch(order_service, case.lines, case.token, |now| progress.update(row, case, now))
     });
     let orders = futures::future::try_join_all(orders).await;
-    live.clear();
+    progress.clear();
     orders
 }
 
-pub(super) fn tell_ends(orders: &[Ordered], story: &mut Story) {
+pub(super) fn check_outcomes(orders: &[WatchedOrder], log: &mut StepLog) {
     for (case, ordered) in CASES.iter().zip(orders) {
-        let did = format!("{}: {} ({:.1} s)", ordered.order_id, case.what, ordered.took.as_secs_f32());
-        story.tell(did, ordered.end(), &case.end.to_owned(), case.proves);
+        let action =
+            format!("{}: {} ({:.1} s)", ordered.order_id, case.description, ordered.took.as_secs_f32());
+        log.check(action, ordered.status_text(), &case.outcome.to_owned(), case.proves);
     }
 }
 
-/// What an independent look at everything found.
-pub(super) async fn check_all(state: &State, story: &mut Story) -> anyhow::Result<Vec<Finding>> {
-    let (_, findings) = at_rest(&state.servers()?, REST).await?;
+/// Waits for the shop to finish its work, runs `verify` and returns the findings.
+pub(super) async fn check_all(state: &State, log: &mut StepLog) -> anyhow::Result<Vec<Finding>> {
+    let (_, findings) = audit_until_settled(&state.servers()?, SETTLE_LIMITS).await?;
     let broken = findings.iter().filter(|finding| !finding.holds()).count();
-    story.tell("count failed invariant checks", broken, &0, "stock and money add up (see below)");
+    log.check("count failed invariant checks", broken, &0, "stock and money add up (see below)");
     Ok(findings)
 }
 
-/// Opens the shop, tells how each order ended, and returns what an independent look at everything found.
-pub(super) async fn tell(state: &State, story: &mut Story) -> anyhow::Result<Vec<Finding>> {
+/// Starts the shop, records how each order ends, and returns the findings of `verify`.
+pub(super) async fn run(state: &State, log: &mut StepLog) -> anyhow::Result<Vec<Finding>> {
     note("  starting the shop: four services and two publishers");
     let mut shop = shop::open(state, 0).await?;
     let server = Server::at(&format!("http://{}", shop.orders))?;
     let (orders, killed) = tokio::join!(place_all(&server), shop.kill(PUBLISHER));
     let orders = orders?;
-    story.tell(
+    log.check(
         "kill one of the two publishers",
         killed?,
         &"outbox-publisher",
         "the other publisher takes over its shards",
     );
-    tell_ends(&orders, story);
-    let findings = check_all(state, story).await?;
+    check_outcomes(&orders, log);
+    let findings = check_all(state, log).await?;
     shop.close().await?;
     let left = steps::outbox_pending(state).await?;
-    story.tell("count pending rows", left, &0, "every event was published");
+    log.check("count pending rows", left, &0, "every event was published");
     Ok(findings)
 }

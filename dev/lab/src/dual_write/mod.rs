@@ -1,5 +1,5 @@
-//! The two ways that fail, as a lesson: a writer that tells the database and Kafka one after the other, and dies
-//! between the two; beside the outbox, which dies at the same place.
+//! Demonstrates the dual-write problem. A writer updates Postgres and Kafka one after the other, and crashes between
+//! the two writes. For comparison, an outbox publisher crashes at the equivalent point.
 
 mod writer;
 
@@ -17,14 +17,14 @@ use crate::{
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Way {
+pub(crate) enum WriteOrder {
     /// Send the event to Kafka, then store the order in Postgres.
     KafkaFirst,
     /// Store the order in Postgres, then send the event to Kafka.
     DbFirst,
 }
 
-impl Way {
+impl WriteOrder {
     fn name(self) -> &'static str {
         match self {
             Self::KafkaFirst => "kafka-first",
@@ -36,7 +36,7 @@ impl Way {
 #[derive(clap::Args)]
 pub struct Args {
     /// The order of the two writes.
-    way: Way,
+    way: WriteOrder,
     /// Internal: act as the writer on this database, and crash between the two writes.
     #[arg(long, hide = true, requires = "brokers")]
     database: Option<String>,
@@ -44,9 +44,9 @@ pub struct Args {
     brokers: Option<String>,
 }
 
-/// What there is after a writer has died and everything else has run to its end.
+/// The counts after the crash, once the other services have finished their work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Sight {
+struct Counts {
     orders: usize,
     events: usize,
     reservations: usize,
@@ -54,7 +54,7 @@ struct Sight {
     phantoms: usize,
 }
 
-impl Sight {
+impl Counts {
     fn since(self, before: Self) -> Self {
         Self {
             orders: self.orders - before.orders,
@@ -66,44 +66,45 @@ impl Sight {
     }
 }
 
-/// Exit codes: 0 the lesson came out as it is told, 1 it did not.
+/// Exits with 1 if the counts differ from the expected result.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let (Some(database), Some(brokers)) = (&args.database, &args.brokers) {
-        writer::write_and_die(args.way, database, brokers).await?;
+        writer::write_and_abort(args.way, database, brokers).await?;
     }
     let profile = Profile::named("dual-write");
     let (naive, examples, outbox) =
-        local::with_servers(&profile, async |state| tell(&state, args.way).await).await?;
+        local::with_servers(&profile, async |state| run_both(&state, args.way).await).await?;
     show(args.way, naive, &examples, outbox);
-    let good = naive == wanted(args.way) && outbox == OUTBOX;
+    let good = naive == expected_counts(args.way) && outbox == OUTBOX;
     let text = match (good, args.way) {
-        (true, Way::KafkaFirst) => {
+        (true, WriteOrder::KafkaFirst) => {
             "kafka-first reserved stock for an order that does not exist; the outbox stayed consistent"
         }
-        (true, Way::DbFirst) => "db-first stored an order but lost its event; the outbox stayed consistent",
+        (true, WriteOrder::DbFirst) => {
+            "db-first stored an order but lost its event; the outbox stayed consistent"
+        }
         (false, _) => "the counts differ from the expected result",
     };
     line(verdict(text, good));
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn wanted(way: Way) -> Sight {
+fn expected_counts(way: WriteOrder) -> Counts {
     match way {
-        Way::KafkaFirst => Sight { orders: 0, events: 1, reservations: 1, lost: 0, phantoms: 1 },
-        Way::DbFirst => Sight { orders: 1, events: 0, reservations: 0, lost: 1, phantoms: 0 },
+        WriteOrder::KafkaFirst => Counts { orders: 0, events: 1, reservations: 1, lost: 0, phantoms: 1 },
+        WriteOrder::DbFirst => Counts { orders: 1, events: 0, reservations: 0, lost: 1, phantoms: 0 },
     }
 }
 
-/// The event is there twice, and has taken effect once.
-const OUTBOX: Sight = Sight { orders: 1, events: 2, reservations: 1, lost: 0, phantoms: 0 };
+/// With the outbox, the event is in Kafka twice and takes effect once.
+const OUTBOX: Counts = Counts { orders: 1, events: 2, reservations: 1, lost: 0, phantoms: 0 };
 
-async fn tell(state: &State, way: Way) -> anyhow::Result<(Sight, Vec<String>, Sight)> {
-    steps::db_init(state).await?;
-    steps::topic_create(state).await?;
+async fn run_both(state: &State, way: WriteOrder) -> anyhow::Result<(Counts, Vec<String>, Counts)> {
+    steps::prepare_servers(state).await?;
     note(format_args!("  {}: placing one order; the writer crashes between its two writes", way.name()));
-    die_between(state, way).await?;
+    run_crashing_writer(state, way).await?;
     steps::run_consumer(state, false).await?.must_succeed()?;
-    let (naive, examples) = look(state).await?;
+    let (naive, examples) = count_outcomes(state).await?;
 
     note("  outbox: placing one order; the publisher crashes between sending and marking the row");
     steps::run_service(state, 1).await?;
@@ -112,12 +113,12 @@ async fn tell(state: &State, way: Way) -> anyhow::Result<(Sight, Vec<String>, Si
     }
     steps::run_publisher(state, None, &steps::Delivery::default(), false).await?.must_succeed()?;
     steps::run_consumer(state, false).await?.must_succeed()?;
-    let (both, _) = look(state).await?;
+    let (both, _) = count_outcomes(state).await?;
     Ok((naive, examples, both.since(naive)))
 }
 
-/// The writer is a process of its own, so that it can really die.
-async fn die_between(state: &State, way: Way) -> anyhow::Result<()> {
+/// Runs the writer as a separate process, so that it can really crash.
+async fn run_crashing_writer(state: &State, way: WriteOrder) -> anyhow::Result<()> {
     let database = operations::database_url(state.postgres_url()?, ORDERS)?;
     let end = tokio::process::Command::new(std::env::current_exe()?)
         .args(["dual-write", way.name(), "--database", &database, "--brokers", state.brokers()?])
@@ -127,29 +128,29 @@ async fn die_between(state: &State, way: Way) -> anyhow::Result<()> {
     if end.signal() == Some(Signal::SIGABRT as i32) { Ok(()) } else { bail!("the writer exited with {end}") }
 }
 
-/// Looks at everything; with what verify finds lost or invented.
-async fn look(state: &State) -> anyhow::Result<(Sight, Vec<String>)> {
+/// Runs `verify`. Returns the counts, and descriptions of the lost and phantom events.
+async fn count_outcomes(state: &State) -> anyhow::Result<(Counts, Vec<String>)> {
     let (totals, findings) = audit(&state.servers()?).await?;
     let broken = |name: &str| -> Vec<String> {
         let found = findings.iter().filter(|finding| finding.invariant.starts_with(name));
         found.flat_map(|finding| finding.broken.iter().cloned()).collect()
     };
     let (lost, phantoms) = (broken("no lost event"), broken("no phantom"));
-    let sight = Sight {
+    let counts = Counts {
         orders: totals.orders_by_status.values().sum(),
         events: totals.order_records,
         reservations: totals.reservations,
         lost: lost.len(),
         phantoms: phantoms.len(),
     };
-    Ok((sight, lost.into_iter().chain(phantoms).collect()))
+    Ok((counts, lost.into_iter().chain(phantoms).collect()))
 }
 
-fn show(way: Way, naive: Sight, examples: &[String], outbox: Sight) {
+fn show(way: WriteOrder, naive: Counts, examples: &[String], outbox: Counts) {
     let mut table = table();
     table.set_header(["approach", "orders", "events", "reservations", "lost", "phantom"]);
-    for (name, sight) in [(way.name(), naive), ("outbox", outbox)] {
-        let counts = [sight.orders, sight.events, sight.reservations, sight.lost, sight.phantoms];
+    for (name, seen) in [(way.name(), naive), ("outbox", outbox)] {
+        let counts = [seen.orders, seen.events, seen.reservations, seen.lost, seen.phantoms];
         table.add_row(std::iter::once(name.to_owned()).chain(counts.iter().map(usize::to_string)));
     }
     line(table);

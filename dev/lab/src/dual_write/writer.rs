@@ -1,34 +1,36 @@
-//! A writer without an outbox to be published from. It notes each event as sent, since it sends by itself.
+//! A writer that sends its event to Kafka itself, without a publisher. It stores the outbox row as already published.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use events::{Event, OrderCreated, OrderId, OrderLine, Sku, header, topic};
+use events::{Event, OrderId, header, topic};
 use messaging::{Headers, Producer, Record};
 use tokio::time::Instant;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::local::kafka_options;
+use crate::{local::kafka_options, sample_orders::order_created};
 
-use super::Way;
+use super::WriteOrder;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Does the first of its two steps, then dies for real.
-pub(super) async fn write_and_die(way: Way, database: &str, brokers: &str) -> anyhow::Result<()> {
+/// Performs the first of the two writes, then aborts the process.
+pub(super) async fn write_and_abort(way: WriteOrder, database: &str, brokers: &str) -> anyhow::Result<()> {
     let mut client = operations::connect(database).await?;
-    let next = "select nextval(pg_get_serial_sequence('orders', 'id')), nextval('outbox_id_seq')";
+    let next = "
+        select nextval(pg_get_serial_sequence('orders', 'id')) as order_id, nextval('outbox_id_seq') as outbox_id";
     let row = client.query_one(next, &[]).await?;
-    let draft = Draft { order_id: OrderId(row.get(0)), outbox_id: row.get(1), event_id: Uuid::new_v4() };
+    let (order_id, outbox_id) = (OrderId(row.get("order_id")), row.get("outbox_id"));
+    let draft = Draft { order_id, outbox_id, event_id: Uuid::new_v4() };
     match way {
-        Way::KafkaFirst => draft.send(brokers).await?,
-        Way::DbFirst => draft.store(&mut client).await?,
+        WriteOrder::KafkaFirst => draft.send(brokers).await?,
+        WriteOrder::DbFirst => draft.store(&mut client).await?,
     }
     std::process::abort();
 }
 
-/// An order that is to be in both places.
+/// An order that should reach both Postgres and Kafka.
 struct Draft {
     order_id: OrderId,
     outbox_id: i64,
@@ -37,15 +39,7 @@ struct Draft {
 
 impl Draft {
     fn event(&self) -> Event {
-        let line = OrderLine { sku: Sku("latte".to_owned()), quantity: 1, unit_price_minor: 420 };
-        Event::OrderCreated(OrderCreated {
-            order_id: self.order_id,
-            version: 1,
-            lines: vec![line],
-            total_minor: 420,
-            currency: "EUR".to_owned(),
-            payment_token: "tok_good".to_owned(),
-        })
+        order_created(self.order_id, "latte", 420)
     }
 
     async fn send(&self, brokers: &str) -> anyhow::Result<()> {
@@ -79,14 +73,14 @@ impl Draft {
             values ($1, 0, 'latte', 1, 420)";
         tx.execute(line, &[&self.order_id.0]).await?;
         let event = self.event();
-        let noted = "
+        let published_row = "
             insert into outbox (id, aggregate_id, topic, payload, event_id, event_type, published_at)
             values ($1, $2, $3, $4, $5, $6, clock_timestamp())";
         let payload = serde_json::to_value(&event)?;
         let (aggregate, topic) = (self.order_id.to_string(), topic::ORDERS);
         let values: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =
             [&self.outbox_id, &aggregate, &topic, &payload, &self.event_id, &event.event_type()];
-        tx.execute(noted, &values).await.context("failed to record the event as published")?;
+        tx.execute(published_row, &values).await.context("failed to record the event as published")?;
         tx.commit().await?;
         Ok(())
     }

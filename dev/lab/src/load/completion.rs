@@ -1,8 +1,8 @@
-//! How long orders took from placement to completion, by the clock of the order database.
+//! Measures the time from an order's placement to its completion, by the clock of the order database.
 
 use std::time::{Duration, Instant};
 
-use operations::verify::Patience;
+use operations::verify::WaitLimits;
 use serde::Serialize;
 use tokio_postgres::Client;
 
@@ -20,7 +20,7 @@ const COMPLETION: &str = "
 #[derive(Clone, Copy, Serialize)]
 pub(crate) struct Completion {
     pub(crate) completed: u64,
-    /// From the first placement to the last completion.
+    /// Completed orders per second, from the first placement to the last completion.
     pub(crate) per_second: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p90_ms: f64,
@@ -28,7 +28,7 @@ pub(crate) struct Completion {
     pub(crate) max_ms: f64,
 }
 
-/// All orders that any client has placed since the window was opened.
+/// Covers all orders that any client places after the window is opened.
 pub(super) struct Window {
     orders: Client,
     after_id: i64,
@@ -40,23 +40,23 @@ impl Window {
         Ok(Self { orders, after_id })
     }
 
-    /// Waits until no order is open, or `patience` ends.
-    pub(super) async fn await_final(&self, patience: Patience) -> anyhow::Result<()> {
+    /// Waits until every order is final, or one of the `limits` is reached.
+    pub(super) async fn await_final(&self, limits: WaitLimits) -> anyhow::Result<()> {
         let sql = "select min(id) from orders where id >= $1 and status in ('pending', 'confirmed')";
-        let (began, mut moved_at, mut oldest) = (Instant::now(), Instant::now(), self.after_id + 1);
-        while began.elapsed() < patience.whole && moved_at.elapsed() < patience.quiet {
+        let (began, mut progress_at, mut oldest) = (Instant::now(), Instant::now(), self.after_id + 1);
+        while began.elapsed() < limits.whole && progress_at.elapsed() < limits.quiet {
             let Some(id) = self.orders.query_one(sql, &[&oldest]).await?.try_get::<_, Option<i64>>(0)? else {
                 break;
             };
             if id > oldest {
-                (oldest, moved_at) = (id, Instant::now());
+                (oldest, progress_at) = (id, Instant::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// `None` if no order has completed.
+    /// Returns `None` if no order has completed.
     pub(super) async fn completion(&self) -> anyhow::Result<Option<Completion>> {
         let Some(row) = self.orders.query_opt(COMPLETION, &[&self.after_id]).await? else { return Ok(None) };
         let completed = row.try_get::<_, i64>("completed")?.unsigned_abs();

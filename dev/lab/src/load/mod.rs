@@ -11,7 +11,7 @@ use std::{process::ExitCode, time::Duration};
 use operations::{
     client::Server,
     shop::{CONSUMERS, ORDERS},
-    verify::{Patience, at_rest},
+    verify::{WaitLimits, audit_until_settled},
 };
 use serde::Serialize;
 use serde_json::json;
@@ -29,9 +29,9 @@ use place::{Acceptance, place_orders};
 pub(crate) use seed::store_orders;
 use usage::{Meter, Usage};
 
-/// How long the shop may take to finish its orders.
-pub(crate) const REST: Patience =
-    Patience { whole: Duration::from_secs(300), quiet: Duration::from_secs(75) };
+/// The maximum wait for the shop to finish its orders.
+pub(crate) const SETTLE_LIMITS: WaitLimits =
+    WaitLimits { whole: Duration::from_secs(300), quiet: Duration::from_secs(75) };
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -94,7 +94,7 @@ pub(crate) struct Run {
 /// Exits with 1 if an order failed, and otherwise as `brewctl verify` does.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state =
-        if args.shop { Some(shop::ground(&args.profile).await?) } else { State::found(&args.profile)? };
+        if args.shop { Some(shop::prepare(&args.profile).await?) } else { State::found(&args.profile)? };
     let pgbench_tps =
         if args.pgbench { pgbench(&State::running(&args.profile)?, args.duration).await? } else { None };
     let mut shop = None;
@@ -115,7 +115,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state = state.filter(|_| !args.no_verify);
     let run = measure(plan, &args.login.server(&address)?, state.as_ref(), shop.as_ref()).await?;
     let verified = match &state {
-        Some(state) => Some(at_rest(&state.servers()?, REST).await?),
+        Some(state) => Some(audit_until_settled(&state.servers()?, SETTLE_LIMITS).await?),
         None => None,
     };
 
@@ -183,7 +183,7 @@ pub(crate) async fn measure(
     let meter = if cfg!(target_os = "linux") { Some(Meter::start(state, shop).await?) } else { None };
     let acceptance = place_orders(plan, server).await?;
     note("waiting for the orders to finish ...");
-    window.await_final(REST).await?;
+    window.await_final(SETTLE_LIMITS).await?;
     let usage = match meter {
         Some(meter) => Some(meter.stop(acceptance.accepted).await?),
         None => None,
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_read_with_its_unit() {
+    fn duration_needs_a_unit_and_must_be_in_range() {
         assert_eq!(duration("30s"), Ok(Duration::from_secs(30)));
         assert!(duration("30").unwrap_err().contains("30s"));
         assert!(duration("3h").is_err());

@@ -1,4 +1,4 @@
-//! pgbench as a reference, so that figures from different machines can be compared.
+//! Runs pgbench as a reference, so that results from different machines can be compared.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(crate) async fn pgbench(state: &State, duration: Duration) -> anyhow::Result
 
 async fn run(url: &str, arguments: &str) -> anyhow::Result<String> {
     let (mut url, mut command) = (Url::parse(url).context("the database URL")?, Command::new("pgbench"));
-    // Other users can read a command line.
+    // The password goes into the environment, because other users can read a command line.
     if let Some(password) = url.password() {
         command.env("PGPASSWORD", &*percent_encoding::percent_decode_str(password).decode_utf8_lossy());
         url.set_password(None).ok().context("the database URL has no host")?;

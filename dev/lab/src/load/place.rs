@@ -1,4 +1,4 @@
-//! An open loop: each order is due at a fixed time, and its latency counts from then even if earlier orders were slow.
+//! Places orders in an open loop: each order is due at a fixed time, and its latency counts from that time.
 
 use std::time::Duration;
 
@@ -7,16 +7,15 @@ use backon::{ExponentialBuilder, Retryable};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use operations::client::{Orders, Server};
-use proto::order::v1::{OrderLine, PlaceOrderRequest};
 use serde::Serialize;
 use tokio::{task::JoinSet, time::Instant};
 use tonic::{Code, Status};
 
-use crate::steps::MENU;
+use crate::sample_orders::{MENU, order_request};
 
 /// Later orders wait while this many are unanswered.
 const MAX_IN_FLIGHT: usize = 1000;
-/// For one order, including its retries.
+/// The time limit for one order, including its retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
@@ -28,11 +27,11 @@ pub(crate) struct Plan {
     pub(crate) duration: Duration,
     /// Whether `RESOURCE_EXHAUSTED` is retried.
     pub(crate) retry_rejected: bool,
-    /// In milliseconds.
+    /// The payment provider's delay per call, in milliseconds.
     pub(crate) provider_delay: Option<u16>,
 }
 
-/// What the callers of `PlaceOrder` saw. The rate and the latencies cover accepted orders.
+/// The results of the `PlaceOrder` calls. The rate and the latencies cover only accepted orders.
 #[derive(Default, Serialize)]
 pub(crate) struct Acceptance {
     pub(crate) accepted: u64,
@@ -108,12 +107,9 @@ pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<
 
 /// Retries with the same idempotency key, as a real client would.
 async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome {
-    let request = PlaceOrderRequest {
-        customer: format!("customer-{}", number % 20),
-        lines: vec![OrderLine { sku: MENU[number as usize % MENU.len()].to_owned(), quantity: 1 }],
-        idempotency_key: uuid::Uuid::new_v4().to_string(),
-        payment_token: plan.provider_delay.map_or("tok_good".to_owned(), |ms| format!("tok_delay_{ms}")),
-    };
+    let sku = MENU[number as usize % MENU.len()];
+    let token = plan.provider_delay.map_or("tok_good".to_owned(), |ms| format!("tok_delay_{ms}"));
+    let request = order_request(&format!("customer-{}", number % 20), &[(sku, 1)], &token);
     let (mut retries, mut last) = (0, String::new());
     let describe = |status: &Status| format!("{} ({:?})", status.message(), status.code());
     let try_once = || {

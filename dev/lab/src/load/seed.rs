@@ -20,7 +20,7 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(1800);
 pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()> {
     note(format_args!("storing {count} completed orders ..."));
     let orders = state.open(ORDERS).await?;
-    // An insert of no rows makes the numbering skip ahead now, if it has to.
+    // An empty insert fires the trigger that may advance the order sequence, before the ids are reserved.
     orders.batch_execute("insert into orders (customer) select '' where false").await?;
     let reserve = format!("select setval('orders_id_seq', nextval('orders_id_seq') + {count} - 1)");
     let last: i64 = orders.query_one(&reserve, &[]).await?.try_get(0)?;
@@ -32,7 +32,7 @@ pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()
     let fill = async |(database, sql): (&str, &str)| {
         anyhow::Ok(state.open(database).await?.batch_execute(&format!("{view}{sql}")).await?)
     };
-    // The inbox rows come first, and name the outbox ids that the events will get.
+    // The inbox rows are inserted first, with the outbox ids that the events will get.
     let next_event = "select case when is_called then last_value + 1 else last_value end from outbox_id_seq";
     let first_event: i64 = orders.query_one(next_event, &[]).await?.try_get(0)?;
     let with_inbox = |consumer: &str, sql: &str| {

@@ -1,4 +1,4 @@
-//! What an order costs in CPU time and SQL statements. Background work during the run is included.
+//! Measures the CPU time and SQL statements per order. Background work during the run is included.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{
     shop::Shop,
 };
 
-/// Includes `BEGIN` and `COMMIT`.
+/// Counts the statements in the shop's databases, including `BEGIN` and `COMMIT`.
 const STATEMENTS: &str = "
     select coalesce(sum(calls), 0)::float8
       from pg_stat_statements(false) s join pg_database d on d.oid = s.dbid
@@ -20,14 +20,14 @@ const STATEMENTS: &str = "
 
 type ByProcess = BTreeMap<&'static str, f64>;
 
-/// Processes appear only if `brew` has started them on this machine.
+/// Resource use during a run. It covers only the processes that `brewctl` started on this machine.
 #[derive(Serialize)]
 pub(super) struct Usage {
     /// `None` without the `pg_stat_statements` extension.
     pub(super) statements_per_order: Option<f64>,
     /// The sum over a service's replicas.
     pub(super) cpu_ms_per_order: ByProcess,
-    /// The largest replica since its start.
+    /// The peak of a service's largest replica, since that replica started.
     pub(super) peak_memory_mb: ByProcess,
 }
 
@@ -91,6 +91,6 @@ fn cpu_seconds(state: &State, services: &[(&'static str, i32)]) -> ByProcess {
     for (name, used) in processes.into_iter().filter_map(|(name, pid)| Some((name, cpu_s(pid).ok()?))) {
         *seconds.entry(name).or_default() += used;
     }
-    seconds.extend(state.postgres_pid().ok().and_then(|pid| Some(("postgres", family_cpu_s(pid).ok()?))));
+    seconds.extend(state.postgres_pid().and_then(|pid| Some(("postgres", family_cpu_s(pid).ok()?))));
     seconds
 }

@@ -1,4 +1,4 @@
-//! The embedded broker as a process of its own.
+//! Runs the embedded broker as a separate process.
 
 use std::{path::Path, time::Duration};
 
@@ -16,17 +16,17 @@ pub struct Args {}
 
 pub(crate) async fn serve(_: Args) -> anyhow::Result<()> {
     let interrupt = Interrupt::listen()?;
-    // This broker cannot make topics when asked, so it has them from the start.
+    // The embedded broker does not support CreateTopics, so it starts with all topics.
     let topics: Vec<(String, usize)> =
         operations::topics::topic_specs().into_iter().map(|spec| (spec.name, spec.partitions)).collect();
     let broker = EmbeddedBroker::start(&topics)?;
     line(format_args!("{PREFIX}{}", broker.brokers()));
-    interrupt.heard().await;
+    interrupt.wait().await;
     Ok(())
 }
 
-/// Where the broker that writes to `log` says that it is.
-pub(crate) async fn announced(log: &Path, process: &Process) -> anyhow::Result<String> {
+/// Waits up to 10 s for the broker to print its address to `log`, and returns that address.
+pub(crate) async fn wait_for_address(log: &Path, process: &Process) -> anyhow::Result<String> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     loop {
         let text = std::fs::read_to_string(log).context("failed to read the embedded broker's log")?;

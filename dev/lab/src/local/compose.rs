@@ -1,17 +1,17 @@
-//! With Docker: the project's own compose file.
+//! Runs servers in Docker, from the project's compose file.
 
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use crate::output::note;
 
 use super::{
+    Profile, State,
     process::{free_port, runs},
-    state::{Profile, State},
 };
 
-/// Whether Docker can be used here; if not, why.
+/// Checks that Docker Compose can be used here. The error gives the reason why not.
 pub(crate) async fn usable() -> Result<(), String> {
     if !Path::new("docker-compose.yml").exists() {
         return Err("there is no docker-compose.yml in this folder".to_owned());
@@ -25,21 +25,23 @@ pub(crate) async fn usable() -> Result<(), String> {
     Ok(())
 }
 
-/// Starts one service, waits until it is healthy, and returns its ports outside, for each of `ports`: the port inside
-/// and the variable that takes the one outside. A port that it has already stays, others are free ones.
+/// Starts one service, waits until it is healthy, and returns its host ports.
+///
+/// Each entry of `ports` is a container port and the variable that sets its host port. A port that is already published
+/// keeps its host port. The others get free ones.
 pub(crate) async fn up<const N: usize>(
     profile: &Profile,
     service: &str,
     ports: [(&str, &str); N],
 ) -> anyhow::Result<[u16; N]> {
-    let mut outside = [0; N];
-    for (port, (inside, _)) in outside.iter_mut().zip(ports) {
-        *port = match published(profile, service, inside).await {
+    let mut host_ports = [0; N];
+    for (port, (container_port, _)) in host_ports.iter_mut().zip(ports) {
+        *port = match published(profile, service, container_port).await {
             Some(port) => port,
             None => free_port()?,
         };
     }
-    let variables = ports.iter().zip(outside).map(|((_, variable), port)| (*variable, port.to_string()));
+    let variables = ports.iter().zip(host_ports).map(|((_, variable), port)| (*variable, port.to_string()));
     let output = docker(profile, &["up", "--detach", "--wait", service])
         .envs(variables)
         .output()
@@ -47,38 +49,32 @@ pub(crate) async fn up<const N: usize>(
         .context("failed to run docker compose")?;
     if !output.status.success() {
         note(String::from_utf8_lossy(&output.stderr).trim());
-        // What was made of it must not be in the way of what is tried next.
+        // Remove the failed container, so that it cannot interfere with the next way of starting the server.
         let _best_effort = docker(profile, &["rm", "--stop", "--force", "--volumes", service]).output().await;
         bail!("docker compose up {service} failed");
     }
-    Ok(outside)
+    Ok(host_ports)
 }
 
-/// Stops one service; its volume stays.
+/// Stops one service and keeps its volume.
 pub(crate) async fn stop(profile: &Profile, service: &str) -> anyhow::Result<()> {
-    let status =
-        docker(profile, &["stop", service]).output().await.context("failed to run docker compose")?;
-    if !status.status.success() {
-        bail!("docker compose stop {service} failed");
-    }
-    Ok(())
+    run(profile, &["stop", service]).await
 }
 
-/// Deletes containers and volumes, if there are any.
+/// Deletes the profile's containers and volumes, if it has any.
 pub(crate) async fn delete(profile: &Profile, state: &State) -> anyhow::Result<()> {
-    if state.in_docker() {
-        let output =
-            docker(profile, &["down", "--volumes"]).output().await.context("failed to run docker compose")?;
-        if !output.status.success() {
-            bail!("docker compose down --volumes failed");
-        }
-    }
+    if state.in_docker() { run(profile, &["down", "--volumes"]).await } else { Ok(()) }
+}
+
+async fn run(profile: &Profile, arguments: &[&str]) -> anyhow::Result<()> {
+    let output = docker(profile, arguments).output().await.context("failed to run docker compose")?;
+    ensure!(output.status.success(), "docker compose {} failed", arguments.join(" "));
     Ok(())
 }
 
-/// The port outside of a service that runs already.
-async fn published(profile: &Profile, service: &str, inside: &str) -> Option<u16> {
-    let output = docker(profile, &["port", service, inside]).output().await.ok()?;
+/// Returns the host port of a running service's container port.
+async fn published(profile: &Profile, service: &str, container_port: &str) -> Option<u16> {
+    let output = docker(profile, &["port", service, container_port]).output().await.ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     text.trim().rsplit(':').next()?.parse().ok().filter(|port| *port != 0)
 }

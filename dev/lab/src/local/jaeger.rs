@@ -1,15 +1,15 @@
-//! Jaeger, where traces go: given, or in Docker.
+//! Finds an external Jaeger, or starts one in Docker.
 
 use anyhow::{Context, bail};
 
 use crate::output::note;
 
 use super::{
-    compose,
-    state::{Jaeger, JaegerKind, OTLP, Profile},
+    Profile, compose,
+    state::{Jaeger, JaegerKind, OTLP},
 };
 
-/// Takes the Jaeger that JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT name, else starts one in Docker.
+/// Uses the Jaeger at `JAEGER_URL` and `OTEL_EXPORTER_OTLP_ENDPOINT`, or else starts one in Docker.
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Jaeger> {
     match (std::env::var("JAEGER_URL"), std::env::var(OTLP)) {
         (Ok(url), Ok(otlp)) => {

@@ -1,4 +1,4 @@
-//! Apache Kafka's jars, brought by Maven from wherever it is set up to look.
+//! Downloads Apache Kafka's jars with Maven, from the repositories that Maven is configured to use.
 
 use std::path::PathBuf;
 
@@ -6,17 +6,17 @@ use anyhow::{Context, bail};
 
 use crate::output::note;
 
-use super::{process::runs, state};
+use super::process::runs;
 
 pub(crate) const VERSION: &str = "4.1.0";
-/// The distribution adds log4j's binding for slf4j, which no pom of Kafka names. The version is that of the log4j
-/// which Kafka's pom brings.
+/// Kafka's distribution includes log4j's binding for slf4j, but Kafka's POMs do not. This version matches the log4j
+/// version in Kafka's POM.
 const LOG4J_VERSION: &str = "2.24.3";
 
 /// Java decodes file names according to the locale.
 pub(super) const UTF8_PATHS: (&str, &str) = ("LC_ALL", "C.UTF-8");
 
-/// The folder with the jars; downloads them the first time.
+/// Returns the folder with the jars. Downloads them on first use.
 pub(crate) async fn get() -> anyhow::Result<PathBuf> {
     let java = tokio::process::Command::new("java").arg("-version").output().await;
     let java = java.map_err(|_| anyhow::anyhow!("Java was not found"))?;
@@ -54,14 +54,14 @@ async fn download(folder: &PathBuf) -> anyhow::Result<()> {
         .await
         .context("failed to run Maven")?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stdout);
-        bail!("Maven failed to download Kafka: {}", said.lines().next().unwrap_or_default());
+        let output_text = String::from_utf8_lossy(&output.stdout);
+        bail!("Maven failed to download Kafka: {}", output_text.lines().next().unwrap_or_default());
     }
     std::fs::write(folder.join("complete"), "")?;
     Ok(())
 }
 
-/// `openjdk version "17.0.15" 2025-04-15` is 17.
+/// Parses the major version. For example, `openjdk version "17.0.15" 2025-04-15` gives 17.
 fn java_major(text: &str) -> Option<u32> {
     text.split('"').nth(1)?.split(['.', '-', '+']).next()?.parse().ok()
 }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn java_tells_its_version_in_several_ways() {
+    fn java_major_parses_all_version_formats() {
         assert_eq!(java_major("openjdk version \"17.0.15\" 2025-04-15"), Some(17));
         assert_eq!(java_major("java version \"21\" 2023-09-19 LTS"), Some(21));
         assert_eq!(java_major("openjdk version \"25-ea\""), Some(25));

@@ -1,4 +1,4 @@
-//! Kafka: given, in Docker, from Apache Kafka's jars, or embedded.
+//! Finds an external Kafka, or starts one in Docker, from Apache Kafka's jars or as an embedded broker.
 
 use std::{
     collections::BTreeMap,
@@ -8,30 +8,31 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use messaging::{KafkaOptions, admin};
+use messaging::admin;
 use nix::sys::signal::Signal;
 use operations::topics::{PARTITIONS, TopicNames};
 
 use crate::output::note;
 
 use super::{
-    broker, compose, jars,
+    Profile, broker, compose, jars, kafka_options,
     process::{Process, free_port},
-    state::{Kafka, KafkaKind, Profile},
+    state::{Kafka, KafkaKind},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const PROPERTIES: &str = "kafka.properties";
 
-/// Which kinds there are, best first.
+/// The ways to start Kafka, in order of preference.
 const KINDS: [&str; 3] = ["compose", "jars", "embedded"];
 
-/// A cluster id as `kafka-storage.sh random-uuid` makes them. One cluster is as good as another here.
+/// A fixed cluster id, in the format of `kafka-storage.sh random-uuid`. A local cluster does not need a unique one.
 const CLUSTER_ID: &str = "QnJld0xvY2FsS2Fma2EwMQ";
 
-/// For a JVM that is there soon, and one that is cheap once it is warm (what Kafka's own scripts set).
+/// JVM flags for a fast start.
 const QUICK: &[&str] = &["-Xmx512M", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+/// JVM flags for low CPU use once the broker is warm. Kafka's own scripts set the same ones.
 const MEASURED: &[&str] = &["-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"];
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Kafka> {
@@ -40,14 +41,14 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
         let what = "given by KAFKA_BROKERS".to_owned();
         return Ok(Kafka { brokers, what, how: KafkaKind::Given });
     }
-    let by_hand = std::env::var("BREW_KAFKA").ok();
-    if let Some(kind) = &by_hand
+    let requested = std::env::var("BREW_KAFKA").ok();
+    if let Some(kind) = &requested
         && !KINDS.contains(&kind.as_str())
     {
         bail!("BREW_KAFKA must be one of {}, not `{kind}`", KINDS.join(", "));
     }
     let mut reasons = Vec::new();
-    for kind in KINDS.iter().filter(|kind| by_hand.as_deref().is_none_or(|wanted| wanted == **kind)) {
+    for kind in KINDS.iter().filter(|kind| requested.as_deref().is_none_or(|wanted| wanted == **kind)) {
         let attempt = match (*kind, docker) {
             ("compose", Ok(())) => in_docker(profile).await,
             ("compose", Err(why)) => Err(anyhow::anyhow!("{why}")),
@@ -56,7 +57,7 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
         };
         match attempt {
             Ok(mut kafka) => {
-                let why = if by_hand.is_some() { "BREW_KAFKA".to_owned() } else { reasons.join("; ") };
+                let why = if requested.is_some() { "BREW_KAFKA".to_owned() } else { reasons.join("; ") };
                 if !why.is_empty() {
                     kafka.what += &format!(" ({why})");
                 }
@@ -76,14 +77,14 @@ pub(crate) async fn stop(profile: &Profile, kafka: &Kafka) -> anyhow::Result<()>
     }
 }
 
-/// A lab works with the services' topics, and deletes them at its end. On a broker that is not ours they may be those
-/// of a shop.
-pub(crate) async fn refuse_topics_of_others(kafka: &Kafka) -> anyhow::Result<()> {
-    let there = match &kafka.how {
+/// Fails if an external broker already has the shop's topics. They may belong to a real shop, and the lab would use
+/// them and later delete them.
+pub(crate) async fn refuse_existing_topics(kafka: &Kafka) -> anyhow::Result<()> {
+    let existing = match &kafka.how {
         KafkaKind::Given => topics(&kafka.brokers).await?,
         KafkaKind::Compose | KafkaKind::Process(_) => return Ok(()),
     };
-    if let Some(topic) = events::topic::ALL.iter().find(|topic| there.contains_key(**topic)) {
+    if let Some(topic) = events::topic::ALL.iter().find(|topic| existing.contains_key(**topic)) {
         bail!(
             "the broker at KAFKA_BROKERS already has Brew topics ({topic}), which this command would use \
              and cleanup would delete; unset KAFKA_BROKERS, or delete the topics if they are no longer \
@@ -93,7 +94,7 @@ pub(crate) async fn refuse_topics_of_others(kafka: &Kafka) -> anyhow::Result<()>
     Ok(())
 }
 
-/// On a broker that is not ours, what is ours is deleted.
+/// Deletes the shop's topics if the broker is external.
 pub(crate) async fn clear(kafka: &Kafka) -> anyhow::Result<()> {
     match &kafka.how {
         KafkaKind::Given => delete_topics(&kafka.brokers).await,
@@ -114,13 +115,13 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
     std::fs::create_dir_all(&folder)?;
     link_jars(&jars, &folder)?;
     let properties = folder.join(PROPERTIES);
-    let (former, controller) = match former_ports(&properties) {
+    let (previous, controller) = match previous_ports(&properties) {
         Some(ports) => ports,
         None => (free_port()?, free_port()?),
     };
     let port = match std::env::var("BREW_KAFKA_PORT") {
         Ok(port) => port.parse().with_context(|| format!("BREW_KAFKA_PORT must be a port, not `{port}`"))?,
-        Err(_) => former,
+        Err(_) => previous,
     };
     let advertised = std::env::var("BREW_KAFKA_ADVERTISED").unwrap_or_else(|_| format!("127.0.0.1:{port}"));
     std::fs::write(&properties, server_properties(port, controller, &advertised))?;
@@ -133,7 +134,7 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
     note("kafka: starting Apache Kafka ...");
     let process = Process::start(java(&folder, flags).args(["kafka.Kafka", PROPERTIES]), &log)?;
     let brokers = format!("127.0.0.1:{port}");
-    wait(&brokers, &process, &log).await?;
+    process.wait_until_ready("the broker", &log, async || topics(&brokers).await).await?;
     let what = format!("Apache Kafka {} (KRaft) from its jars", jars::VERSION);
     Ok(Kafka { brokers, what, how: KafkaKind::Process(process) })
 }
@@ -145,8 +146,8 @@ async fn embedded(profile: &Profile) -> anyhow::Result<Kafka> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["local", "broker"]);
     let process = Process::start(&mut command, &log)?;
-    let brokers = broker::announced(&log, &process).await?;
-    wait(&brokers, &process, &log).await?;
+    let brokers = broker::wait_for_address(&log, &process).await?;
+    process.wait_until_ready("the broker", &log, async || topics(&brokers).await).await?;
     let what = "EMBEDDED broker, not Apache Kafka: records are kept in memory only".to_owned();
     Ok(Kafka { brokers, what, how: KafkaKind::Process(process) })
 }
@@ -171,7 +172,7 @@ fn link_jars(jars: &Path, folder: &Path) -> anyhow::Result<()> {
     Ok(std::os::unix::fs::symlink(jars, link)?)
 }
 
-/// Every path is relative to `folder`. Java reads properties as Latin-1, and splits paths at commas and colons.
+/// Every path is relative to `folder`, because Java reads properties as Latin-1 and splits paths at commas and colons.
 fn java(folder: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new("java");
     command.current_dir(folder).envs([jars::UTF8_PATHS]).args(flags).arg("-Djava.awt.headless=true");
@@ -179,18 +180,8 @@ fn java(folder: &Path, flags: &[&str]) -> Command {
     command
 }
 
-async fn wait(brokers: &str, process: &Process, log: &Path) -> anyhow::Result<()> {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while let Err(error) = topics(brokers).await {
-        if !process.alive() || tokio::time::Instant::now() > deadline {
-            return Err(error).with_context(|| format!("the broker did not start, see {}", log.display()));
-        }
-    }
-    Ok(())
-}
-
-/// The broker's and the controller's port of the last time, if they are free: whoever knows the broker finds it again.
-fn former_ports(properties: &Path) -> Option<(u16, u16)> {
+/// Returns the previous broker and controller ports if both are free. Reusing them lets existing clients reconnect.
+fn previous_ports(properties: &Path) -> Option<(u16, u16)> {
     let text = std::fs::read_to_string(properties).ok()?;
     let listeners = text.lines().find_map(|line| line.strip_prefix("listeners="))?;
     let mut ports = listeners.split(',').map(|listener| listener.rsplit(':').next()?.parse().ok());
@@ -251,14 +242,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_that_starts_again_is_where_it_was() {
+    fn restarted_broker_reuses_its_ports_if_free() {
         let file = std::env::temp_dir().join(format!("brew-ports-{}", std::process::id()));
-        assert_eq!(former_ports(&file), None);
+        assert_eq!(previous_ports(&file), None);
         let (port, controller) = (free_port().unwrap(), free_port().unwrap());
         std::fs::write(&file, server_properties(port, controller, "elsewhere:1")).unwrap();
-        assert_eq!(former_ports(&file), Some((port, controller)));
+        assert_eq!(previous_ports(&file), Some((port, controller)));
         let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
-        assert_eq!(former_ports(&file), None);
+        assert_eq!(previous_ports(&file), None);
         drop(taken);
         std::fs::remove_file(&file).unwrap();
     }

@@ -1,5 +1,7 @@
-//! Postgres and Kafka on this machine, each with Docker or without. Ports are free ones of the loopback, the
-//! state is in one folder, processes are ended by their id, and every choice is said.
+//! Runs Postgres and Kafka on this machine, with or without Docker.
+//!
+//! The servers listen on free loopback ports, and a profile's state is in one folder. Processes are stopped by their
+//! id. The output reports how each server was started and why.
 
 mod broker;
 mod compose;
@@ -21,6 +23,7 @@ use crate::{
 };
 
 pub use cli_common::profile::{Profile, kafka_options};
+use process::Process;
 pub(crate) use process::free_port;
 pub use state::State;
 
@@ -80,23 +83,25 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts what does not run yet.
+/// Starts the servers that are not running yet.
 pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
     let docker = compose::usable().await;
     let mut state = State::load(profile)?.unwrap_or_default();
-    if !state.postgres_runs() {
+    // An external server or a container has no process here, so it is checked again each time.
+    if !state.postgres_process().is_some_and(Process::alive) {
         let postgres = postgres::start(profile, &docker).await?;
-        // A bench has names of its own.
-        if !profile.measured && state.postgres.as_ref().is_none_or(|former| former.url != postgres.url) {
-            postgres::refuse_databases_of_others(&postgres).await?;
+        // A benchmark uses unique database and topic names, so it cannot collide with a shop.
+        if !profile.measured && state.postgres.as_ref().is_none_or(|previous| previous.url != postgres.url) {
+            postgres::refuse_existing_databases(&postgres).await?;
         }
         state.postgres = Some(postgres);
         state.save(profile)?;
     }
-    if !state.kafka_runs() {
+    if !state.kafka_process().is_some_and(Process::alive) {
         let kafka = kafka::start(profile, &docker).await?;
-        if !profile.measured && state.kafka.as_ref().is_none_or(|former| former.brokers != kafka.brokers) {
-            kafka::refuse_topics_of_others(&kafka).await?;
+        if !profile.measured && state.kafka.as_ref().is_none_or(|previous| previous.brokers != kafka.brokers)
+        {
+            kafka::refuse_existing_topics(&kafka).await?;
         }
         state.kafka = Some(kafka);
         state.save(profile)?;
@@ -109,17 +114,17 @@ pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
     Ok(state)
 }
 
-/// Starts them for `work` alone, and deletes them behind it, also when it is interrupted.
+/// Runs `work` on temporary servers. Deletes them afterwards, even if `work` is interrupted.
 pub(crate) async fn with_servers<T>(
     profile: &Profile,
     work: impl AsyncFnOnce(State) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    // Heard from here on, so that no server is left half started.
+    // Catch signals from here on, so that an interrupt cannot leave a server half started.
     let interrupt = Interrupt::listen()?;
-    // Who was killed may have left something.
+    // An earlier run that was killed may have left servers behind.
     reset(profile).await?;
     let done = match up(profile).await {
-        Ok(state) => interrupt.unless(work(state)).await,
+        Ok(state) => interrupt.run_until_signal(work(state)).await,
         Err(why) => Err(why),
     };
     note("cleaning up ...");
@@ -127,7 +132,7 @@ pub(crate) async fn with_servers<T>(
     done
 }
 
-/// Stops what `up` started.
+/// Stops the servers that `up` started.
 pub(crate) async fn down(profile: &Profile) -> anyhow::Result<()> {
     let Some(state) = State::load(profile)? else {
         note("no local servers are running");
@@ -151,7 +156,7 @@ async fn stop(profile: &Profile, state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stops what `up` started and deletes its data; of servers that were given, what a lab has there.
+/// Like [`discard`], but also deletes the shop's databases and topics from external servers.
 pub(crate) async fn reset(profile: &Profile) -> anyhow::Result<()> {
     if let Some(state) = State::load(profile)? {
         if let Some(kafka) = &state.kafka {
@@ -164,7 +169,7 @@ pub(crate) async fn reset(profile: &Profile) -> anyhow::Result<()> {
     discard(profile).await
 }
 
-/// Stops what `up` started and deletes its data. Servers that were given stay as they are.
+/// Stops the servers that `up` started and deletes their data. External servers are not changed.
 pub(crate) async fn discard(profile: &Profile) -> anyhow::Result<()> {
     if let Some(state) = State::load(profile)? {
         stop(profile, &state).await?;
@@ -190,7 +195,7 @@ fn status(profile: &Profile) -> anyhow::Result<()> {
 
 async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let (program, arguments) = command.split_first().context("no command given")?;
-    // Jaeger may be missing.
+    // Jaeger is optional here, so it is started separately below.
     let servers = Profile { jaeger: false, ..profile.clone() };
     let end = with_servers(&servers, async |mut state| {
         if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {
@@ -210,7 +215,7 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
         });
         tokio::process::Command::new(program)
             .args(arguments)
-            // Only what a test asks for is traced.
+            // A service exports spans only if its test sets the endpoint.
             .env_remove(state::OTLP)
             .envs(traced)
             .env("BREW_TEST_POSTGRES", state.postgres_url()?)

@@ -1,4 +1,4 @@
-//! Postgres: given, in Docker, or from the system's binaries.
+//! Finds an external Postgres, or starts one in Docker or from the installed binaries.
 
 use std::{
     os::unix::{
@@ -7,7 +7,6 @@ use std::{
     },
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
 use anyhow::{Context, bail};
@@ -23,13 +22,13 @@ use operations::{
 use crate::output::note;
 
 use super::{
-    compose,
+    Profile, compose,
     process::{Process, free_port},
-    state::{Postgres, PostgresKind, Profile, State},
+    state::{Postgres, PostgresKind, State},
 };
 
 const USER: &str = "brew";
-/// `brewctl load` counts statements with it.
+/// `brewctl load` counts statements with this library.
 const PRELOAD: &str = "shared_preload_libraries=pg_stat_statements";
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Postgres> {
@@ -38,13 +37,13 @@ pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> any
         let what = "given by DATABASE_URL".to_owned();
         return Ok(Postgres { url, what, how: PostgresKind::Given });
     }
-    let by_hand = std::env::var("BREW_POSTGRES").ok();
-    let why_not = match (by_hand.as_deref(), docker) {
+    let requested = std::env::var("BREW_POSTGRES").ok();
+    let why_not = match (requested.as_deref(), docker) {
         (Some("system"), _) => "BREW_POSTGRES=system".to_owned(),
         (None, Err(why)) => why.clone(),
         (None | Some("compose"), Ok(())) => match in_docker(profile).await {
             Ok(postgres) => return Ok(postgres),
-            Err(error) if by_hand.is_none() => {
+            Err(error) if requested.is_none() => {
                 note("postgres: trying the system's binaries");
                 format!("{error:#}")
             }
@@ -65,24 +64,24 @@ pub(crate) async fn stop(profile: &Profile, postgres: &Postgres) -> anyhow::Resu
     }
 }
 
-/// A lab works in databases with the services' names, and drops them at its end. On a server that is not ours they may
-/// be those of a shop.
-pub(crate) async fn refuse_databases_of_others(postgres: &Postgres) -> anyhow::Result<()> {
-    let there = match &postgres.how {
+/// Fails if an external server already has the shop's databases. They may belong to a real shop, and the lab would use
+/// them and later drop them.
+pub(crate) async fn refuse_existing_databases(postgres: &Postgres) -> anyhow::Result<()> {
+    let existing = match &postgres.how {
         PostgresKind::Given => existing_databases(&postgres.url).await?,
         PostgresKind::System { .. } | PostgresKind::Compose => return Ok(()),
     };
-    if !there.is_empty() {
+    if !existing.is_empty() {
         bail!(
             "the server at DATABASE_URL already has Brew databases ({}), which this command would use and \
              cleanup would drop; unset DATABASE_URL, or drop the databases if they are no longer needed",
-            there.join(", ")
+            existing.join(", ")
         );
     }
     Ok(())
 }
 
-/// On a server that is not ours, what is ours is dropped.
+/// Drops the shop's databases if the server is external.
 pub(crate) async fn clear(postgres: &Postgres) -> anyhow::Result<()> {
     match &postgres.how {
         PostgresKind::Given => drop_databases(&postgres.url).await,
@@ -90,7 +89,7 @@ pub(crate) async fn clear(postgres: &Postgres) -> anyhow::Result<()> {
     }
 }
 
-/// Deletes data that lies outside of the profile's folder.
+/// Deletes the data directory, which may be outside the profile's folder.
 pub(crate) fn delete(postgres: &Postgres) -> anyhow::Result<()> {
     match &postgres.how {
         PostgresKind::System { data, .. } if data.exists() => {
@@ -117,14 +116,14 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     let user = server_user()?;
     if !data.join("PG_VERSION").exists() {
         note(format_args!("postgres: initdb in {} ...", data.display()));
-        make_cluster(&bin, &data, user.as_ref())?;
+        init_cluster(&bin, &data, user.as_ref())?;
     }
     let port = free_port()?;
     let url = format!("postgres://{USER}:{USER}@127.0.0.1:{port}/postgres");
     let mut command = as_user(&bin.join("postgres"), user.as_ref());
     command.arg("-D").arg(&data).args(["-p", &port.to_string()]).args(["-c", "listen_addresses=127.0.0.1"]);
     command.args(["-c", "unix_socket_directories=", "-c", "max_connections=300"]);
-    // Many tests at once, each with a replication slot.
+    // Many tests run at once, and each can use a replication slot.
     command.args(["-c", "wal_level=logical", "-c", "max_replication_slots=100", "-c", "max_wal_senders=100"]);
     if can_count_statements(&bin, &data, user.as_ref()) {
         command.args(["-c", PRELOAD]);
@@ -144,20 +143,21 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     }
     let log = profile.folder().join("postgres.log");
     let server = Process::start(&mut command, &log)?;
-    wait(&url, &server, &log).await?;
+    server.wait_until_ready("PostgreSQL", &log, async || anyhow::Ok(connect(&url).await?)).await?;
     let version = std::fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
     let what = format!("PostgreSQL {} from {} ({why_not_docker})", version.trim(), bin.display());
     Ok(Postgres { url, what, how: PostgresKind::System { data, bin, server } })
 }
 
-/// Some distributions package the library separately. Computing the shared memory size loads it.
+/// Checks that `pg_stat_statements` is installed, because some distributions package it separately. Computing the
+/// shared memory size makes Postgres load the library.
 fn can_count_statements(bin: &Path, data: &Path, user: Option<&User>) -> bool {
     let mut command = as_user(&bin.join("postgres"), user);
     command.args(["-C", "shared_memory_size", "-c", PRELOAD, "-D"]).arg(data);
     command.output().is_ok_and(|output| output.status.success())
 }
 
-fn make_cluster(bin: &Path, data: &Path, user: Option<&User>) -> anyhow::Result<()> {
+fn init_cluster(bin: &Path, data: &Path, user: Option<&User>) -> anyhow::Result<()> {
     let password = data.with_extension("password");
     std::fs::write(&password, USER)?;
     std::fs::create_dir_all(data)?;
@@ -186,8 +186,8 @@ fn make_cluster(bin: &Path, data: &Path, user: Option<&User>) -> anyhow::Result<
 }
 
 fn find_binaries() -> Option<PathBuf> {
-    if let Some(by_hand) = std::env::var_os("BREW_POSTGRES_BIN") {
-        return Some(by_hand.into());
+    if let Some(requested) = std::env::var_os("BREW_POSTGRES_BIN") {
+        return Some(requested.into());
     }
     let mut candidates: Vec<PathBuf> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -195,7 +195,7 @@ fn find_binaries() -> Option<PathBuf> {
         .flatten()
         .map(|version| version.path().join("bin"))
         .collect();
-    // Newest first; 9 would sort after 15 as a text.
+    // Sort the newest version first. The comparison is numeric, because "9" sorts after "15" as text.
     candidates.sort_by_key(|path| {
         let version = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         std::cmp::Reverse(version.and_then(|version| version.parse::<u32>().ok()).unwrap_or_default())
@@ -204,7 +204,7 @@ fn find_binaries() -> Option<PathBuf> {
     candidates.into_iter().find(|bin| bin.join("initdb").exists() && bin.join("postgres").exists())
 }
 
-/// initdb and postgres refuse root: then the system's `postgres` or `nobody` it is.
+/// Returns the user to run the server as. Postgres refuses to run as root, so root uses `postgres` or `nobody`.
 fn server_user() -> anyhow::Result<Option<User>> {
     if !Uid::effective().is_root() {
         return Ok(None);
@@ -226,7 +226,8 @@ fn as_user(program: &Path, user: Option<&User>) -> Command {
     command
 }
 
-/// In the profile's folder, unless the server's user cannot get there (a home folder is often closed to others).
+/// Returns the data directory. It is in the profile's folder, unless the server's user cannot access that folder. Home
+/// directories are often closed to other users.
 fn data_folder(profile: &Profile) -> anyhow::Result<PathBuf> {
     if let Some(State { postgres: Some(Postgres { how: PostgresKind::System { data, .. }, .. }), .. }) =
         State::load(profile)?
@@ -249,17 +250,6 @@ fn data_folder(profile: &Profile) -> anyhow::Result<PathBuf> {
         outside.display()
     ));
     Ok(outside)
-}
-
-async fn wait(url: &str, server: &Process, log: &Path) -> anyhow::Result<()> {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while let Err(error) = connect(url).await {
-        if !server.alive() || tokio::time::Instant::now() > deadline {
-            return Err(error).with_context(|| format!("PostgreSQL did not start, see {}", log.display()));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    Ok(())
 }
 
 /// Drops the shop's databases.

@@ -1,4 +1,4 @@
-//! Processes that outlive this command, ended later by their id.
+//! Server processes that outlive this command. A later command stops them by their id.
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use nix::{sys::signal::Signal, unistd::Pid};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
-/// A process, told from a later one with the same id by when it began.
+/// A process id and its start time. The start time distinguishes it from a later process with the same id.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
@@ -21,13 +21,13 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The process that has this id now.
+    /// Returns the process that currently has this id.
     pub(crate) fn find(pid: i32) -> anyhow::Result<Self> {
-        let began = began(pid).with_context(|| format!("process {pid} has exited"))?;
+        let began = start_time(pid).with_context(|| format!("process {pid} has exited"))?;
         Ok(Self { pid, began })
     }
 
-    /// Starts `command` in a process group of its own (a Ctrl-C here does not reach it), writing to `log`.
+    /// Starts `command` with its output in `log`. It gets its own process group, so that Ctrl-C does not reach it.
     pub(crate) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let file = File::create(log).with_context(|| format!("failed to write {}", log.display()))?;
         let program = command.get_program().to_string_lossy().into_owned();
@@ -42,10 +42,27 @@ impl Process {
     }
 
     pub(crate) fn alive(&self) -> bool {
-        began(self.pid) == Some(self.began)
+        start_time(self.pid) == Some(self.began)
     }
 
-    /// Ends it: `signal`, then SIGKILL after half a minute.
+    /// Calls `probe` until it succeeds. Fails after 60 s, or if the process exits. The error names `server` and `log`.
+    pub(crate) async fn wait_until_ready<T>(
+        &self,
+        server: &str,
+        log: &Path,
+        probe: impl AsyncFn() -> anyhow::Result<T>,
+    ) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+        while let Err(error) = probe().await {
+            if !self.alive() || tokio::time::Instant::now() > deadline {
+                return Err(error.context(format!("{server} did not start, see {}", log.display())));
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    }
+
+    /// Sends `signal` and waits for the process to exit. Sends SIGKILL after 30 s.
     pub(crate) async fn stop(&self, signal: Signal) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         self.send(signal)?;
@@ -67,14 +84,14 @@ impl Process {
     }
 }
 
-/// When process `pid` began, in clock ticks since boot (field 22 of `/proc/<pid>/stat`, see proc(5)); none if it is
-/// gone or a zombie.
-fn began(pid: i32) -> Option<u64> {
+/// Returns the start time of process `pid` in clock ticks since boot (field 22 of `/proc/<pid>/stat`, see proc(5)).
+/// Returns `None` if the process has exited or is a zombie.
+fn start_time(pid: i32) -> Option<u64> {
     if !cfg!(target_os = "linux") {
         return start_time_from_ps(pid);
     }
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command's name is in parentheses and may hold anything, so what follows is counted from the last one.
+    // The command name is in parentheses and can contain any character, so fields are counted from the last `)`.
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     if fields.next()? == "Z" {
         return None;
@@ -82,7 +99,7 @@ fn began(pid: i32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
-/// Like [`began`], for systems without `/proc`. The number consists of the digits of the start time.
+/// Like [`start_time`], for systems without `/proc`. The number consists of the digits of the start time.
 fn start_time_from_ps(pid: i32) -> Option<u64> {
     let mut ps = Command::new("ps");
     ps.env("LC_ALL", "C").env("TZ", "UTC").args(["-o", "stat=", "-o", "lstart=", "-p", &pid.to_string()]);
@@ -91,8 +108,10 @@ fn start_time_from_ps(pid: i32) -> Option<u64> {
     line.chars().filter(char::is_ascii_digit).collect::<String>().parse().ok()
 }
 
-/// A port of the loopback for a server that is yet to start. It stays bound, without anybody listening, for as long as
-/// this process lives: so the server can have it, and nobody else gets it who asks for any.
+/// Reserves a loopback port for a server that has not started yet.
+///
+/// The port stays bound, without listening, until this process exits. The server can still bind it, but the kernel does
+/// not assign it to another socket that binds port 0.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -105,7 +124,7 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
     Ok(port)
 }
 
-/// Whether `program` can be run at all.
+/// Whether `program` exits successfully within 10 s.
 pub(crate) async fn runs(program: &str, arguments: &[&str]) -> bool {
     let status = tokio::process::Command::new(program)
         .args(arguments)

@@ -1,4 +1,7 @@
-//! What runs, remembered between two commands.
+//! The state file, which records a profile's servers between commands. Its field and variant names are a released
+//! format.
+//!
+//! A `Given` server is external: an environment variable names it, and `brewctl` neither starts nor stops it.
 
 use std::path::PathBuf;
 
@@ -9,13 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::process::Process;
 
-/// The environment's name for where spans go.
+/// The environment variable that names the span collector.
 pub(super) const OTLP: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-const GIVEN: &str = "not ours";
-const IN_DOCKER: &str = "in Docker";
-
-/// What was started, or given, and how.
+/// A profile's servers, and how each was started.
 #[derive(Default, Serialize, Deserialize)]
 pub struct State {
     pub(crate) postgres: Option<Postgres>,
@@ -29,7 +29,7 @@ pub struct State {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Postgres {
     pub(crate) url: String,
-    /// For a person: what it is, and why.
+    /// A description for the user: the kind of server, and why it was chosen.
     pub(crate) what: String,
     pub(crate) how: PostgresKind,
 }
@@ -57,9 +57,9 @@ pub(crate) enum KafkaKind {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Jaeger {
-    /// Of its web page and query API.
+    /// The URL of the UI and the query API.
     pub(crate) url: String,
-    /// Where it takes spans, by OTLP over gRPC.
+    /// The endpoint that accepts spans, by OTLP over gRPC.
     pub(crate) otlp: String,
     pub(crate) what: String,
     pub(crate) how: JaegerKind,
@@ -72,7 +72,7 @@ pub(crate) enum JaegerKind {
 }
 
 impl Jaeger {
-    /// The environment of who sends spans and of who looks for them.
+    /// The environment variables for programs that export or query spans.
     pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
         [(OTLP, self.otlp.clone()), ("JAEGER_URL", self.url.clone())]
     }
@@ -83,13 +83,13 @@ impl State {
         profile.read_state()
     }
 
-    /// What runs, for verbs that need it.
+    /// Like [`Self::found`], but fails if there are no servers.
     pub fn running(profile: &Profile) -> anyhow::Result<Self> {
         Self::found(profile)?.context(Addresses::NOT_RUNNING)
     }
 
-    /// What the environment names, else what runs here: who names a system means that one, whatever was tried in this
-    /// folder before.
+    /// Returns the servers that `DATABASE_URL` and `KAFKA_BROKERS` name, or else those in the state file. The variables
+    /// take precedence, because the state file may be left over from an earlier experiment.
     pub fn found(profile: &Profile) -> anyhow::Result<Option<Self>> {
         let here = Self::load(profile)?;
         let Some(given) = Self::given() else { return Ok(here) };
@@ -111,7 +111,7 @@ impl State {
     pub(crate) fn save(&self, profile: &Profile) -> anyhow::Result<()> {
         let folder = profile.folder();
         std::fs::create_dir_all(&folder)?;
-        // Renamed into place, so that a crash leaves the old state or the new one.
+        // The file is replaced by a rename, so that a crash leaves either the old state or the new one.
         let (new, file) = (folder.join("state.json.new"), folder.join("state.json"));
         std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
         std::fs::rename(&new, &file).with_context(|| format!("failed to write {}", file.display()))
@@ -141,76 +141,60 @@ impl State {
         self.jaeger.as_ref().context("Jaeger is not running; run `brewctl local up --jaeger`")
     }
 
-    /// Whether `brew` has started both Postgres and Kafka.
+    /// Whether `brewctl` has started both Postgres and Kafka.
     pub(crate) fn is_local(&self) -> bool {
-        self.postgres_pid() != Err(GIVEN) && self.kafka_pid() != Err(GIVEN)
+        !matches!(self.postgres, Some(Postgres { how: PostgresKind::Given, .. }))
+            && !matches!(self.kafka, Some(Kafka { how: KafkaKind::Given, .. }))
     }
 
-    /// Whether anything is in Docker.
+    /// Whether any server runs in Docker.
     pub(crate) fn in_docker(&self) -> bool {
         self.postgres.as_ref().is_some_and(|postgres| matches!(postgres.how, PostgresKind::Compose))
             || self.kafka.as_ref().is_some_and(|kafka| matches!(kafka.how, KafkaKind::Compose))
             || self.jaeger.as_ref().is_some_and(|jaeger| matches!(jaeger.how, JaegerKind::Compose))
     }
 
-    pub(crate) fn postgres_runs(&self) -> bool {
-        self.postgres.as_ref().is_some_and(|postgres| match &postgres.how {
-            PostgresKind::System { server, .. } => server.alive(),
-            // What others look after is looked at again each time.
-            PostgresKind::Given | PostgresKind::Compose => false,
-        })
-    }
-
-    pub(crate) fn kafka_runs(&self) -> bool {
-        self.kafka.as_ref().is_some_and(|kafka| match &kafka.how {
-            KafkaKind::Process(process) => process.alive(),
-            KafkaKind::Given | KafkaKind::Compose => false,
-        })
-    }
-
-    /// The id of Postgres' first process; why it is not known, if it is not.
-    pub(crate) fn postgres_pid(&self) -> Result<i32, &'static str> {
-        match self.postgres.as_ref().map(|postgres| &postgres.how) {
-            Some(PostgresKind::System { server, .. }) => Ok(server.pid),
-            Some(PostgresKind::Compose) => Err(IN_DOCKER),
-            Some(PostgresKind::Given) => Err(GIVEN),
-            None => Err("not there"),
+    /// The postmaster process, unless Postgres is external or runs in Docker.
+    pub(crate) fn postgres_process(&self) -> Option<&Process> {
+        match &self.postgres.as_ref()?.how {
+            PostgresKind::System { server, .. } => Some(server),
+            PostgresKind::Given | PostgresKind::Compose => None,
         }
     }
 
-    /// The id of Kafka's process; why it is not known, if it is not.
-    pub(crate) fn kafka_pid(&self) -> Result<i32, &'static str> {
-        match self.kafka.as_ref().map(|kafka| &kafka.how) {
-            Some(KafkaKind::Process(process)) => Ok(process.pid),
-            Some(KafkaKind::Compose) => Err(IN_DOCKER),
-            Some(KafkaKind::Given) => Err(GIVEN),
-            None => Err("not there"),
+    /// The broker process, unless Kafka is external or runs in Docker.
+    pub(crate) fn kafka_process(&self) -> Option<&Process> {
+        match &self.kafka.as_ref()?.how {
+            KafkaKind::Process(process) => Some(process),
+            KafkaKind::Given | KafkaKind::Compose => None,
         }
     }
 
+    pub(crate) fn postgres_pid(&self) -> Option<i32> {
+        Some(self.postgres_process()?.pid)
+    }
+
+    pub(crate) fn kafka_pid(&self) -> Option<i32> {
+        Some(self.kafka_process()?.pid)
+    }
+
+    /// Returns one line per server, for the user.
     pub(crate) fn describe(&self) -> Vec<String> {
         let postgres = self.postgres.as_ref().map(|postgres| {
-            let alive = match &postgres.how {
-                PostgresKind::System { server, .. } => server.alive(),
-                PostgresKind::Given | PostgresKind::Compose => true,
-            };
-            describe("postgres", without_password(&postgres.url), &postgres.what, alive)
+            describe("postgres", without_password(&postgres.url), &postgres.what, self.postgres_process())
         });
-        let kafka = self.kafka.as_ref().map(|kafka| {
-            let alive = match &kafka.how {
-                KafkaKind::Process(process) => process.alive(),
-                KafkaKind::Given | KafkaKind::Compose => true,
-            };
-            describe("kafka", kafka.brokers.clone(), &kafka.what, alive)
-        });
+        let kafka = self
+            .kafka
+            .as_ref()
+            .map(|kafka| describe("kafka", kafka.brokers.clone(), &kafka.what, self.kafka_process()));
         let jaeger =
-            self.jaeger.as_ref().map(|jaeger| describe("jaeger", jaeger.url.clone(), &jaeger.what, true));
+            self.jaeger.as_ref().map(|jaeger| describe("jaeger", jaeger.url.clone(), &jaeger.what, None));
         postgres.into_iter().chain(kafka).chain(jaeger).collect()
     }
 }
 
-fn describe(part: &str, place: String, what: &str, alive: bool) -> String {
-    let stopped = if alive { "" } else { " [stopped]" };
+fn describe(part: &str, place: String, what: &str, process: Option<&Process>) -> String {
+    let stopped = if process.is_none_or(Process::alive) { "" } else { " [stopped]" };
     format!("{part:<9} {place:<40} {what}{stopped}")
 }
 

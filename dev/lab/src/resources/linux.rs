@@ -15,7 +15,7 @@ pub(crate) fn cpu_s(pid: i32) -> anyhow::Result<f64> {
 pub(crate) fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
     let mut ticks = 0;
     for found in process::all_processes()? {
-        // One that has just ended is counted by its parent.
+        // A child that has just exited is included in its parent's `cutime` and `cstime`.
         let Ok(stat) = found.and_then(|process| process.stat()) else { continue };
         if stat.pid == pid {
             ticks += stat.utime + stat.stime + u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
@@ -26,7 +26,7 @@ pub(crate) fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
     Ok(ticks as f64 / procfs::ticks_per_second() as f64)
 }
 
-/// The most memory that a process has had resident so far, in megabytes.
+/// The peak resident memory of a process, in megabytes.
 pub(crate) fn peak_resident_mb(pid: i32) -> anyhow::Result<f64> {
     let status = process::Process::new(pid)
         .and_then(|process| process.status())
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_used_the_cpu_and_has_memory() {
+    fn cpu_time_and_peak_memory_of_this_process_are_reported() {
         let pid = i32::try_from(std::process::id()).unwrap();
         let before = family_cpu_s(pid).unwrap();
         let began = Instant::now();

@@ -1,16 +1,16 @@
-//! The customers of a storm. The seed decides what each one orders, and who cancels.
+//! The simulated customers of a storm. The seed determines what each customer orders and whether they cancel.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use operations::{client::Server, verify::Acknowledged};
-use proto::order::v1::{CancelOrderRequest, OrderLine, PlaceOrderRequest};
+use proto::order::v1::{CancelOrderRequest, PlaceOrderRequest};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
-use crate::steps::MENU;
+use crate::sample_orders::{MENU, order_request};
 
-/// A frozen service never answers.
+/// Limits each call, because a frozen service never responds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct Customers<'a> {
@@ -19,20 +19,18 @@ pub(super) struct Customers<'a> {
     pub(super) sku: Option<&'a str>,
     pub(super) cancel_percent: u64,
     /// How long an order is retried.
-    pub(super) patience: Duration,
+    pub(super) retry_for: Duration,
 }
 
 impl Customers<'_> {
-    /// Places the order with this number, and perhaps cancels it.
+    /// Places the order with this number. Cancels it with a probability of `cancel_percent`.
     pub(super) async fn order(&self, number: u64) -> anyhow::Result<Acknowledged> {
         let mut random =
             fastrand::Rng::with_seed(self.seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let sku = self.sku.unwrap_or_else(|| MENU[random.usize(..MENU.len())]);
         let request = PlaceOrderRequest {
-            customer: format!("customer-{}", number % 20),
-            lines: vec![OrderLine { sku: sku.to_owned(), quantity: 1 }],
             idempotency_key: format!("storm-{:016x}-{number:08}-{:08x}", self.seed, std::process::id()),
-            payment_token: "tok_good".to_owned(),
+            ..order_request(&format!("customer-{}", number % 20), &[(sku, 1)], "tok_good")
         };
         let placed = self.place(request).await.context("an order was not accepted")?;
         if random.u64(..100) < self.cancel_percent {
@@ -51,7 +49,7 @@ impl Customers<'_> {
         let placed = loop {
             match timeout(CALL_TIMEOUT, call()).await.context("no response").flatten() {
                 Ok(response) => break response.into_inner(),
-                Err(error) if is_final(&error) || began.elapsed() > self.patience => return Err(error),
+                Err(error) if is_final(&error) || began.elapsed() > self.retry_for => return Err(error),
                 Err(_) => tokio::time::sleep(pause).await,
             }
             pause = (pause * 2).min(Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! The shop until somebody closes it.
+//! Runs the shop in the foreground until Ctrl-C or SIGTERM.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use crate::{
     output::{line, note},
 };
 
-use super::services::{ground, open};
+use super::services::{open, prepare};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -21,7 +21,7 @@ pub struct Args {
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
-    let state = ground(&args.profile).await?;
+    let state = prepare(&args.profile).await?;
     let shop = open(&state, args.misbehave).await?;
     line(format_args!("export BREW_ORDER_SERVICE=http://{}", shop.orders));
     line(format_args!("export BREW_INVENTORY_SERVICE=http://{}", shop.inventory));
@@ -30,7 +30,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     line(format_args!("export BREW_CONSOLE_METRICS={}", shop.consumer_admin_urls.join(",")));
     note("the shop is running; press Ctrl-C to stop it");
-    interrupt.heard().await;
+    interrupt.wait().await;
     note("stopping ...");
     shop.close().await?;
     Ok(ExitCode::SUCCESS)

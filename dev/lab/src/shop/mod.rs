@@ -1,4 +1,4 @@
-//! The whole shop as processes: four services, two publishers, and the infrastructure that a lab or a demo has.
+//! Runs the whole shop as local processes: four services and two publishers.
 
 mod customers;
 mod foreground;
@@ -8,6 +8,6 @@ mod steady;
 mod storm;
 
 pub use foreground::{Args, run};
-pub(crate) use orders::{Ordered, place_and_watch};
-pub(crate) use services::{Shop, ground, open};
+pub(crate) use orders::{WatchedOrder, place_and_watch};
+pub(crate) use services::{Shop, open, prepare};
 pub use storm::{Args as StormArgs, run as storm};

@@ -1,28 +1,30 @@
-//! Orders, placed and watched to their end.
+//! Places an order and watches it until it reaches a final status.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use operations::client::{Orders, Server, status_text, trace_id};
-use proto::order::v1::{OrderLine, OrderStatus, PlaceOrderRequest, WatchOrderRequest};
+use proto::order::v1::{OrderStatus, WatchOrderRequest};
 
-/// How long an order may take to its final state.
+use crate::sample_orders::order_request;
+
+/// The maximum wait for an order to reach a final status.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// An order that has come to its end, or has not in time.
+/// The last known state of a watched order.
 #[derive(Debug, Clone)]
-pub(crate) struct Ordered {
+pub(crate) struct WatchedOrder {
     pub(crate) order_id: String,
     pub(crate) status: OrderStatus,
     pub(crate) reason: String,
     pub(crate) took: Duration,
-    /// If it is sampled.
+    /// `None` if the order's trace is not sampled.
     pub(crate) trace_id: Option<String>,
 }
 
-impl Ordered {
-    /// `completed`, or `cancelled (out_of_stock)`.
-    pub(crate) fn end(&self) -> String {
+impl WatchedOrder {
+    /// For example `completed` or `cancelled (out_of_stock)`.
+    pub(crate) fn status_text(&self) -> String {
         status_text(self.status, &self.reason)
     }
 }
@@ -33,29 +35,23 @@ pub(crate) async fn place_and_watch(
     server: &Server,
     lines: &[(&str, i32)],
     token: &str,
-    changed: impl Fn(&Ordered),
-) -> anyhow::Result<Ordered> {
+    changed: impl Fn(&WatchedOrder),
+) -> anyhow::Result<WatchedOrder> {
     let mut client = server.orders().await?;
-    let lines = lines.iter().map(|(sku, quantity)| OrderLine { sku: (*sku).to_owned(), quantity: *quantity });
     let began = Instant::now();
-    let request = PlaceOrderRequest {
-        customer: "a customer of the demo".to_owned(),
-        lines: lines.collect(),
-        idempotency_key: uuid::Uuid::new_v4().to_string(),
-        payment_token: token.to_owned(),
-    };
+    let request = order_request("a customer of the demo", lines, token);
     let placed = client.place_order(request).await.context("failed to place an order")?;
     let trace_id = trace_id(&placed);
     let order_id = placed.into_inner().order.context("the response has no order")?.order_id;
-    let mut last = Ordered {
+    let mut last = WatchedOrder {
         order_id: order_id.clone(),
         status: OrderStatus::Pending,
         reason: String::new(),
         took: Duration::ZERO,
         trace_id,
     };
-    // An order that is not final in time is returned as it stood.
-    let changed = |last: &mut Ordered| {
+    // After the deadline, the order is returned with its last known status.
+    let changed = |last: &mut WatchedOrder| {
         last.took = began.elapsed();
         changed(last);
     };
@@ -70,8 +66,8 @@ pub(crate) async fn place_and_watch(
 async fn watch(
     client: &mut Orders,
     order_id: String,
-    last: &mut Ordered,
-    changed: impl Fn(&mut Ordered),
+    last: &mut WatchedOrder,
+    changed: impl Fn(&mut WatchedOrder),
 ) -> anyhow::Result<()> {
     let mut changes = client.watch_order(WatchOrderRequest { order_id }).await?.into_inner();
     let mut reported = None;

@@ -1,60 +1,48 @@
-//! Starting, killing and stopping the services.
+//! Starts, kills and stops the shop's processes.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use nix::{sys::signal::Signal, unistd::Pid};
+use futures::future::join_all;
 use operations::{
     database_url,
     shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, await_restore_check},
 };
-use tokio::process::Child;
 
 use crate::{
     local::{Profile, State, free_port},
+    service_process::ServiceProcess,
     steps,
 };
 
-/// How many publishers: more than one, so that they share the shards.
+/// The shop runs more than one publisher, so that they have to share the shards.
 const PUBLISHERS: usize = 2;
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(60);
 
-/// What it takes to start one service, again and again.
+/// The program and settings with which a service is started and restarted.
 struct Spec {
     name: &'static str,
     settings: Vec<(&'static str, String)>,
 }
 
-impl Spec {
-    fn start(&self) -> anyhow::Result<Child> {
-        let mut command = steps::service(self.name)?;
-        command.envs(self.settings.iter().map(|(name, value)| (*name, value.as_str())));
-        command
-            .stdout(std::process::Stdio::null())
-            .spawn()
-            .with_context(|| format!("failed to start {}", self.name))
-    }
-}
-
-/// A running shop; its processes are killed when it is dropped.
+/// A running shop. Dropping it kills its processes.
 pub(crate) struct Shop {
-    /// Of order-service's gRPC.
+    /// The gRPC address of order-service.
     pub(crate) orders: String,
-    /// Of inventory-service's gRPC.
+    /// The gRPC address of inventory-service.
     pub(crate) inventory: String,
     pub(crate) consumer_admin_urls: Vec<String>,
-    running: Vec<(Spec, Option<Child>)>,
+    running: Vec<(Spec, Option<ServiceProcess>)>,
 }
 
-/// What runs locally, with every database and topic that a shop needs.
-pub(crate) async fn ground(profile: &Profile) -> anyhow::Result<State> {
+/// Finds the running Postgres and Kafka, and creates the shop's databases and topics on them.
+pub(crate) async fn prepare(profile: &Profile) -> anyhow::Result<State> {
     let state = State::running(profile)?;
-    steps::db_init(&state).await?;
-    steps::topic_create(&state).await?;
+    steps::prepare_servers(&state).await?;
     Ok(state)
 }
 
-/// Starts the whole shop and waits until orders are accepted. So many of 100 calls to the provider go wrong.
+/// Starts the shop and waits until it accepts orders. `misbehave_percent` of the payment provider's calls get a fault.
 pub(crate) async fn open(state: &State, misbehave_percent: u64) -> anyhow::Result<Shop> {
     let (orders, inventory, gateway) = (free_address()?, free_address()?, free_address()?);
     let (mut running, mut consumer_admin_urls) = (Vec::new(), Vec::new());
@@ -64,11 +52,11 @@ pub(crate) async fn open(state: &State, misbehave_percent: u64) -> anyhow::Resul
             consumer_admin_urls.push(format!("http://{address}"));
             spec.settings.push(("BREW__ADMIN__ADDRESS", address));
         }
-        let child = spec.start()?;
-        running.push((spec, Some(child)));
+        let process = ServiceProcess::start(spec.name, &spec.settings)?;
+        running.push((spec, Some(process)));
     }
     let mut shop = Shop { orders, inventory, consumer_admin_urls, running };
-    shop.answers().await?;
+    shop.wait_until_listening().await?;
     for database in [ORDERS, INVENTORY, PAYMENTS] {
         await_restore_check(&state.open(database).await?, RESTORE_CHECK_WAIT).await?;
     }
@@ -131,7 +119,7 @@ fn specs(
 }
 
 impl Shop {
-    /// How many processes it has; each can be [killed](Self::kill).
+    /// The number of processes. [`Self::kill`] takes an index below it.
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
@@ -139,61 +127,50 @@ impl Shop {
     pub(crate) fn process_ids(&self) -> Vec<(&'static str, i32)> {
         self.running
             .iter()
-            .filter_map(|(spec, child)| Some((spec.name, child.as_ref()?.id()? as i32)))
+            .filter_map(|(spec, process)| Some((spec.name, process.as_ref()?.pid().ok()?)))
             .collect()
     }
 
-    /// Waits until order-service answers.
-    async fn answers(&mut self) -> anyhow::Result<()> {
+    /// Waits up to 20 s until order-service accepts connections. Fails if any process exits.
+    async fn wait_until_listening(&mut self) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
         while tokio::net::TcpStream::connect(&self.orders).await.is_err() {
             if tokio::time::Instant::now() > deadline {
                 bail!("cannot connect to order-service");
             }
-            for (spec, child) in &mut self.running {
-                if let Some(end) = child.as_mut().and_then(|child| child.try_wait().transpose()) {
-                    bail!("{} exited with {}", spec.name, end?);
-                }
+            for process in self.running.iter_mut().filter_map(|(_, process)| process.as_mut()) {
+                process.ensure_running()?;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
     }
 
-    /// Kills process `number` for real (SIGKILL), waits until it is gone, and returns its name.
+    /// Kills process `number` with SIGKILL, waits until it has exited, and returns its name.
     pub(crate) async fn kill(&mut self, number: usize) -> anyhow::Result<&'static str> {
-        let (spec, child) = self.running.get_mut(number).context("there is no such process")?;
-        if let Some(mut child) = child.take() {
-            child.kill().await?;
+        let (spec, process) = self.running.get_mut(number).context("there is no such process")?;
+        if let Some(process) = process.take() {
+            process.kill().await?;
         }
         Ok(spec.name)
     }
 
     /// Starts process `number` again after it was killed.
     pub(crate) fn restart(&mut self, number: usize) -> anyhow::Result<()> {
-        let (spec, child) = self.running.get_mut(number).context("there is no such process")?;
-        if child.is_none() {
-            *child = Some(spec.start()?);
+        let (spec, process) = self.running.get_mut(number).context("there is no such process")?;
+        if process.is_none() {
+            *process = Some(ServiceProcess::start(spec.name, &spec.settings)?);
         }
         Ok(())
     }
 
-    /// Ends every process by SIGTERM and waits; each must end well.
-    pub(crate) async fn close(mut self) -> anyhow::Result<()> {
-        for child in self.running.iter().filter_map(|(_, child)| child.as_ref()) {
-            if let Some(pid) = child.id() {
-                nix::sys::signal::kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGTERM)?;
-            }
-        }
-        let mut bad = Vec::new();
-        for (spec, child) in &mut self.running {
-            let Some(child) = child else { continue };
-            let end = child.wait().await?;
-            if !end.success() {
-                bad.push(format!("{} exited with {end}", spec.name));
-            }
-        }
-        if bad.is_empty() { Ok(()) } else { bail!("{}", bad.join("; ")) }
+    /// Sends SIGTERM to every process and waits. Fails unless all of them exit successfully.
+    pub(crate) async fn close(self) -> anyhow::Result<()> {
+        let processes = self.running.into_iter().filter_map(|(_, process)| process);
+        let results = join_all(processes.map(ServiceProcess::stop)).await;
+        let errors: Vec<_> =
+            results.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
+        if errors.is_empty() { Ok(()) } else { bail!("{}", errors.join("; ")) }
     }
 }
 

@@ -1,4 +1,4 @@
-//! `brewctl storm --order-service`: steady orders for a running shop whose faults come from elsewhere.
+//! `brewctl storm --order-service`: places orders at a steady rate on a running shop, and injects no faults itself.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -9,8 +9,8 @@ use tokio::{io::AsyncWriteExt, time::MissedTickBehavior};
 use super::customers::Customers;
 use crate::{interrupt::Interrupt, login::Login, output::line};
 
-/// Longer than a database failover.
-pub(super) const PATIENCE: Duration = Duration::from_secs(300);
+/// An order is retried for longer than a database failover takes.
+pub(super) const RETRY_FOR: Duration = Duration::from_secs(300);
 const MAX_WAITING: usize = 200;
 
 #[derive(clap::Args)]
@@ -43,7 +43,7 @@ pub(super) async fn run(args: &Steady, customers: &Customers<'_>) -> anyhow::Res
     let mut pace = tokio::time::interval(Duration::from_secs(1) / args.rate);
     pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let orders = futures::stream::poll_fn(|context| pace.poll_tick(context).map(Some))
-        .take_until(tokio::time::timeout(args.duration, Interrupt::listen()?.heard()))
+        .take_until(tokio::time::timeout(args.duration, Interrupt::listen()?.wait()))
         .enumerate()
         .map(|(number, _)| customers.order(number as u64))
         .buffer_unordered(MAX_WAITING);

@@ -1,5 +1,5 @@
-//! Many orders at once, with services killed among them and a provider that misbehaves; then an independent look at
-//! everything. The faults come from a seed that is printed: the same seed, the same schedule.
+//! `brewctl storm`: places many orders while it kills services and the payment provider fails, then runs `verify`. The
+//! fault schedule comes from a seed. The seed is printed, so that the schedule can be repeated.
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
@@ -8,9 +8,9 @@ use futures::StreamExt;
 use operations::{
     client::Server,
     shop::ORDERS,
-    verify::{Patience, at_rest},
+    verify::{WaitLimits, audit_until_settled},
 };
-use proto::inventory::v1::{RestockRequest, inventory_service_client::InventoryServiceClient};
+use proto::inventory::v1::RestockRequest;
 use tokio::sync::Mutex;
 
 use crate::{
@@ -21,16 +21,16 @@ use crate::{
 
 use super::{
     customers::Customers,
-    services::{Shop, ground, open},
+    services::{Shop, open, prepare},
     steady::{self, Steady},
 };
 
-/// Customers that wait at the same time.
+/// The number of orders being placed at once.
 const CUSTOMERS: usize = 50;
-/// How long one order may take to be accepted, over all tries.
-const ACCEPTED: Duration = Duration::from_secs(60);
-/// How long the shop may take to come to rest afterwards.
-const REST: Duration = Duration::from_secs(240);
+/// The time limit for placing one order, including retries.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum wait for the shop to finish all orders.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -67,20 +67,21 @@ pub struct Args {
     steady: Steady,
 }
 
-/// Exit codes as of `brewctl verify`.
+/// Uses the exit codes of `brewctl verify`.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
-    let customers = |server, patience| Customers {
+    let customers = |server, retry_for| Customers {
         server,
         seed,
         sku: args.sku.as_deref(),
         cancel_percent: args.cancel,
-        patience,
+        retry_for,
     };
     if let Some(url) = &args.steady.order_service {
-        return steady::run(&args.steady, &customers(args.steady.login.server(url)?, steady::PATIENCE)).await;
+        return steady::run(&args.steady, &customers(args.steady.login.server(url)?, steady::RETRY_FOR))
+            .await;
     }
-    let state = ground(&args.profile).await?;
+    let state = prepare(&args.profile).await?;
     line(format_args!(
         "seed={seed} orders={} kills={} misbehave={} cancel={}",
         args.orders, args.kills, args.misbehave, args.cancel
@@ -90,21 +91,23 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         restock(&shop.inventory, sku, quantity).await?;
     }
     if args.backlog {
-        hold_orders_back(&state, true).await?;
+        pause_orders_outbox(&state, true).await?;
     }
-    let customers = customers(Server::at(&format!("http://{}", shop.orders))?, ACCEPTED);
+    let customers = customers(Server::at(&format!("http://{}", shop.orders))?, ACCEPT_TIMEOUT);
     let shop = Mutex::new(shop);
     let (accepted, killed) =
         tokio::join!(place_all(&customers, args.orders), kill_some(&shop, args.kills, seed));
     let (accepted, killed) = (accepted?, killed?);
     line(format_args!("accepted={accepted}"));
     if args.backlog {
-        hold_orders_back(&state, false).await?;
+        pause_orders_outbox(&state, false).await?;
     }
     for (name, count) in killed {
         line(format_args!("killed {name}={count}"));
     }
-    let (totals, findings) = at_rest(&state.servers()?, Patience { whole: REST, quiet: args.quiet }).await?;
+    let (totals, findings) =
+        audit_until_settled(&state.servers()?, WaitLimits { whole: SETTLE_TIMEOUT, quiet: args.quiet })
+            .await?;
     for (status, count) in &totals.orders_by_status {
         line(format_args!("orders {status}={count}"));
     }
@@ -113,30 +116,25 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(findings::exit_code(&findings))
 }
 
-async fn hold_orders_back(state: &State, held: bool) -> anyhow::Result<()> {
+async fn pause_orders_outbox(state: &State, paused: bool) -> anyhow::Result<()> {
     let mut orders = state.open(ORDERS).await?;
     let decider = outbox::Decider { who: "brew storm", why: "a backlog" };
-    outbox::pause(&mut orders, held, decider).await?;
+    outbox::pause(&mut orders, paused, decider).await?;
     Ok(())
 }
 
+/// Retries with the same idempotency key for up to 20 s, because inventory-service may still be starting.
 async fn restock(address: &str, sku: &str, quantity: i32) -> anyhow::Result<()> {
+    let server = Server::at(&format!("http://{address}"))?;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     let idempotency_key = uuid::Uuid::new_v4().to_string();
+    let request = RestockRequest { sku: sku.to_owned(), quantity, idempotency_key };
     loop {
-        let request =
-            RestockRequest { sku: sku.to_owned(), quantity, idempotency_key: idempotency_key.clone() };
-        let sent = async {
-            let mut client = InventoryServiceClient::connect(format!("http://{address}")).await?;
-            anyhow::Ok(client.restock(request).await?)
-        };
-        match sent.await {
-            Ok(_) => return Ok(()),
-            Err(error) if tokio::time::Instant::now() > deadline => {
-                return Err(error).context("failed to restock");
-            }
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+        let sent = async { anyhow::Ok(server.inventory().await?.restock(request.clone()).await?) }.await;
+        if sent.is_ok() || tokio::time::Instant::now() > deadline {
+            return sent.map(drop).context("failed to restock");
         }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -154,20 +152,20 @@ async fn place_all(customers: &Customers<'_>, orders: u64) -> anyhow::Result<u64
     Ok(accepted)
 }
 
-/// Kills processes by the seed's schedule, one at a time, each started again a moment later; every one before any is
-/// killed again.
+/// Kills and restarts one process at a time, on the schedule that `seed` determines. No process is killed again until
+/// all have been killed. Returns the number of kills per service.
 async fn kill_some(shop: &Mutex<Shop>, kills: u32, seed: u64) -> anyhow::Result<BTreeMap<&'static str, u32>> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut killed = BTreeMap::new();
-    let mut turn: Vec<usize> = Vec::new();
+    let mut remaining: Vec<usize> = Vec::new();
     for _ in 0..kills {
         tokio::time::sleep(Duration::from_millis(random.u64(200..1000))).await;
         let mut shop = shop.lock().await;
-        if turn.is_empty() {
-            turn = (0..shop.len()).collect();
-            random.shuffle(&mut turn);
+        if remaining.is_empty() {
+            remaining = (0..shop.len()).collect();
+            random.shuffle(&mut remaining);
         }
-        let Some(number) = turn.pop() else { break };
+        let Some(number) = remaining.pop() else { break };
         let name = shop.kill(number).await?;
         note(format_args!("  killed {name}"));
         tokio::time::sleep(Duration::from_millis(random.u64(0..500))).await;

@@ -1,4 +1,4 @@
-//! The lab's topics.
+//! The lab steps that create and inspect topics.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use operations::topics::{self, PARTITIONS, TopicNames};
 use crate::local::{State, kafka_options};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than a transaction that its publisher has left open.
+/// Exceeds the timeout of a Kafka transaction that a crashed publisher has left open.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {
     Ok(topics::create(&kafka_options(state.brokers()?)?, &TopicNames::SHOP, PARTITIONS, None).await?)
 }
 
-/// How many records each partition of `topic` has had.
+/// Returns the end offset of each partition of `topic`.
 pub(crate) async fn end_offsets(state: &State, topic: &str) -> anyhow::Result<Vec<i64>> {
     let ranges = admin::offsets(&kafka_options(state.brokers()?)?, topic, TIMEOUT).await?;
     Ok(ranges.into_iter().map(|range| range.end).collect())
 }
 
-/// How many records a reader of what is committed meets in `topic`.
+/// Counts the records that a `read_committed` consumer receives from `topic`.
 pub(crate) async fn committed_records(state: &State, topic: &str) -> anyhow::Result<u64> {
     let count = |all: &mut u64, _| *all += 1;
     Ok(messaging::fold(&kafka_options(state.brokers()?)?, topic, READ_TIMEOUT, 0, count).await?)

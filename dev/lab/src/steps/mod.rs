@@ -1,5 +1,5 @@
-//! The lab: one verb a step, over the real services as processes. A verb that answers with a number prints just
-//! that number, so that scripts can use it.
+//! The lab steps. Each command performs one step, and runs the real services as processes. A command that counts prints
+//! only the number, so that scripts can use it.
 
 mod kafka;
 mod orders;
@@ -16,10 +16,12 @@ use crate::{
     output::line,
 };
 
-pub(crate) use kafka::{committed_records, end_offsets, topic_create};
-pub(crate) use orders::{MENU, run_service};
-pub(crate) use service::{Delivery, chaos_kill_publisher, run_consumer, run_publisher, service};
-pub(crate) use tables::{db_count, db_init, dup_count, outbox_count, outbox_pending};
+pub(crate) use kafka::end_offsets;
+use kafka::{committed_records, topic_create};
+pub(crate) use orders::run_service;
+pub(crate) use service::{Delivery, chaos_kill_publisher, run_consumer, run_publisher};
+use tables::db_init;
+pub(crate) use tables::{db_count, dup_count, outbox_count, outbox_pending};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -97,6 +99,13 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Creates the shop's databases and topics, and runs the migrations.
+pub(crate) async fn prepare_servers(state: &State) -> anyhow::Result<()> {
+    db_init(state).await?;
+    topic_create(state).await?;
+    Ok(())
 }
 
 fn print_end_offsets(counts: &[i64]) {

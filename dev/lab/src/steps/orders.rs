@@ -1,31 +1,26 @@
-//! Orders through gRPC, at a service that runs for just as long.
+//! Places orders through gRPC, on an order-service that runs only for this step.
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use nix::{sys::signal::Signal, unistd::Pid};
-use proto::order::v1::{OrderLine, PlaceOrderRequest, order_service_client::OrderServiceClient};
-use tokio::process::Child;
-use tonic::transport::Channel;
+use anyhow::Context;
+use operations::client::{Orders, Server};
 
-use crate::local::State;
+use crate::{
+    local::State,
+    sample_orders::{MENU, order_request},
+    service_process::ServiceProcess,
+};
 
 use super::service;
 
-/// What the lab's customers drink, in turn.
-pub(crate) const MENU: [&str; 7] =
-    ["espresso", "americano", "cappuccino", "flat-white", "latte", "mocha", "croissant"];
-
-/// Starts order-service, places `count` orders, stops it, and says what was placed.
+/// Starts order-service, places `count` orders and stops it. Returns a summary line.
 pub(crate) async fn run_service(state: &State, count: u32) -> anyhow::Result<String> {
     let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let address = format!("127.0.0.1:{port}");
-    let mut service = service::order_service(state)?
-        .env("BREW__GRPC__ADDRESS", &address)
-        .spawn()
-        .context("failed to start order-service")?;
-    let placed = place(&address, count, &mut service).await;
-    stop(service).await?;
+    let mut command = service::order_service(state)?;
+    let mut process = ServiceProcess::spawn("order-service", command.env("BREW__GRPC__ADDRESS", &address))?;
+    let placed = place(&address, count, &mut process).await;
+    process.stop().await?;
     let ids = placed?;
     Ok(match (ids.first(), ids.last()) {
         (Some(first), Some(last)) => format!("placed {count} orders through gRPC: {first} to {last}"),
@@ -33,43 +28,26 @@ pub(crate) async fn run_service(state: &State, count: u32) -> anyhow::Result<Str
     })
 }
 
-async fn place(address: &str, count: u32, service: &mut Child) -> anyhow::Result<Vec<String>> {
-    let mut client = client(address, service).await?;
+async fn place(address: &str, count: u32, process: &mut ServiceProcess) -> anyhow::Result<Vec<String>> {
+    let mut client = connect(&Server::at(&format!("http://{address}"))?, process).await?;
     let mut ids = Vec::new();
-    for (number, sku) in (0..count).zip(MENU.iter().cycle()) {
-        let request = PlaceOrderRequest {
-            customer: format!("customer-{}", number % 10),
-            lines: vec![OrderLine { sku: (*sku).to_owned(), quantity: 1 }],
-            idempotency_key: uuid::Uuid::new_v4().to_string(),
-            payment_token: String::new(),
-        };
+    for (number, sku) in (0..count).zip(MENU.into_iter().cycle()) {
+        let request = order_request(&format!("customer-{}", number % 10), &[(sku, 1)], "");
         let placed = client.place_order(request).await.context("failed to place an order")?.into_inner();
         ids.push(placed.order.context("the response has no order")?.order_id);
     }
     Ok(ids)
 }
 
-async fn client(address: &str, service: &mut Child) -> anyhow::Result<OrderServiceClient<Channel>> {
+/// Retries for up to 15 s while order-service starts.
+async fn connect(server: &Server, process: &mut ServiceProcess) -> anyhow::Result<Orders> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(15);
     loop {
-        match OrderServiceClient::connect(format!("http://{address}")).await {
-            Ok(client) => return Ok(client),
-            Err(error) if tokio::time::Instant::now() > deadline => {
-                return Err(error).context("cannot connect to order-service");
-            }
-            Err(_) => {}
+        let client = server.orders().await;
+        if client.is_ok() || tokio::time::Instant::now() > deadline {
+            return client.context("cannot connect to order-service");
         }
-        if let Some(end) = service.try_wait()? {
-            bail!("order-service exited with {end}");
-        }
+        process.ensure_running()?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-}
-
-async fn stop(mut service: Child) -> anyhow::Result<()> {
-    if let Some(pid) = service.id() {
-        nix::sys::signal::kill(Pid::from_raw(i32::try_from(pid)?), Signal::SIGTERM)?;
-    }
-    let end = service.wait().await?;
-    if end.success() { Ok(()) } else { bail!("order-service exited with {end}") }
 }

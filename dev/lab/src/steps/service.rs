@@ -1,8 +1,7 @@
-//! The services as processes: the same binaries that are deployed, beside this one.
+//! The lab steps that run a service until it exits.
 
 use std::{
     os::unix::process::ExitStatusExt,
-    path::PathBuf,
     process::{ExitStatus, Stdio},
 };
 
@@ -17,9 +16,9 @@ use tokio::{
     process::Command,
 };
 
-use crate::{local::State, output::line};
+use crate::{local::State, output::line, service_process::service_command};
 
-/// How a publisher of order-service's outbox delivers.
+/// The delivery guarantee for order-service's outbox.
 #[derive(clap::Args)]
 pub struct Delivery {
     /// The delivery guarantee. With exactly-once, a `read_committed` consumer sees no duplicates after a crash.
@@ -33,11 +32,11 @@ impl Default for Delivery {
     }
 }
 
-/// What a service printed, and how it ended.
+/// The standard output and exit status of a service.
 pub(crate) struct Run {
     pub(crate) lines: Vec<String>,
     pub(crate) end: ExitStatus,
-    /// It aborted, as a crash point does.
+    /// Whether the service aborted (SIGABRT), as it does at a crash point.
     pub(crate) crashed: bool,
 }
 
@@ -59,14 +58,14 @@ pub(crate) async fn migrate(state: &State) -> anyhow::Result<()> {
         ("payment-gateway", GATEWAY),
     ];
     for (name, database) in services {
-        let mut command = service(name)?;
+        let mut command = service_command(name)?;
         command.env("BREW__DATABASE__URL", database_url(state.postgres_url()?, database)?);
         run(command.arg("migrate"), false).await?.must_succeed()?;
     }
     Ok(())
 }
 
-/// A publisher of order-service's outbox that aborts after the acks of its first batch.
+/// Runs a publisher of order-service's outbox that aborts after the acks of its first batch.
 pub(crate) async fn chaos_kill_publisher(
     state: &State,
     batch_size: u32,
@@ -75,13 +74,13 @@ pub(crate) async fn chaos_kill_publisher(
 ) -> anyhow::Result<Run> {
     let mut publisher = publisher(state, delivery)?;
     publisher.env("BREW_FAULT_INJECTION", "after-ack-before-mark");
-    // Alone here, so it need not leave shards to others: its first batch is as large as asked for.
+    // This is the only publisher, so it may lock all shards. Its first batch then has the requested size.
     publisher.env("BREW__RELAY__MAX_SHARDS", "64");
     publisher.args(["--batch-size", &batch_size.to_string()]);
     run(&mut publisher, echo).await
 }
 
-/// A publisher of every service's outbox, until all are drained.
+/// Runs a publisher until the outboxes of order-service and inventory-service are drained.
 pub(crate) async fn run_publisher(
     state: &State,
     batch_size: Option<u32>,
@@ -103,19 +102,19 @@ pub(crate) async fn run_consumer(state: &State, echo: bool) -> anyhow::Result<Ru
 }
 
 pub(crate) fn order_service(state: &State) -> anyhow::Result<Command> {
-    let mut command = service("order-service")?;
+    let mut command = service_command("order-service")?;
     command
         .env("BREW__DATABASE__URL", database_url(state.postgres_url()?, ORDERS)?)
         .env("BREW__KAFKA__BROKERS", state.brokers()?)
-        // In the lab nothing moves but what a person does.
+        // Background tasks are off, so that only the user's commands change the state.
         .env("BREW__ORDERS__BACKGROUND", "false")
-        // A shop that is opened later takes these orders over.
+        // The long timeout lets a shop that starts later finish these orders.
         .env("BREW__ORDERS__ANSWER_TIMEOUT_MS", "600000");
     Ok(command)
 }
 
 fn inventory_service(state: &State) -> anyhow::Result<Command> {
-    let mut command = service("inventory-service")?;
+    let mut command = service_command("inventory-service")?;
     command
         .env("BREW__DATABASE__URL", database_url(state.postgres_url()?, INVENTORY)?)
         .env("BREW__GRPC__ADDRESS", "127.0.0.1:0")
@@ -124,7 +123,7 @@ fn inventory_service(state: &State) -> anyhow::Result<Command> {
 }
 
 fn publisher(state: &State, delivery: &Delivery) -> anyhow::Result<Command> {
-    let mut command = service("outbox-publisher")?;
+    let mut command = service_command("outbox-publisher")?;
     command
         .args(["--exit-when-drained", "--print-records"])
         .env("BREW__SOURCES__ORDERS__URL", database_url(state.postgres_url()?, ORDERS)?)
@@ -133,21 +132,7 @@ fn publisher(state: &State, delivery: &Delivery) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-pub(crate) fn service(name: &str) -> anyhow::Result<Command> {
-    let program: PathBuf = std::env::current_exe()?.with_file_name(name);
-    if !program.exists() {
-        bail!("{} is not built; run `make build`", program.display());
-    }
-    let mut command = Command::new(program);
-    command.stdin(Stdio::null()).kill_on_drop(true).env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
-    if std::env::var_os("RUST_LOG").is_none() {
-        // Warnings of the client library about a broker that has just started would bury the lines that count.
-        command.env("RUST_LOG", "error");
-    }
-    Ok(command)
-}
-
-/// Runs a service to its end; prints its lines as they come if `echo`.
+/// Runs a service until it exits. With `echo`, also prints its output as it arrives.
 async fn run(command: &mut Command, echo: bool) -> anyhow::Result<Run> {
     let mut child = command.stdout(Stdio::piped()).spawn().context("failed to start a service")?;
     let output = child.stdout.take().context("failed to capture the service's output")?;

@@ -1,4 +1,4 @@
-//! The lab's databases: one for each service.
+//! The lab steps that create and query the services' databases.
 
 use operations::{
     connect,
@@ -9,18 +9,18 @@ use crate::local::State;
 
 use super::service;
 
-/// Makes the databases that are not there, and runs each service's own migrations.
+/// Creates the missing databases and runs each service's migrations.
 pub(crate) async fn db_init(state: &State) -> anyhow::Result<()> {
     let url = state.postgres_url()?;
-    let (admin, there) = (connect(url).await?, existing_databases(url).await?);
-    for name in DATABASES.iter().filter(|name| !there.iter().any(|there| there == *name)) {
+    let (admin, existing) = (connect(url).await?, existing_databases(url).await?);
+    for name in DATABASES.iter().filter(|name| !existing.iter().any(|found| found == *name)) {
         admin.batch_execute(&format!("create database {name}")).await?;
     }
     service::migrate(state).await
 }
 
 pub(crate) async fn db_count(state: &State) -> anyhow::Result<i64> {
-    number(state, ORDERS, "select count(*) from orders").await
+    query_count(state, ORDERS, "select count(*) from orders").await
 }
 
 pub(crate) async fn outbox_count(state: &State) -> anyhow::Result<i64> {
@@ -32,9 +32,9 @@ pub(crate) async fn outbox_pending(state: &State) -> anyhow::Result<i64> {
 }
 
 pub(crate) async fn dup_count(state: &State) -> anyhow::Result<i64> {
-    number(state, INVENTORY, "select count(*) from processed_outbox_ids").await
+    query_count(state, INVENTORY, "select count(*) from processed_outbox_ids").await
 }
 
-async fn number(state: &State, database: &str, query: &'static str) -> anyhow::Result<i64> {
+async fn query_count(state: &State, database: &str, query: &'static str) -> anyhow::Result<i64> {
     Ok(state.open(database).await?.query_one(query, &[]).await?.try_get(0)?)
 }

@@ -1,4 +1,4 @@
-//! What the trace of an order must look like, whatever happened to the order.
+//! Checks the structure that every order's trace must have, whatever the order's outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use operations::shop::CONSUMERS;
 
 use super::jaeger::{Span, Trace};
 
-/// What is wrong with the traces of one order; nothing if there is one and it is whole: one root, every parent there,
-/// every event sent and processed by each service that reads its topic, every call answered.
+/// Returns the problems in one order's traces. There must be exactly one trace, with one root and no orphan spans.
+/// Every event must be sent and processed by each consumer of its topic. Every answered HTTP call needs a server span.
 pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     let trace = match traces {
         [] => return vec!["no trace found".to_owned()],
@@ -25,23 +25,23 @@ pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     problems
 }
 
-/// One root, and no orphan.
+/// Checks that there is one root span and no orphan.
 fn shape(spans: &[Span]) -> Vec<String> {
     let mut problems = Vec::new();
     let ids: BTreeSet<&str> = spans.iter().map(|span| span.id.as_str()).collect();
-    let roots: Vec<String> = spans.iter().filter(|span| span.parent.is_none()).map(said).collect();
+    let roots: Vec<String> = spans.iter().filter(|span| span.parent.is_none()).map(describe).collect();
     if roots.len() != 1 {
         problems.push(format!("expected one root span, found {}: {}", roots.len(), roots.join(", ")));
     }
     for span in spans {
         if let Some(parent) = span.parent.as_deref().filter(|parent| !ids.contains(parent)) {
-            problems.push(format!("{} is an orphan: its parent span {parent} is missing", said(span)));
+            problems.push(format!("{} is an orphan: its parent span {parent} is missing", describe(span)));
         }
     }
     problems
 }
 
-/// Each event was sent, and processed by everyone whom it concerns.
+/// Checks that each event was sent, and was processed by every consumer of its topic.
 fn events(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> {
     let mut problems = Vec::new();
     let created = || spans.iter().filter(|span| span.is("create"));
@@ -49,18 +49,19 @@ fn events(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> 
         problems.push(format!("no span has created an event for {}", topic::ORDERS));
     }
     for created in created() {
-        // A dead letter goes to another topic.
+        // Compares the topic too, because a dead letter has the same event id in another topic.
         let of_event = |span: &&&Span| span.event() == created.event() && topic_of(span) == topic_of(created);
         let children = || children.get(created.id.as_str()).into_iter().flatten().filter(of_event);
         if !children().any(|span| span.is("send")) {
-            problems.push(format!("missing service: no publisher has sent the event from {}", said(created)));
+            problems
+                .push(format!("missing service: no publisher has sent the event from {}", describe(created)));
         }
         let readers = CONSUMERS.iter().filter(|(topic, _)| *topic == topic_of(created));
         for (_, reader) in readers {
             if !children().any(|span| span.is("process") && span.service == *reader) {
                 problems.push(format!(
                     "missing service: {reader} has not processed the event from {}",
-                    said(created)
+                    describe(created)
                 ));
             }
         }
@@ -68,23 +69,23 @@ fn events(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> 
     problems
 }
 
-/// Each HTTP call was answered by somebody who is in the trace, too.
+/// Checks that each answered HTTP call has a server span.
 fn calls(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> {
     let client = |span: &&Span| {
         span.text("span.kind") == Some("client")
             && span.tags.contains_key("http.request.method")
-            // Who hung up or never answered has no span to show.
+            // A server that closed the connection or never responded may have no span.
             && span.tags.contains_key("http.response.status_code")
     };
     let unanswered = spans.iter().filter(client).filter(|span| !children.contains_key(span.id.as_str()));
-    unanswered.map(|span| format!("missing service: no server span for {}", said(span))).collect()
+    unanswered.map(|span| format!("missing service: no server span for {}", describe(span))).collect()
 }
 
 fn topic_of(span: &Span) -> &str {
     span.text("messaging.destination.name").unwrap_or_default()
 }
 
-fn said(span: &Span) -> String {
+fn describe(span: &Span) -> String {
     format!("`{}` of {} ({})", span.name, span.service, span.id)
 }
 
@@ -110,7 +111,7 @@ mod tests {
         }
     }
 
-    fn whole() -> Trace {
+    fn complete_trace() -> Trace {
         let spans = vec![
             span("1", "", "order-service", "PlaceOrder"),
             span("2", "1", "order-service", "create brew.orders.v1"),
@@ -122,19 +123,19 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_trace_is_well() {
-        assert_eq!(problems(&[whole()]), [""; 0]);
+    fn complete_trace_has_no_problems() {
+        assert_eq!(problems(&[complete_trace()]), [""; 0]);
     }
 
     #[test]
-    fn no_trace_and_two_are_wrong() {
+    fn zero_or_two_traces_are_reported() {
         assert!(problems(&[])[0].contains("no trace"));
-        assert!(problems(&[whole(), whole()])[0].contains("found 2"));
+        assert!(problems(&[complete_trace(), complete_trace()])[0].contains("found 2"));
     }
 
     #[test]
-    fn a_second_root_and_an_orphan_are_named() {
-        let mut trace = whole();
+    fn second_root_and_orphan_are_reported() {
+        let mut trace = complete_trace();
         trace.spans.push(span("6", "", "payment-service", "lost"));
         trace.spans.push(span("7", "99", "payment-gateway", "POST"));
         let found = problems(&[trace]);
@@ -143,18 +144,18 @@ mod tests {
     }
 
     #[test]
-    fn each_service_that_is_missing_is_named() {
-        for (without, said) in [
+    fn each_missing_service_is_reported() {
+        for (without, expected) in [
             ("3", "no publisher has sent"),
             ("4", "inventory-service has not"),
             ("5", "payment-service has not"),
         ] {
-            let mut trace = whole();
+            let mut trace = complete_trace();
             trace.spans.retain(|span| span.id != without);
             let found = problems(&[trace]);
-            assert!(found.len() == 1 && found[0].contains(said), "{without}: {found:?}");
+            assert!(found.len() == 1 && found[0].contains(expected), "{without}: {found:?}");
         }
-        let mut trace = whole();
+        let mut trace = complete_trace();
         let mut call = span("6", "5", "payment-service", "POST /v1/charges");
         let tags = [("span.kind", "client".into()), ("http.request.method", "POST".into())];
         call.tags = tags.map(|(key, value)| (key.to_owned(), value)).into();

@@ -1,4 +1,4 @@
-//! A shop with Jaeger, and one order's way through it.
+//! Starts a shop with Jaeger, places one order and shows its trace.
 
 use std::{
     process::{ExitCode, Stdio},
@@ -26,17 +26,17 @@ pub struct DemoArgs {
     statements: bool,
 }
 
-/// On infrastructure of its own, which is deleted at the end. Jaeger is the one that JAEGER_URL and
-/// OTEL_EXPORTER_OTLP_ENDPOINT name, else one in Docker.
+/// Runs on temporary servers, which are deleted afterwards. Uses the Jaeger at `JAEGER_URL` and
+/// `OTEL_EXPORTER_OTLP_ENDPOINT`, or else starts one in Docker.
 pub async fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let profile = Profile { jaeger: true, ..Profile::named("trace-demo") };
-    local::with_servers(&profile, async |state| on_own_infrastructure(&profile, state, args).await).await
+    local::with_servers(&profile, async |state| trace_one_order(&profile, state, args).await).await
 }
 
-async fn on_own_infrastructure(profile: &Profile, state: State, args: DemoArgs) -> anyhow::Result<ExitCode> {
+async fn trace_one_order(profile: &Profile, state: State, args: DemoArgs) -> anyhow::Result<ExitCode> {
     let began = Instant::now();
     let url = state.jaeger()?.url.clone();
-    shop::ground(profile).await?;
+    shop::prepare(profile).await?;
     let shop = shop::open(&state, 0).await?;
     note(format_args!("brewctl order place {}", args.lines.join(" ")));
     let place = [vec!["place".to_owned()], args.lines].concat();
@@ -45,16 +45,17 @@ async fn on_own_infrastructure(profile: &Profile, state: State, args: DemoArgs) 
     let changes = order(&state, &shop.orders, &["watch".to_owned(), order_id.clone()]).await?;
     changes.lines().for_each(line);
     note(format_args!("brewctl trace {order_id} --check"));
-    // The customer has the last word, but two services still have to hear it, and spans leave a process every 5 s: the
-    // shop stays open until all is there.
+    // The shop keeps running until the trace is complete. Two services still have to process the order's final event,
+    // and each process exports its spans only every 5 s.
     let wait = Duration::from_secs(30);
     let (jaeger, since, statements) = (Jaeger { url, page: None }, began.elapsed(), args.statements);
-    let told = super::run(Args { order_id, jaeger, check: true, wait, since, statements, json: false }).await;
+    let result =
+        super::run(Args { order_id, jaeger, check: true, wait, since, statements, json: false }).await;
     shop.close().await?;
-    told
+    result
 }
 
-/// What `brewctl order` prints, run as a person runs it.
+/// Runs `brewctl order` as a user would, and returns its output.
 async fn order(state: &State, address: &str, arguments: &[String]) -> anyhow::Result<String> {
     let output = Command::new(std::env::current_exe()?)
         .arg("order")

@@ -1,4 +1,4 @@
-//! Jaeger's HTTP query API: the JSON that its own web page reads.
+//! A client for Jaeger's HTTP query API, which the Jaeger UI also uses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,15 +9,15 @@ use anyhow::Context;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-/// Services whose spans say whose order they are about.
+/// The services whose spans carry an order id.
 const SERVICES: [&str; 4] = ["order-service", "outbox-publisher", "inventory-service", "payment-service"];
 
-/// How many traces a search may find; one order has one.
+/// The maximum number of traces per search. An order should have exactly one.
 const LIMIT: &str = "20";
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where Jaeger is.
+/// The address of Jaeger.
 #[derive(clap::Args, Clone)]
 pub struct Jaeger {
     /// URL of the Jaeger UI and query API.
@@ -28,7 +28,7 @@ pub struct Jaeger {
     pub(crate) page: Option<String>,
 }
 
-/// One trace, its spans by when they began.
+/// One trace, with its spans sorted by start time.
 #[derive(Debug, Clone)]
 pub(crate) struct Trace {
     pub(crate) id: String,
@@ -41,14 +41,14 @@ pub(crate) struct Span {
     pub(crate) parent: Option<String>,
     pub(crate) service: String,
     pub(crate) name: String,
-    /// Since 1970.
+    /// Microseconds since the Unix epoch.
     pub(crate) start_us: u64,
     pub(crate) took_us: u64,
     pub(crate) tags: BTreeMap<String, Json>,
 }
 
 impl Trace {
-    /// The spans of each parent, by when they began.
+    /// Maps each span id to its child spans, sorted by start time.
     pub(crate) fn children(&self) -> BTreeMap<&str, Vec<&Span>> {
         let mut children: BTreeMap<&str, Vec<&Span>> = BTreeMap::new();
         for span in &self.spans {
@@ -69,37 +69,36 @@ impl Span {
         self.start_us + self.took_us
     }
 
-    /// Of a database.
+    /// Whether this is the span of an SQL statement.
     pub(crate) fn is_statement(&self) -> bool {
         self.tags.contains_key("db.system.name")
     }
 
-    /// `create brew.orders.v1` is of `create`.
+    /// Whether the span is this messaging operation. For example, the span `create brew.orders.v1` is a `create`.
     pub(crate) fn is(&self, operation: &str) -> bool {
         self.text("messaging.operation.name") == Some(operation)
     }
 
-    /// The event, by its UUID.
+    /// The UUID of the span's event.
     pub(crate) fn event(&self) -> Option<&str> {
         self.text("messaging.message.id")
     }
 }
 
 impl Jaeger {
-    /// The one that JAEGER_URL names.
-    pub(crate) fn of_environment() -> Option<Self> {
+    /// Reads `JAEGER_URL` and `JAEGER_LINK`. Returns `None` if `JAEGER_URL` is not set.
+    pub(crate) fn from_environment() -> Option<Self> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         Some(Self { url: variable("JAEGER_URL")?, page: variable("JAEGER_LINK") })
     }
 
-    /// The page of a trace.
+    /// Returns the URL of a trace in the Jaeger UI.
     pub fn link(&self, trace_id: &str) -> String {
         let page = self.page.as_ref().filter(|page| !page.is_empty()).unwrap_or(&self.url);
         format!("{}/trace/{trace_id}", page.trim_end_matches('/'))
     }
 
-    /// Every trace, begun after `since`, in which a service has said that it is about this order; more than one is a
-    /// fault.
+    /// Returns all traces of this order that started after `since`. More than one indicates a bug.
     pub(crate) async fn traces_of(&self, order_id: &str, since: SystemTime) -> anyhow::Result<Vec<Trace>> {
         let start = since.duration_since(SystemTime::UNIX_EPOCH)?.as_micros().to_string();
         let client = telemetry::proxy::client_for(&self.url).timeout(TIMEOUT).build()?;
@@ -113,10 +112,10 @@ impl Jaeger {
                 &query,
             )
             .with_context(|| format!("`{}` is not a valid Jaeger URL (--jaeger)", self.url))?;
-            let answer = client.get(url).send().await.and_then(reqwest::Response::error_for_status);
-            let answer = answer
+            let response = client.get(url).send().await.and_then(reqwest::Response::error_for_status);
+            let response = response
                 .with_context(|| format!("failed to query Jaeger at {} (--jaeger, JAEGER_URL)", self.url))?;
-            let found: Answer = answer.json().await.context("failed to read Jaeger's response")?;
+            let found: SearchResponse = response.json().await.context("failed to read Jaeger's response")?;
             let new = found.data.into_iter().filter(|trace| seen.insert(trace.trace_id.clone()));
             traces.extend(new.map(Trace::from));
         }
@@ -125,22 +124,22 @@ impl Jaeger {
 }
 
 #[derive(Deserialize)]
-struct Answer {
-    data: Vec<AsTrace>,
+struct SearchResponse {
+    data: Vec<JsonTrace>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct AsTrace {
+struct JsonTrace {
     #[serde(rename = "traceID")]
     trace_id: String,
-    spans: Vec<AsSpan>,
+    spans: Vec<JsonSpan>,
     processes: BTreeMap<String, Process>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct AsSpan {
+struct JsonSpan {
     #[serde(rename = "spanID")]
     span_id: String,
     operation_name: String,
@@ -172,14 +171,14 @@ struct Process {
     service_name: String,
 }
 
-impl From<AsTrace> for Trace {
-    fn from(trace: AsTrace) -> Self {
-        let AsTrace { trace_id, spans, processes } = trace;
+impl From<JsonTrace> for Trace {
+    fn from(trace: JsonTrace) -> Self {
+        let JsonTrace { trace_id, spans, processes } = trace;
         let mut spans: Vec<Span> = spans
             .into_iter()
             .map(|span| Span {
                 id: span.span_id,
-                // Jaeger tells the parent first. One that is linked to as well comes once, as FOLLOWS_FROM.
+                // Jaeger lists the parent first. A parent that is also a span link appears only once, as FOLLOWS_FROM.
                 parent: span
                     .references
                     .into_iter()

@@ -1,4 +1,4 @@
-//! One order's trace, out of Jaeger: a waterfall, a link, and a check of its shape.
+//! `brewctl trace`: fetches an order's trace from Jaeger, prints it as a waterfall with a link, and checks it.
 
 mod check;
 mod demo;
@@ -20,8 +20,8 @@ pub use demo::{DemoArgs, demo};
 pub use jaeger::Jaeger;
 use jaeger::{Span, Trace};
 
-/// How long to wait between two looks; services send their spans every few seconds.
-const LOOK: Duration = Duration::from_millis(250);
+/// The wait between two queries to Jaeger. Services export their spans every few seconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -49,7 +49,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Shows an order's trace, begun so long ago at most, and says whether it has its right shape.
+/// Prints an order's trace and returns whether it is complete. Ignores traces older than `since`.
 pub(crate) async fn show_checked(
     order_id: &str,
     jaeger: &Jaeger,
@@ -62,7 +62,7 @@ pub(crate) async fn show_checked(
 }
 
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let (traces, problems) = look(&args).await?;
+    let (traces, problems) = fetch_traces(&args).await?;
     if args.json {
         let traces: Vec<Json> = traces.iter().map(|trace| as_json(trace, &args.jaeger)).collect();
         line(format_args!(
@@ -98,8 +98,8 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// What Jaeger has; for a check, as soon as nothing is wrong with it any more.
-async fn look(args: &Args) -> anyhow::Result<(Vec<Trace>, Vec<String>)> {
+/// Returns the order's traces and their problems. With `--check`, polls until there are no problems or `--wait` ends.
+async fn fetch_traces(args: &Args) -> anyhow::Result<(Vec<Trace>, Vec<String>)> {
     let since = SystemTime::now().checked_sub(args.since).unwrap_or(SystemTime::UNIX_EPOCH);
     let deadline = tokio::time::Instant::now() + args.wait;
     loop {
@@ -108,7 +108,7 @@ async fn look(args: &Args) -> anyhow::Result<(Vec<Trace>, Vec<String>)> {
         if !args.check || problems.is_empty() || tokio::time::Instant::now() >= deadline {
             return Ok((traces, problems));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

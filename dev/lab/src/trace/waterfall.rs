@@ -1,4 +1,4 @@
-//! A trace as text: who did what, when, and where the order waited.
+//! Renders a trace as a text waterfall, including the time that events waited in the outbox and in Kafka.
 
 use std::collections::BTreeMap;
 
@@ -6,21 +6,21 @@ use crate::output::verdict;
 
 use super::jaeger::{Span, Trace};
 
-/// Characters of the time line.
+/// The width of the timeline, in characters.
 const BAR: usize = 32;
 
-/// Of one line of the waterfall.
+/// One line of the waterfall.
 struct Row {
     service: String,
     text: String,
     start_us: u64,
     took_us: u64,
-    /// Nothing happens meanwhile.
+    /// Whether the row shows a wait instead of a span.
     waits: bool,
     failed: bool,
 }
 
-/// The whole waterfall, a line a span; statements only if `statements`.
+/// Returns one line per span. Spans of SQL statements are included only if `statements` is set.
 pub(crate) fn lines(trace: &Trace, statements: bool) -> Vec<String> {
     let shown = |span: &Span| statements || !span.is_statement();
     let (begin, end) = range(trace);
@@ -43,7 +43,7 @@ pub(crate) fn lines(trace: &Trace, statements: bool) -> Vec<String> {
     lines
 }
 
-/// From the first span's begin to the last one's end.
+/// Returns the start of the first span and the end of the last one.
 pub(crate) fn range(trace: &Trace) -> (u64, u64) {
     let begin = trace.spans.iter().map(|span| span.start_us).min().unwrap_or(0);
     (begin, trace.spans.iter().map(Span::end_us).max().unwrap_or(begin))
@@ -60,13 +60,13 @@ fn bar(at: u64, took: u64, whole: u64, sign: char) -> String {
     std::iter::repeat_n(' ', begin).chain(std::iter::repeat_n(sign, end - begin)).collect()
 }
 
-/// Depth first, children by when they began. A span whose parent is not there stands at the margin.
+/// Lists the spans depth first, with children sorted by start time. A span whose parent is missing is shown as a root.
 fn rows(trace: &Trace, shown: impl Fn(&Span) -> bool) -> Vec<Row> {
     let by_id: BTreeMap<&str, &Span> = trace.spans.iter().map(|span| (span.id.as_str(), span)).collect();
     let parent = |span: &Span| span.parent.as_deref().and_then(|parent| by_id.get(parent)).copied();
     let all_children = trace.children();
     let mut rows = Vec::new();
-    // What is to be told next comes last. Traces are not deep, but a loop cannot overflow.
+    // An explicit stack of the spans still to show. Unlike recursion, it cannot overflow on a deep trace.
     let mut next: Vec<(&Span, Vec<bool>)> = trace
         .spans
         .iter()
@@ -75,7 +75,7 @@ fn rows(trace: &Trace, shown: impl Fn(&Span) -> bool) -> Vec<Row> {
         .map(|span| (span, Vec::new()))
         .collect();
     while let Some((span, last)) = next.pop() {
-        if let Some((text, from)) = waited(span, &trace.spans, parent(span)) {
+        if let Some((text, from)) = wait_before(span, &trace.spans, parent(span)) {
             let text = format!("{}{text}", indent(&last, true));
             let took_us = span.start_us - from;
             rows.push(Row {
@@ -106,22 +106,23 @@ fn rows(trace: &Trace, shown: impl Fn(&Span) -> bool) -> Vec<Row> {
     rows
 }
 
-/// What a span waited for before it began, and since when.
-fn waited(span: &Span, all: &[Span], parent: Option<&Span>) -> Option<(&'static str, u64)> {
+/// Returns where the span's event waited before the span started, and when that wait began.
+fn wait_before(span: &Span, all: &[Span], parent: Option<&Span>) -> Option<(&'static str, u64)> {
     let (text, from) = if span.is("send") {
         ("waits in the outbox", parent?.end_us())
     } else if span.is("process") {
-        let place = |span: &Span| {
+        let kafka_position = |span: &Span| {
             let tags = ["messaging.destination.partition.id", "messaging.kafka.offset"];
             tags.map(|tag| span.tags.get(tag).cloned())
         };
-        let same =
-            |sent: &&Span| sent.is("send") && sent.event() == span.event() && place(sent) == place(span);
+        let same = |sent: &&Span| {
+            sent.is("send") && sent.event() == span.event() && kafka_position(sent) == kafka_position(span)
+        };
         ("waits in Kafka", all.iter().find(same)?.end_us())
     } else {
         return None;
     };
-    // Known to the consumer before the publisher knew of its ack: no wait.
+    // There was no wait if the consumer received the record before the publisher received its ack.
     (from < span.start_us).then_some((text, from))
 }
 
@@ -141,11 +142,12 @@ fn label(span: &Span) -> String {
     text
 }
 
-/// The lines of a tree before a span; before what is told ahead of it, it goes on.
-fn indent(last: &[bool], ahead: bool) -> String {
+/// Returns the tree lines for a row. `last` has one entry per level, which is true for a last child. A wait row
+/// continues the vertical line, because its span follows.
+fn indent(last: &[bool], is_wait: bool) -> String {
     let Some((own, above)) = last.split_last() else { return String::new() };
     let mut text: String = above.iter().map(|last| if *last { "   " } else { "│  " }).collect();
-    text += match (ahead, own) {
+    text += match (is_wait, own) {
         (true, _) => "│  ",
         (false, true) => "└─ ",
         (false, false) => "├─ ",
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_and_failures_and_duplicates_are_seen() {
+    fn waterfall_shows_waits_failures_and_duplicates() {
         let mut again = span("5", "2", "process orders", 7_500, 500);
         again.tags.insert("brew.message.duplicate".to_owned(), true.into());
         let mut failed = span("4", "2", "process orders", 6_000, 1_000);
@@ -197,9 +199,9 @@ shop        ├─ send orders                                  4.0        1.0  
 shop        ├─ process orders ✗ deadlock                    6.0        1.0                          ████
             │  waits in Kafka                               5.0        2.5                      ··········
 shop        └─ process orders (duplicate: no effect)        7.5        0.5                                ██";
-        let told = lines(&trace, false);
-        let told: Vec<&str> = told.iter().map(|line| line.trim_end()).collect();
-        assert_eq!(told.join("\n"), expected, "{}", told.join("\n"));
+        let rendered = lines(&trace, false);
+        let rendered: Vec<&str> = rendered.iter().map(|line| line.trim_end()).collect();
+        assert_eq!(rendered.join("\n"), expected, "{}", rendered.join("\n"));
         assert!(lines(&trace, true).iter().any(|line| line.contains("├─ INSERT orders")));
     }
 }

@@ -1,8 +1,10 @@
-//! Where a bench is run: Postgres and Kafka of its own or given ones, on which it touches nothing but what it has made.
+//! The Postgres and Kafka servers of a benchmark run. They are either started for the run or named by environment
+//! variables. A run touches only the databases and topics that it has created.
 
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::ValueEnum;
 use events::topic;
 use messaging::{
     KafkaOptions,
@@ -17,13 +19,14 @@ use crate::local::{self, Profile, State, kafka_options};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Read at once when a topic is judged; ten million records take minutes.
+/// The time limit for reading a whole topic. Ten million records take minutes.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const RETENTION_MS: i64 = 24 * 3600 * 1000;
 
-/// The parts of a bench, each with a database and a topic of its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The parts of a benchmark run. Each part has its own database and topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
 pub(crate) enum Part {
     Drain,
     Cdc,
@@ -42,60 +45,27 @@ pub(crate) enum Part {
     TracedTenth,
 }
 
-const PARTS: [Part; 15] = [
-    Part::Replicas,
-    Part::Drain,
-    Part::Cdc,
-    Part::ExactlyOnce,
-    Part::FetchAndMark,
-    Part::Produce,
-    Part::Unmeasured,
-    Part::Notified,
-    Part::Unnotified,
-    Part::Consumer,
-    Part::PlaceOrder,
-    Part::Backlog,
-    Part::Untraced,
-    Part::Traced,
-    Part::TracedTenth,
-];
-
 impl Part {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Drain => "drain",
-            Self::Cdc => "cdc",
-            Self::ExactlyOnce => "exactly_once",
-            Self::FetchAndMark => "fetch_and_mark",
-            Self::Produce => "produce",
-            Self::Unmeasured => "unmeasured",
-            Self::Notified => "notified",
-            Self::Unnotified => "unnotified",
-            Self::Consumer => "consumer",
-            Self::PlaceOrder => "place_order",
-            Self::Backlog => "backlog",
-            Self::Replicas => "replicas",
-            Self::Untraced => "untraced",
-            Self::Traced => "traced",
-            Self::TracedTenth => "traced_tenth",
-        }
+    /// The variant's name in snake case.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 }
 
-/// On what it was measured.
-#[derive(Debug, Serialize)]
-pub(crate) struct Setting {
-    /// Cores, kind of processor.
+/// Describes the machine and the servers in the report.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Setup {
+    /// The number of cores and the CPU model.
     machine: String,
-    /// `release`, or `debug`, whose figures say nothing.
+    /// `release` or `debug`. The results of a debug build are not meaningful.
     build: &'static str,
-    /// Postgres and Kafka, and how they came to be there.
+    /// One line per server, with its address and how it was started.
     servers: Vec<String>,
-    /// Postgres' settings that matter.
+    /// The Postgres settings that affect the results.
     postgres: Vec<(String, String)>,
 }
 
-impl Setting {
+impl Setup {
     pub(crate) fn lines(&self) -> Vec<String> {
         let settings: Vec<String> =
             self.postgres.iter().map(|(name, value)| format!("{name} {value}")).collect();
@@ -106,19 +76,19 @@ impl Setting {
     }
 }
 
-/// Where a bench is run.
-pub(crate) struct Ground {
+/// The servers of one benchmark run.
+pub(crate) struct Environment {
     profile: Profile,
     pub(super) state: State,
-    /// Tells this run's databases and topics from any other's.
+    /// A random id in the names of this run's databases and topics.
     run: String,
 }
 
-impl Ground {
-    /// Brings up what is not given.
-    pub(crate) async fn up() -> anyhow::Result<Self> {
+impl Environment {
+    /// Starts Postgres and Kafka, unless the environment names existing servers.
+    pub(crate) async fn start() -> anyhow::Result<Self> {
         let profile = Profile { measured: true, ..Profile::named("bench") };
-        // A bench that was interrupted may have left something.
+        // An interrupted run may have left servers behind.
         local::discard(&profile).await?;
         let state = local::up(&profile).await?;
         let mut run = Uuid::new_v4().simple().to_string();
@@ -126,18 +96,19 @@ impl Ground {
         Ok(Self { profile, state, run })
     }
 
-    /// Ends what was brought up; on given servers, deletes what this run has made.
-    pub(crate) async fn clear(self) -> anyhow::Result<()> {
-        if self.postgres_pid().is_err() {
+    /// Stops the servers that this run started. On other servers, deletes this run's databases and topics.
+    pub(crate) async fn clean_up(self) -> anyhow::Result<()> {
+        if self.state.postgres_pid().is_none() {
             let admin = operations::connect(self.state.postgres_url()?).await?;
-            for part in PARTS {
+            for &part in Part::value_variants() {
                 admin
                     .batch_execute(&format!("drop database if exists {} with (force)", self.name(part, '_')))
                     .await?;
             }
         }
-        if self.kafka_pid().is_err() {
-            let mut topics: Vec<String> = PARTS.map(|part| self.name(part, '.')).into();
+        if self.state.kafka_pid().is_none() {
+            let mut topics: Vec<String> =
+                Part::value_variants().iter().map(|&part| self.name(part, '.')).collect();
             topics.push(topic::progress(&self.outbox(Part::ExactlyOnce)));
             let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
             admin::delete(&self.kafka()?, &topics, TIMEOUT).await?;
@@ -153,14 +124,6 @@ impl Ground {
         kafka_options(self.state.brokers()?)
     }
 
-    pub(crate) fn postgres_pid(&self) -> Result<i32, &'static str> {
-        self.state.postgres_pid()
-    }
-
-    pub(crate) fn kafka_pid(&self) -> Result<i32, &'static str> {
-        self.state.kafka_pid()
-    }
-
     pub(crate) fn url(&self, part: Part) -> anyhow::Result<String> {
         Ok(database_url(self.state.postgres_url()?, &self.name(part, '_'))?)
     }
@@ -169,23 +132,23 @@ impl Ground {
         Ok(operations::connect(&self.url(part)?).await?)
     }
 
-    /// Makes a part's database, empty, and connects to it.
-    pub(crate) async fn database(&self, part: Part) -> anyhow::Result<Client> {
+    /// Creates an empty database for `part` and connects to it.
+    pub(crate) async fn create_database(&self, part: Part) -> anyhow::Result<Client> {
         let admin = operations::connect(self.state.postgres_url()?).await?;
         admin.batch_execute(&format!("create database {}", self.name(part, '_'))).await?;
         let client = self.connect(part).await?;
-        // Not everywhere to be had; then the log's page images are not told apart.
+        // The extension is optional. Without it, full-page images in the WAL are not reported separately.
         let _extra = client.batch_execute("create extension if not exists pg_walinspect").await;
         Ok(client)
     }
 
-    /// What a part's outbox calls itself. With exactly-once delivery it is the name of transactional ids, too.
+    /// The name of the part's outbox. Exactly-once delivery also uses it in transactional ids.
     pub(crate) fn outbox(&self, part: Part) -> String {
         self.name(part, '-').replace('_', "-")
     }
 
-    /// Makes a part's topic and returns its name.
-    pub(crate) async fn topic(&self, part: Part) -> anyhow::Result<String> {
+    /// Creates the topic for `part` and returns its name.
+    pub(crate) async fn create_topic(&self, part: Part) -> anyhow::Result<String> {
         let (kafka, name) = (self.kafka()?, self.name(part, '.'));
         let spec = TopicSpec {
             name: name.clone(),
@@ -207,21 +170,21 @@ impl Ground {
         Ok(name)
     }
 
-    pub(crate) async fn setting(&self) -> anyhow::Result<Setting> {
+    pub(crate) async fn describe(&self) -> anyhow::Result<Setup> {
         let client = operations::connect(self.state.postgres_url()?).await?;
         let sql = "
-            select name, current_setting(name) from pg_settings
+            select name, current_setting(name) as value from pg_settings
              where name in ('server_version', 'shared_buffers', 'max_wal_size', 'wal_level', 'wal_compression',
                             'full_page_writes', 'fsync', 'synchronous_commit')
              order by name";
         let rows = client.query(sql, &[]).await?;
         let processor = crate::resources::cpu_model()?;
         let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-        Ok(Setting {
+        Ok(Setup {
             machine: format!("{cores} cores, {processor}"),
             build: if cfg!(debug_assertions) { "debug" } else { "release" },
             servers: self.state.describe(),
-            postgres: rows.iter().map(|row| (row.get(0), row.get(1))).collect(),
+            postgres: rows.iter().map(|row| (row.get("name"), row.get("value"))).collect(),
         })
     }
 }

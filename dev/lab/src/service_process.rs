@@ -1,0 +1,79 @@
+//! Runs a service as a child process. The lab uses the deployed binaries, from the directory of the running program.
+
+use std::process::Stdio;
+
+use anyhow::{Context, bail, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use tokio::process::{Child, Command};
+
+/// Returns the command that runs the service `name`, with its admin endpoint on a free port.
+pub(crate) fn service_command(name: &str) -> anyhow::Result<Command> {
+    let program = std::env::current_exe()?.with_file_name(name);
+    ensure!(program.exists(), "{} is not built; run `make build`", program.display());
+    let mut command = Command::new(program);
+    command.stdin(Stdio::null()).kill_on_drop(true).env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
+    if std::env::var_os("RUST_LOG").is_none() {
+        // librdkafka's warnings about a broker that has just started would bury the lab's output.
+        command.env("RUST_LOG", "error");
+    }
+    Ok(command)
+}
+
+/// A running service. Dropping it kills the process.
+pub(crate) struct ServiceProcess {
+    name: &'static str,
+    child: Child,
+}
+
+impl ServiceProcess {
+    /// Starts the service with `settings` added to the inherited environment, and discards its standard output.
+    pub(crate) fn start(name: &'static str, settings: &[(&str, String)]) -> anyhow::Result<Self> {
+        Self::spawn(name, service_command(name)?.envs(settings.iter().cloned()).stdout(Stdio::null()))
+    }
+
+    /// Starts a command that was built with [`service_command`].
+    pub(crate) fn spawn(name: &'static str, command: &mut Command) -> anyhow::Result<Self> {
+        Ok(Self { name, child: command.spawn().with_context(|| format!("failed to start {name}"))? })
+    }
+
+    pub(crate) fn pid(&self) -> anyhow::Result<i32> {
+        Ok(i32::try_from(self.child.id().with_context(|| format!("{} has exited", self.name))?)?)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        kill(Pid::from_raw(self.pid()?), signal).with_context(|| format!("failed to signal {}", self.name))
+    }
+
+    /// Fails if the process has exited.
+    pub(crate) fn ensure_running(&mut self) -> anyhow::Result<()> {
+        match self.child.try_wait()? {
+            Some(status) => bail!("{} exited with {status}", self.name),
+            None => Ok(()),
+        }
+    }
+
+    /// Sends SIGKILL and waits until the process has exited.
+    pub(crate) async fn kill(mut self) -> anyhow::Result<()> {
+        Ok(self.child.kill().await?)
+    }
+
+    /// Sends SIGTERM and waits. Fails unless the process exits successfully.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        if self.child.id().is_some() {
+            self.signal(Signal::SIGTERM)?;
+        }
+        let status = self.child.wait().await?;
+        ensure!(status.success(), "{} exited with {status}", self.name);
+        Ok(())
+    }
+
+    /// Like [`Self::stop`]. Returns the peak resident memory of the process, in megabytes.
+    pub(crate) async fn stop_with_peak_mb(self) -> anyhow::Result<f64> {
+        let peak_mb = crate::resources::peak_resident_mb(self.pid()?)?;
+        self.stop().await?;
+        Ok(peak_mb)
+    }
+}
