@@ -1,36 +1,48 @@
-//! What a topic's records say about order and loss.
+//! Summarises a topic's records, so that tests can check for lost, duplicated and reordered events.
+
+// The benchmark checks order with the same code. Including the file avoids a dependency on the whole lab.
+#[path = "../../lab/src/bench/order_rule.rs"]
+mod order_rule;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use events::header;
 use messaging::Received;
 
-/// A topic, read whole.
+use order_rule::OrderRule;
+
+/// A summary of all records in a topic.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Outbox ids, each once.
+    /// The distinct outbox ids.
     pub ids: BTreeSet<i64>,
-    /// Records beyond the first of their id.
+    /// The number of records that repeat an earlier outbox id.
     pub repeats: usize,
-    /// Per aggregate, its ids in the order in which each was first seen.
+    /// Each aggregate's outbox ids, in the order of their first occurrence.
     pub first_seen: BTreeMap<String, Vec<i64>>,
+    out_of_order: BTreeSet<String>,
 }
 
-/// Reads `records`, which are in offset order per partition.
+/// Summarises `records`, which must be in offset order within each partition.
 ///
 /// # Panics
-/// When a record lacks its headers, or one aggregate is in two partitions.
+/// Panics if a record lacks the `outbox-id` or `aggregate-id` header, if its key differs from its aggregate id, or if
+/// one aggregate appears in two partitions.
 #[must_use]
 pub fn history(records: &[Received]) -> History {
     let mut history = History::default();
-    let mut partitions: BTreeMap<&str, i32> = BTreeMap::new();
+    let mut order = OrderRule::default();
     for record in records {
         let aggregate = record.header(header::AGGREGATE_ID).expect("an aggregate id");
         let id: i64 = record.header(header::OUTBOX_ID).expect("an outbox id").parse().unwrap();
         assert_eq!(record.key, aggregate.as_bytes());
-        let partition = *partitions.entry(aggregate).or_insert(record.partition);
-        assert_eq!(partition, record.partition, "{aggregate} is in two partitions");
-        if history.ids.insert(id) {
+        let is_new = history.ids.insert(id);
+        let violations = order.check(&record.key, record.partition, is_new.then_some(id));
+        assert!(!violations.wrong_partition, "{aggregate} is in two partitions");
+        if violations.out_of_order {
+            history.out_of_order.insert(aggregate.to_owned());
+        }
+        if is_new {
             history.first_seen.entry(aggregate.to_owned()).or_default().push(id);
         } else {
             history.repeats += 1;
@@ -40,13 +52,9 @@ pub fn history(records: &[Received]) -> History {
 }
 
 impl History {
-    /// Aggregates in which a later event was seen before an earlier one.
+    /// Returns the aggregates in which a later event first appeared before an earlier one.
     #[must_use]
     pub fn out_of_order(&self) -> Vec<&str> {
-        self.first_seen
-            .iter()
-            .filter(|(_, ids)| !ids.is_sorted())
-            .map(|(aggregate, _)| aggregate.as_str())
-            .collect()
+        self.out_of_order.iter().map(String::as_str).collect()
     }
 }
