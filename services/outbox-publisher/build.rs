@@ -1,11 +1,11 @@
-//! Has the linker write relocations in their short form: the binary is smaller by 1.3 MB, and in memory by 2.
+//! Tells the linker to pack relative relocations, which saves 1.3 MB of binary size and 2 MB of memory.
 
 use std::env::var;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let is = |name, value| var(name).is_ok_and(|found| found == value);
-    // Understood since glibc 2.36.
+    // Packed relocations need glibc 2.36 or later.
     if is("CARGO_CFG_TARGET_OS", "linux") && is("CARGO_CFG_TARGET_ENV", "gnu") {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }

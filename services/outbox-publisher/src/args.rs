@@ -36,7 +36,7 @@ pub(crate) enum Command {
     /// Prints each problem with its fix, and then exits with 1. It writes no record, so a missing Write permission on a
     /// visible topic shows only after a publisher has tried it.
     Doctor {
-        /// Also check this topic, beside those of recent rows. Can be repeated.
+        /// Also check this topic, in addition to the topics of recent rows. Can be repeated.
         #[arg(long)]
         topic: Vec<String>,
         /// Print JSON, for scripts.

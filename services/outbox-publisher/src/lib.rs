@@ -1,14 +1,19 @@
-//! outbox-publisher: the relay as a process, for one outbox or several. A thin binary over `relay`.
+//! The commands of `outbox-publisher`, which runs the relay as a process for one or more outboxes.
+//!
+//! [`publish_all`] is the default command. [`migrate_with`], [`await_schema`], [`setup_cdc()`] and [`doctor()`] prepare
+//! and check the databases. A **source** is one outbox that the [`settings`](mod@crate::settings) name.
 
 pub mod settings;
 
-mod cdc;
 mod doctor;
+mod error;
 mod migrate;
 mod output;
 mod publish;
+mod setup_cdc;
 
-pub use cdc::setup_cdc;
 pub use doctor::doctor;
+pub use error::Error;
 pub use migrate::{MigrateOptions, await_schema, migrate, migrate_with};
-pub use publish::{Error, Options, publish, publish_all};
+pub use publish::{Options, publish, publish_all};
+pub use setup_cdc::setup_cdc;

@@ -1,4 +1,4 @@
-//! Start and end of outbox-publisher.
+//! The entry point of outbox-publisher: loads the settings, starts telemetry and runs one command.
 
 mod args;
 
@@ -7,11 +7,11 @@ use args::{Args, Command};
 use clap::Parser;
 use outbox_publisher::{Options, await_schema, doctor, migrate_with, publish_all, settings, setup_cdc};
 
-// One thread: workers mostly wait, and hopping between threads costs more than a second one brings.
+// Workers mostly wait for I/O, so moving tasks between threads would cost more than a second thread gains.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    // The doctor reports invalid settings itself.
+    // `doctor` loads the settings itself, so that it can report invalid ones as a finding.
     if let Some(Command::Doctor { topic, json }) = &args.command {
         let problems = doctor(args.config.as_deref(), topic, *json).await;
         anyhow::ensure!(problems == 0, "{problems} problem(s) found");
@@ -27,7 +27,7 @@ async fn main() -> anyhow::Result<()> {
         .context("failed to install signal handlers")?;
 
     let options = Options { exit_when_drained: args.exit_when_drained, print_records: args.print_records };
-    let end = match args.command {
+    let result = match args.command {
         Some(Command::Migrate(options)) => migrate_with(all.base, &options).await,
         Some(Command::SetupCdc { check, remove }) => setup_cdc(all.base, check, remove).await,
         Some(Command::AwaitSchema) => await_schema(all.base).await,
@@ -37,5 +37,5 @@ async fn main() -> anyhow::Result<()> {
     };
 
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
-    Ok(end?)
+    Ok(result?)
 }

@@ -1,4 +1,4 @@
-//! Creates, adopts or waits for the outbox tables of every source.
+//! `outbox-publisher migrate` and `await-schema`: create, adopt or wait for the outbox tables of every source.
 
 use std::time::Duration;
 
@@ -8,17 +8,16 @@ use secrecy::ExposeSecret;
 use tokio::time::Instant;
 
 use crate::{
-    Error,
-    output::say,
-    publish::check,
+    error::Error,
+    output::print_line,
     settings::{Settings, SourceSettings},
 };
 
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 
-/// Nothing in the table shows whether its writers do this.
-const OWN_IDS: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
+/// Printed on every adoption, because the table does not show whether its writers assign their own ids.
+const ID_WARNING: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
     GenerationType.SEQUENCE does, is not supported: its events would be sent late and out of order";
 
 /// The arguments of `outbox-publisher migrate`.
@@ -57,10 +56,10 @@ impl MigrateOptions {
     }
 }
 
-/// Brings the outbox of every source to this version's schema. `name` is stored in those that are new.
+/// Migrates the outbox of every source to this version's schema. A new outbox gets the name `name`.
 ///
 /// # Errors
-/// As [`migrate_with`].
+/// Returns the same errors as [`migrate_with`].
 pub async fn migrate(settings: Settings, name: &str) -> Result<(), Error> {
     migrate_with(settings, &MigrateOptions { name: Some(name.to_owned()), ..MigrateOptions::default() }).await
 }
@@ -68,15 +67,15 @@ pub async fn migrate(settings: Settings, name: &str) -> Result<(), Error> {
 /// Runs `outbox-publisher migrate`.
 ///
 /// # Errors
-/// Invalid settings, a table that cannot be adopted, or the database's.
+/// Returns an error if the settings are invalid, a table cannot be adopted, or a query fails.
 pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Result<(), Error> {
     if options.sql {
         let first = settings.sources.first_key_value();
         let migrations = options.migrations(first.map_or(crate::settings::DEFAULT_SOURCE, |(name, _)| name));
-        say(outbox::install_sql(&migrations, first.and_then(|(_, source)| schema(source)).as_deref()));
+        print_line(outbox::install_sql(&migrations, first.and_then(|(_, source)| schema(source)).as_deref()));
         return Ok(());
     }
-    check(&settings)?;
+    settings.validate()?;
     for (name, source) in &settings.sources {
         let failed = |why: &str| {
             database::Error::Database(sea_orm::DbErr::Migration(format!("sources.{name}: {why}")))
@@ -85,17 +84,14 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
             .await
             .map_err(|error| failed(&telemetry::chain(&error)))?;
         if !differences.is_empty() {
-            return Err(failed(&format!(
-                "the table outbox cannot be adopted:\n  {}",
-                differences.join("\n  ")
-            ))
-            .into());
+            let why = format!("the table outbox cannot be adopted:\n  {}", differences.join("\n  "));
+            return Err(failed(&why).into());
         }
     }
     Ok(())
 }
 
-/// Returns the differences that prevent an adoption.
+/// Migrates one source. Returns the schema differences that prevent an adoption, if there are any.
 async fn migrate_source(
     settings: &Settings,
     name: &str,
@@ -111,16 +107,16 @@ async fn migrate_source(
         };
         match found {
             Table::Unsuitable(differences) => return Ok(differences),
-            Table::Adoptable { rows, pending, .. } => say(format_args!(
+            Table::Adoptable { rows, pending, .. } => print_line(format_args!(
                 "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as \
-                 outbox_before_adoption\n{name}: {OWN_IDS}"
+                 outbox_before_adoption\n{name}: {ID_WARNING}"
             )),
-            _ => say(format_args!("{name}: the outbox is already Brew's")),
+            _ => print_line(format_args!("{name}: the outbox is already Brew's")),
         }
     }
     if options.dry_run {
         let missing = outbox::missing_migrations(&client, &migrations).await?;
-        say(format_args!("{name}: would apply {} migration(s)", missing.len()));
+        print_line(format_args!("{name}: would apply {} migration(s)", missing.len()));
     } else {
         outbox::install(&client, &migrations, schema(source).as_deref()).await?;
     }
@@ -134,24 +130,22 @@ fn schema(source: &SourceSettings) -> Option<String> {
 /// Waits until the outbox of every source has this version's schema.
 ///
 /// # Errors
-/// Invalid settings, or five minutes have passed for one source.
+/// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.
 pub async fn await_schema(settings: Settings) -> Result<(), Error> {
-    check(&settings)?;
+    settings.validate()?;
     // The names of the migrations are the same for every outbox.
     let migrations = outbox::migrations("any");
     for source in settings.sources.values() {
-        let (session, began, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
+        let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
         loop {
-            let why = match async {
-                outbox::missing_migrations(&outbox::connect(&session).await?, &migrations).await
-            }
-            .await
-            {
+            let query =
+                async { outbox::missing_migrations(&outbox::connect(&session).await?, &migrations).await };
+            let why = match query.await {
                 Ok(missing) if missing.is_empty() => break,
                 Ok(missing) => format!("missing migrations: {}", missing.join(", ")),
                 Err(error) => telemetry::chain(&error),
             };
-            if began.elapsed() > SCHEMA_WAIT {
+            if started.elapsed() > SCHEMA_WAIT {
                 return Err(database::Error::NoSchema { why, waited_s: SCHEMA_WAIT.as_secs() }.into());
             }
             if why != logged {

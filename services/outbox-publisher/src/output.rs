@@ -1,8 +1,8 @@
-//! Results on standard output.
+//! Prints command results to standard output.
 
 use std::{fmt::Display, io::Write};
 
-/// Prints a line. A reader that has gone away is no error.
-pub(crate) fn say(text: impl Display) {
-    let _gone = writeln!(std::io::stdout().lock(), "{text}");
+/// Prints a line and ignores write errors, so that a closed pipe does not stop the publisher.
+pub(crate) fn print_line(text: impl Display) {
+    let _ignored = writeln!(std::io::stdout().lock(), "{text}");
 }

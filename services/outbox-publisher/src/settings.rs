@@ -1,39 +1,61 @@
-//! The publisher's settings.
+//! Loads and validates the publisher's settings. `config/default.toml` documents every key.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use messaging::KafkaOptions;
-use relay::{Delivery, WantedMode};
+use relay::{Delivery, Source, WantedMode};
 use runtime::AdminOptions;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
+use crate::error::Error;
+
 /// The name of the source that `DATABASE_URL` sets.
 pub(crate) const DEFAULT_SOURCE: &str = "default";
 
-/// Everything that can be set.
+/// The publisher's settings. [`AllSettings`] adds the newer keys.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long the process has to drain.
+    /// The time in which the process must exit after SIGTERM.
     pub drain_grace_ms: u64,
-    /// The admin port.
+    /// The HTTP server for health checks and metrics.
     pub admin: AdminOptions,
-    /// Where the records go.
+    /// The Kafka cluster to publish to.
     pub kafka: KafkaOptions,
-    /// Where the rows come from, by name.
+    /// The outboxes to publish, by source name.
     pub sources: BTreeMap<String, SourceSettings>,
-    /// How the relay works.
+    /// The relay's batch sizes, intervals and timeouts.
     pub relay: relay::Options,
-    /// How the outboxes' tables are kept.
+    /// Partition maintenance of the outbox tables.
     pub upkeep: relay::UpkeepOptions,
 }
 
 impl Settings {
-    /// For a connection to `source` that bypasses its pooler.
+    /// Checks that there is a source, that each source has a URL, and that the values are consistent.
+    pub(crate) fn validate(&self) -> Result<(), Error> {
+        self.relay.validate()?;
+        self.relay.validate_drain(self.drain_grace_ms)?;
+        self.upkeep.validate()?;
+        if self.sources.is_empty() {
+            return Err(Error::NoSources);
+        }
+        let conflicts = |source: &SourceSettings| {
+            source.mode == WantedMode::Cdc && source.delivery == Delivery::ExactlyOnce
+        };
+        if let Some((name, _)) = self.sources.iter().find(|(_, source)| conflicts(source)) {
+            return Err(Error::ExactlyOnceCdc(name.clone()));
+        }
+        match self.sources.iter().find(|(_, source)| source.url.expose_secret().is_empty()) {
+            Some((name, _)) => Err(Error::NoUrl(name.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the options for a session that bypasses the pooler of `source`.
     pub(crate) fn direct_session(&self, source: &SourceSettings) -> outbox::SessionOptions {
         outbox::SessionOptions {
-            url: crate::publish::of_settings("", source).direct_url,
+            url: source.relay_source("").direct_url,
             connect_timeout: Duration::from_millis(self.relay.connect_timeout_ms),
             idle_in_transaction_timeout: Duration::from_millis(self.relay.idle_in_transaction_timeout_ms),
             keepalive: Duration::from_millis(self.relay.keepalive_ms),
@@ -47,7 +69,7 @@ impl Settings {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct AllSettings {
-    /// The keys of version 1.0.0.
+    /// The settings that version 1.0.0 already had.
     pub base: Settings,
     /// The partition count that each topic must have: the shop's topics, and those in `kafka.topic_partitions`.
     pub topic_partitions: BTreeMap<String, usize>,
@@ -61,41 +83,54 @@ impl From<Settings> for AllSettings {
     }
 }
 
-/// One outbox.
+/// The settings of one outbox.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SourceSettings {
-    /// Of its database.
+    /// The URL of the outbox's database.
     #[serde(deserialize_with = "database::ConnectionString::checked")]
     pub url: SecretString,
-    /// Whether to listen for wake-ups.
+    /// Whether to `LISTEN` for notifications from writers.
     pub listen: bool,
-    /// Of the same database, past a pooler; empty: `url`.
+    /// A URL of the same database that bypasses the pooler. If it is empty, `url` is used.
     #[serde(deserialize_with = "database::ConnectionString::checked")]
     pub direct_url: SecretString,
-    /// Whether statements are prepared.
+    /// Whether to use prepared statements.
     pub prepared_statements: bool,
-    /// How many workers it gets.
+    /// The number of relay workers for this outbox.
     pub workers: usize,
-    /// What a reader of the topics meets.
+    /// The delivery guarantee: at least once or exactly once.
     pub delivery: Delivery,
-    /// How its rows are found.
+    /// Whether to find new rows by polling, by CDC, or by the mode stored in the database.
     pub mode: WantedMode,
+}
+
+impl SourceSettings {
+    /// Converts these settings to the relay's description of the source `name`.
+    pub(crate) fn relay_source(&self, name: &str) -> Source {
+        let defaults = Source::new(name, self.url.expose_secret());
+        let direct_url = match self.direct_url.expose_secret() {
+            "" => defaults.url.clone(),
+            direct => direct.to_owned(),
+        };
+        let Self { listen, prepared_statements: prepared, workers, delivery, mode, .. } = *self;
+        Source { direct_url, listen, prepared, workers, delivery, mode, ..defaults }
+    }
 }
 
 /// Loads the settings from the defaults, `file` and the environment. If they name no source, `DATABASE_URL` is the
 /// only source, and `KAFKA_BROKERS` replaces the default brokers.
 ///
 /// # Errors
-/// All misspelt keys and misfit values at once.
+/// Returns one error that lists all unknown keys and invalid values.
 pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(load_all(file)?.base)
 }
 
-/// Like [`load`], with every setting.
+/// Like [`load`], but also returns the settings that only [`AllSettings`] has.
 ///
 /// # Errors
-/// As [`load`].
+/// Returns the same errors as [`load`].
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
     let configured = read(file, std::env::vars())?;
     let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());
@@ -143,7 +178,7 @@ fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_library_has_the_same_defaults() {
+    fn default_toml_matches_the_relay_defaults() {
         assert_eq!(super::load(None).unwrap().upkeep, relay::UpkeepOptions::default());
         assert_eq!(super::load(None).unwrap().relay, relay::Options::default());
     }

@@ -6,16 +6,17 @@ use messaging::{KafkaOptions, admin, read_from};
 use outbox::{Error, Progress};
 use tokio_postgres::Client;
 
-use super::{Level::Problem, Report, texts};
+use super::{query::texts, report::Report};
 use crate::settings::Settings;
 
-/// How many offsets at the end of each lane's partition are read.
+/// The number of offsets to read from the end of each lane's partition of the progress topic.
 const RECENT_OFFSETS: i64 = 40;
 const MAX_BYTES: usize = 8 << 20;
-/// The rows of an older record may have been pruned.
-const RECENT: Duration = Duration::from_secs(3600);
+/// Older progress records are ignored, because their rows may have been pruned.
+const MAX_RECORD_AGE: Duration = Duration::from_secs(3600);
 
-/// Returns the outbox's progress topic.
+/// Checks that the outbox is in polling mode and that no other outbox writes to its progress topic. Returns the name of
+/// that topic.
 pub(super) async fn check(
     client: &Client,
     settings: &Settings,
@@ -23,7 +24,7 @@ pub(super) async fn check(
 ) -> Result<String, Error> {
     if texts(client, "select mode from outbox_control").await? == ["cdc"] {
         let found = "exactly-once delivery requires polling, but the outbox is in CDC mode";
-        report.add(Problem, found, "brewctl outbox mode polling");
+        report.problem(found, "brewctl outbox mode polling");
     }
     let name = texts(client, "select outbox_source_name()").await?.concat();
     let topic = events::topic::progress(&name);
@@ -32,26 +33,20 @@ pub(super) async fn check(
     let Ok(ends) = admin::offsets(&settings.kafka, &topic, timeout).await else { return Ok(topic) };
     for (lane, range) in ends.into_iter().enumerate() {
         match recent_progress(&settings.kafka, &topic, (lane, range.end - RECENT_OFFSETS), timeout).await {
-            Ok(records) if has_foreign(client, &records).await? => {
+            Ok(records) if has_foreign_record(client, &records).await? => {
                 let found = format!(
                     "{topic} lists recent events that this outbox does not have. Unless the database was restored \
                      within the last hour, another outbox is also named {name}"
                 );
-                report.add(
-                    Problem,
-                    found,
-                    "stop this outbox's publishers, and run: brewctl outbox rename NEW-NAME",
-                );
+                let fix = "stop this outbox's publishers, and run: brewctl outbox rename NEW-NAME";
+                report.problem(found, fix);
                 break;
             }
-            // A transaction is open, and the records behind it cannot be read yet.
+            // `EndNotReached` means that an open Kafka transaction still hides the later records.
             Ok(_) | Err(messaging::Error::EndNotReached { .. }) => {}
             Err(error) => {
-                report.add(
-                    Problem,
-                    telemetry::chain(&error),
-                    format_args!("grant the Kafka login Read on {topic}"),
-                );
+                let fix = format!("grant the Kafka login Read on {topic}");
+                report.problem(telemetry::chain(&error), fix);
                 break;
             }
         }
@@ -68,10 +63,12 @@ async fn recent_progress(
     let records = read_from(kafka, topic, from, MAX_BYTES, timeout).await?.records;
     let progress =
         records.iter().filter_map(|record| serde_json::from_slice::<Progress>(&record.payload).ok());
-    Ok(progress.filter(|record| record.newest().is_some_and(|at| at + RECENT > SystemTime::now())).collect())
+    Ok(progress
+        .filter(|record| record.newest().is_some_and(|at| at + MAX_RECORD_AGE > SystemTime::now()))
+        .collect())
 }
 
-async fn has_foreign(client: &Client, records: &[Progress]) -> Result<bool, Error> {
+async fn has_foreign_record(client: &Client, records: &[Progress]) -> Result<bool, Error> {
     for record in records {
         if record.is_foreign(client).await? {
             return Ok(true);

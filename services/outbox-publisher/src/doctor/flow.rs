@@ -1,4 +1,4 @@
-//! The doctor's checks of whether an outbox's events are moving.
+//! The doctor's checks that an outbox is being published: no pause, denied topic, parked row or stall.
 
 use std::time::Duration;
 
@@ -6,18 +6,16 @@ use outbox::Error;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
 
-use super::{
-    Level::{Problem, Warning},
-    Report, texts,
-};
+use super::{query::texts, report::Report};
 
-/// A pending row of this age is late. The alert `OutboxDoesNotFlow` has the same limit.
+/// A pending row counts as late after this time. The alert `OutboxDoesNotFlow` uses the same limit.
 const LATE_SECONDS: f64 = 60.0;
 /// How long a running publisher has to publish the oldest row.
 const PROGRESS_WAIT: Duration = Duration::from_secs(10);
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
-/// A pooler's sessions keep the name of their last client, so they prove nothing.
+/// Lists the sessions of other publishers. Returns nothing behind a pooler, because a pooled session keeps the
+/// `application_name` of its last client.
 const PUBLISHER_SESSIONS: &str = "
     select pid::text from pg_stat_activity
      where datname = current_database() and application_name = 'brew-relay' and pid <> pg_backend_pid()
@@ -27,19 +25,15 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     let paused =
         texts(client, "select paused_by from outbox_control where paused_at is not null").await?.pop();
     if let Some(by) = &paused {
-        report.add(Problem, format_args!("the outbox was paused by {by:?}"), "brewctl outbox resume");
+        report.problem(format_args!("the outbox was paused by {by:?}"), "brewctl outbox resume");
     }
     for topic in outbox::denied_topics(client).await? {
         let fix = "grant the Kafka login Write on the topic";
-        report.add(Problem, format_args!("the ACLs refuse writes to {topic}"), fix);
+        report.problem(format_args!("the ACLs refuse writes to {topic}"), fix);
     }
     if let Some(row) = outbox::parked(client, 0, 1).await?.pop() {
         let found = format!("row {} cannot be sent: {}", row.outbox_id, row.reason);
-        report.add(
-            Problem,
-            found,
-            "list such rows with `brewctl outbox parked`, then redrive or discard them",
-        );
+        report.problem(found, "list such rows with `brewctl outbox parked`, then redrive or discard them");
     }
     if paused.is_none() {
         check_oldest_row(client, report).await?;
@@ -47,7 +41,7 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// Notices a stall whose cause no other check knows.
+/// Reports a late row that stays pending. This detects stalls whose cause the other checks miss.
 async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<(), Error> {
     let gauges = outbox::gauges(client).await?;
     let Some(id) = gauges.first_pending.filter(|_| gauges.oldest_pending_age_s > LATE_SECONDS) else {
@@ -60,12 +54,12 @@ async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<()
             return Ok(());
         }
         if texts(client, PUBLISHER_SESSIONS).await?.is_empty() && outbox::replicas(client).await?.is_empty() {
-            report.add(Warning, "rows are pending, and no publisher is connected", "start outbox-publisher");
+            report.warning("rows are pending, and no publisher is connected", "start outbox-publisher");
             return Ok(());
         }
         if Instant::now() > deadline {
             let fix = format!("read the publisher's /readyz and log, and run: brewctl outbox explain {id}");
-            report.add(Problem, format_args!("a publisher is connected, but row {id} stays pending"), fix);
+            report.problem(format_args!("a publisher is connected, but row {id} stays pending"), fix);
             return Ok(());
         }
     }

@@ -8,26 +8,24 @@ use relay::{Delivery, WantedMode};
 use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
-use super::{
-    Level::{Problem, Warning},
-    Report, exactly_once, flow, tables, texts,
-};
+use super::{exactly_once, flow, query::texts, report::Report, tables};
 use crate::settings::{Settings, SourceSettings};
 
-/// The owners of the outbox and its partitions that this login is not a member of.
+/// Lists the roles that own the outbox or one of its partitions, and whose privileges this login lacks.
 const OTHER_OWNERS: &str = "
     select format('%s, the owner of %s', relowner::regrole, min(relname))
       from pg_class
      where oid in (select relid from pg_partition_tree('outbox')) and not pg_has_role(relowner, 'usage')
      group by relowner";
 
-/// Escaping keeps a topic in an invalid encoding from failing the query.
+/// Lists the topics of recent and blocked rows. The names are escaped, so that an invalid encoding cannot fail the
+/// query.
 const TOPICS_IN_USE: &str = "
     select encode(convert_to(topic, 'SQL_ASCII'), 'escape')
       from ((select topic from outbox where discarded_at is null order by id desc limit 10000)
              union select topic from outbox_blocked limit 100) recent";
 
-/// Adds the topics that the source needs to `topics`.
+/// Checks one source, and adds the topics that it needs to `topics`.
 pub(super) async fn check(
     settings: &Settings,
     source: &SourceSettings,
@@ -41,7 +39,7 @@ pub(super) async fn check(
         }
         if let (true, Some(owner)) = (settings.upkeep.enabled, texts(&client, OTHER_OWNERS).await?.pop()) {
             let fix = format!("make this login a member of {owner}, or set upkeep.enabled = false");
-            report.add(Problem, "only the table's owner can maintain its partitions", fix);
+            report.problem("only the table's owner can maintain its partitions", fix);
         }
         flow::check(&mut client, report).await?;
         topics.extend(texts(&client, TOPICS_IN_USE).await?);
@@ -55,11 +53,14 @@ pub(super) async fn check(
     if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
         let fix = "check the database URL, its login and pg_hba.conf. The server must be a primary that runs \
                    Postgres 14 or later, with default_transaction_read_only off";
-        report.add(Problem, telemetry::chain(&error), fix);
+        report.problem(telemetry::chain(&error), fix);
     }
 }
 
-/// Starts an empty claim as a worker would. Workers use `url`, which can have another login than `direct_url`.
+/// Runs an empty claim as a worker would.
+///
+/// Workers connect with `url`, whose login can differ from the one in `direct_url`. The privileges and row-level
+/// security are therefore checked again here.
 async fn can_claim(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<bool, Error> {
     let url = source.url.expose_secret().to_owned();
     let options = SessionOptions { url, prepared: false, ..settings.direct_session(source) };
@@ -73,41 +74,35 @@ async fn can_claim(settings: &Settings, source: &SourceSettings, report: &mut Re
     Ok(true)
 }
 
-/// Checks both URLs, and returns a connection to the direct one.
+/// Checks `url` and `direct_url`, and returns a connection to `direct_url`.
 async fn connect(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<Client, Error> {
     let (direct, url) = (settings.direct_session(source), source.url.expose_secret());
     let parsed = url.parse::<ConnectionString>().ok();
     for parameter in parsed.iter().flat_map(ConnectionString::ignored) {
-        report.add(Warning, format_args!("the URL parameter {parameter} is ignored"), "remove it");
+        report.warning(format_args!("the URL parameter {parameter} is ignored"), "remove it");
     }
-    let usual = outbox::connect(&SessionOptions { url: url.to_owned(), ..direct.clone() }).await?;
+    let worker = outbox::connect(&SessionOptions { url: url.to_owned(), ..direct.clone() }).await?;
     let client = outbox::connect(&direct).await?;
-    report
-        .ok(format_args!("connected to Postgres {}", texts(&client, "show server_version").await?.concat()));
+    let version = texts(&client, "show server_version").await?.concat();
+    report.ok(format_args!("connected to Postgres {version}"));
     let identity = "select concat_ws('.', current_database(), to_regclass('outbox')::oid)";
-    if texts(&usual, identity).await? != texts(&client, identity).await? {
-        report.add(
-            Problem,
+    if texts(&worker, identity).await? != texts(&client, identity).await? {
+        report.problem(
             "url and direct_url lead to different outboxes",
             "give both the same database and schema",
         );
     }
-    if !outbox::is_direct(&usual).await? {
+    if !outbox::is_direct(&worker).await? {
         if source.prepared_statements && !parsed.is_some_and(|url| url.names_pooler()) {
             let fix = "set prepared_statements = false, unless the pooler supports them (PgBouncer 1.21)";
-            report.add(Warning, "statements are prepared behind a pooler", fix);
+            report.warning("statements are prepared behind a pooler", fix);
         }
         if source.delivery == Delivery::ExactlyOnce {
-            report.add(
-                Problem,
-                "exactly-once delivery is set behind a pooler",
-                "point url at Postgres itself",
-            );
+            report.problem("exactly-once delivery is set behind a pooler", "point url at Postgres itself");
         }
     }
     if !outbox::is_direct(&client).await? {
-        report.add(
-            Warning,
+        report.warning(
             "a pooler prevents LISTEN, partition maintenance and CDC",
             "point direct_url at Postgres itself",
         );
@@ -134,7 +129,7 @@ async fn check_cdc(
     };
     match ready.await {
         Ok(()) => report.ok("ready for CDC"),
-        Err(Error::NotReadyForCdc { what, fix }) if wanted => report.add(Problem, what, fix),
+        Err(Error::NotReadyForCdc { what, fix }) if wanted => report.problem(what, fix),
         Err(Error::NotReadyForCdc { fix, .. }) => {
             report.ok(format_args!("the mode is polling (for CDC, {fix})"))
         }

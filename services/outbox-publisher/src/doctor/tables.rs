@@ -3,11 +3,11 @@
 use outbox::Error;
 use tokio_postgres::Client;
 
-use super::{Level::Problem, Report, texts};
+use super::{query::texts, report::Report};
 
 const MIGRATE: &str = "outbox-publisher migrate";
 
-/// The grants that this login lacks.
+/// Returns a `GRANT` statement for each privilege that this login lacks.
 const MISSING_GRANTS: &str = "
     select format('grant %s on %s to %I;', privilege, string_agg(c.oid::regclass::text, ', '), current_user)
       from pg_class c, unnest('{select, insert, update, delete}'::text[]) privilege
@@ -22,7 +22,7 @@ const MISSING_GRANTS: &str = "
      where oid in (to_regproc('outbox_source_name'), to_regproc('outbox_check_size'))
        and not has_function_privilege(oid, 'execute')";
 
-/// Each table whose policies apply to this login, with the statement that exempts the login.
+/// Lists each table whose row-level security applies to this login, with the statement that exempts the login.
 const ROW_SECURITY: &str = "
     select oid::regclass::text as name,
            case when pg_has_role(relowner, 'usage')
@@ -41,31 +41,31 @@ const MISSING_COLUMNS: &str = "
      where to_regclass('outbox') is not null
     except select attname from pg_attribute where attrelid = to_regclass('outbox')";
 
-/// Reports the first kind of problem that it finds. Returns whether there is none.
+/// Checks the schema and the privileges, and reports the first problem. Returns `true` if there is no problem.
 pub(super) async fn are_usable(client: &Client, report: &mut Report) -> Result<bool, Error> {
     if outbox::has_foreign_table(client).await? {
-        report.add(Problem, "Brew did not create the table outbox", format_args!("{MIGRATE} --adopt"));
+        report.problem("Brew did not create the table outbox", format_args!("{MIGRATE} --adopt"));
     } else if !sees_every_row(client, report).await? {
         return Ok(false);
     } else if let columns @ [_, ..] = texts(client, MISSING_COLUMNS).await?.as_slice() {
         let fix = format!(
             "restore the table from a backup, or drop it with its events and run {MIGRATE} --name NAME"
         );
-        report.add(Problem, format_args!("the table outbox lacks the columns {}", columns.join(", ")), fix);
+        report.problem(format_args!("the table outbox lacks the columns {}", columns.join(", ")), fix);
     } else if let missing @ [first, ..] = outbox::missing_objects(client).await?.as_slice() {
         match first.as_str() {
-            "table outbox" => report.add(Problem, "there is no outbox in the search path", MIGRATE),
-            _ => report.add(Problem, format_args!("these are missing: {}", missing.join(", ")), MIGRATE),
+            "table outbox" => report.problem("there is no outbox in the search path", MIGRATE),
+            _ => report.problem(format_args!("these are missing: {}", missing.join(", ")), MIGRATE),
         }
     } else if !has_grants(client, report).await? {
         return Ok(false);
     } else if let Err(error) = outbox::check_fixed_rows(client).await {
-        report.add(Problem, telemetry::chain(&error), MIGRATE);
+        report.problem(telemetry::chain(&error), MIGRATE);
     } else if let [first, ..] =
         outbox::missing_migrations(client, &outbox::migrations("any")).await?.as_slice()
     {
         let found = format!("migration {first} is missing, or this login cannot read the history");
-        report.add(Problem, found, MIGRATE);
+        report.problem(found, MIGRATE);
     } else {
         report.ok("the schema is up to date, and this login has the privileges to publish");
         return Ok(true);
@@ -76,7 +76,7 @@ pub(super) async fn are_usable(client: &Client, report: &mut Report) -> Result<b
 pub(super) async fn has_grants(client: &Client, report: &mut Report) -> Result<bool, Error> {
     let grants = texts(client, MISSING_GRANTS).await?;
     if !grants.is_empty() {
-        report.add(Problem, "this login lacks privileges", grants.join(" "));
+        report.problem("this login lacks privileges", grants.join(" "));
     }
     Ok(grants.is_empty())
 }
@@ -90,7 +90,7 @@ pub(super) async fn sees_every_row(client: &Client, report: &mut Report) -> Resu
     if !tables.is_empty() {
         fixes.dedup();
         let found = format!("row-level security can hide rows of {} from this login", tables.join(", "));
-        report.add(Problem, found, fixes.join(" "));
+        report.problem(found, fixes.join(" "));
     }
     Ok(tables.is_empty())
 }

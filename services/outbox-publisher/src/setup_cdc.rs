@@ -1,41 +1,44 @@
-//! Makes, checks and removes what the CDC mode needs in the sources' databases.
+//! `outbox-publisher setup-cdc`: creates, checks or removes the database objects that CDC mode needs.
 
-use outbox::{Found, PUBLICATION, SessionOptions, SlotState};
+use outbox::{CdcSetup, PUBLICATION, SessionOptions, SlotState};
 
-use crate::{Error, output::say, publish::check as check_settings, settings::Settings};
+use crate::{error::Error, output::print_line, settings::Settings};
 
-/// Makes publication and slot in every source's database, and says what there is; with `check` it makes nothing, with
-/// `remove` it drops them.
+/// Creates the publication in every source's database, and prints the state of the CDC setup.
+///
+/// With `check`, it changes nothing. With `remove`, it drops the publication and the replication slot.
 ///
 /// # Errors
-/// Sources without a URL; what is missing, with what to do; the database's.
+/// Returns an error if the settings are invalid, a query fails, or a database is not ready for CDC. In the last case,
+/// the error names the fix.
 pub async fn setup_cdc(settings: Settings, check: bool, remove: bool) -> Result<(), Error> {
-    check_settings(&settings)?;
+    settings.validate()?;
     for (name, source) in &settings.sources {
         let options = settings.direct_session(source);
-        one(name, &options, check, remove).await.map_err(|error| Error::Cdc(name.clone(), error))?;
+        setup(name, &options, check, remove).await.map_err(|error| Error::Cdc(name.clone(), error))?;
     }
     Ok(())
 }
 
-async fn one(name: &str, options: &SessionOptions, check: bool, remove: bool) -> Result<(), outbox::Error> {
+async fn setup(name: &str, options: &SessionOptions, check: bool, remove: bool) -> Result<(), outbox::Error> {
     let client = outbox::connect(options).await?;
     if remove {
-        let there = outbox::remove_stream(&client).await?;
-        say(format_args!("{name}: {}", if there { "removed" } else { "there was nothing to remove" }));
+        let existed = outbox::remove_stream(&client).await?;
+        let outcome = if existed { "removed" } else { "there was nothing to remove" };
+        print_line(format_args!("{name}: {outcome}"));
         return Ok(());
     }
     let found =
         if check { outbox::check_stream(&client).await? } else { outbox::setup_stream(&client).await? };
-    say(format_args!("{name}: {}", described(&found)));
+    print_line(format_args!("{name}: {}", describe(&found)));
     found.usable()?;
     outbox::Changes::check_connection(options).await
 }
 
-fn described(found: &Found) -> String {
+fn describe(found: &CdcSetup) -> String {
     let publication = match found.publication_lacks {
         None => "is configured correctly".to_owned(),
-        Some(lacks) => lacks.to_owned(),
+        Some(problem) => problem.to_owned(),
     };
     let slot = match &found.slot {
         SlotState::Making { pid } => format!("being created by Postgres process {pid}"),
@@ -47,7 +50,7 @@ fn described(found: &Found) -> String {
         SlotState::Lost(why) => {
             format!("lost because {why} (a publisher recreates it when it starts streaming)")
         }
-        SlotState::Foreign(whose) => whose.clone(),
+        SlotState::Foreign(description) => description.clone(),
     };
     format!(
         "wal_level {}, publication {PUBLICATION} {publication}, replication slot {} {slot}",

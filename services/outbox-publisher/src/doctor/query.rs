@@ -1,0 +1,6 @@
+//! The query helper that the doctor's database checks share.
+
+/// Runs a query that returns one text column, and returns its values.
+pub(super) async fn texts(client: &tokio_postgres::Client, sql: &str) -> Result<Vec<String>, outbox::Error> {
+    Ok(client.query_typed(sql, &[]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+}

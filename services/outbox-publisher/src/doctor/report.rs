@@ -1,0 +1,72 @@
+//! Collects and prints the doctor's findings.
+
+use std::fmt::Display;
+
+use serde::Serialize;
+
+use crate::output::print_line;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Level {
+    Ok,
+    Warning,
+    Problem,
+}
+
+#[derive(Serialize)]
+struct Finding {
+    level: Level,
+    subject: String,
+    found: String,
+    fix: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Report {
+    /// The subject of the findings that are added next, such as `kafka` or `sources.orders`.
+    pub(super) subject: String,
+    findings: Vec<Finding>,
+}
+
+impl Report {
+    /// Records a check that passed.
+    pub(super) fn ok(&mut self, found: impl Display) {
+        self.push(Level::Ok, found, None);
+    }
+
+    /// Records a finding that does not make `doctor` fail, because publishing works with the current settings.
+    pub(super) fn warning(&mut self, found: impl Display, fix: impl Display) {
+        self.push(Level::Warning, found, Some(fix.to_string()));
+    }
+
+    /// Records a finding that makes `doctor` exit with 1.
+    pub(super) fn problem(&mut self, found: impl Display, fix: impl Display) {
+        self.push(Level::Problem, found, Some(fix.to_string()));
+    }
+
+    fn push(&mut self, level: Level, found: impl Display, fix: Option<String>) {
+        self.findings.push(Finding { level, subject: self.subject.clone(), found: found.to_string(), fix });
+    }
+
+    pub(super) fn problem_count(&self) -> usize {
+        self.findings.iter().filter(|finding| finding.level == Level::Problem).count()
+    }
+
+    pub(super) fn print(&self, json: bool) {
+        if json {
+            return print_line(format_args!("{:#}", serde_json::json!(self.findings)));
+        }
+        for Finding { level, subject, found, fix } in &self.findings {
+            let label = match level {
+                Level::Ok => "ok",
+                Level::Warning => "warning",
+                Level::Problem => "PROBLEM",
+            };
+            print_line(format_args!("{label:8} {subject}: {found}"));
+            if let Some(fix) = fix {
+                print_line(format_args!("{:8} fix: {fix}", ""));
+            }
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The error type that all commands share.
+
+/// The reason why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The settings name no source.
+    #[error("no outbox to publish: set DATABASE_URL, or sources.<name>.url as in BREW__SOURCES__ORDERS__URL")]
+    NoSources,
+    /// The named source has no database URL.
+    #[error("sources.{0}.url is empty")]
+    NoUrl(String),
+    /// The relay's settings are invalid.
+    #[error(transparent)]
+    Relay(#[from] relay::Error),
+    /// The named source combines exactly-once delivery with CDC mode, which is not supported.
+    #[error("sources.{0}: delivery = \"exactly-once\" requires polling, so mode cannot be \"cdc\"")]
+    ExactlyOnceCdc(String),
+    /// A migration failed, or the schema was not ready in time.
+    #[error(transparent)]
+    Migrate(#[from] database::Error),
+    /// `setup-cdc` failed for the named source.
+    #[error("sources.{0}")]
+    Cdc(String, #[source] outbox::Error),
+    /// A supervised task or the health check failed.
+    #[error(transparent)]
+    Runtime(#[from] runtime::Error),
+}
