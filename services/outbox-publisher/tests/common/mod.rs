@@ -1,4 +1,4 @@
-//! An outbox, a topic, and publishers as processes between them.
+//! The fixture and the scenarios that the test binaries share. Publishers run as real processes.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -8,23 +8,24 @@ use testkit::{History, Service, TestDatabase, history, run_to_end};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_outbox-publisher");
 
-/// Small, so that a publisher makes many claims and meets the others.
+/// A small batch size makes each publisher run many claims and contend with the other publishers.
 const BATCH: &str = "40";
 
+/// One outbox and one topic, for which a test starts publishers.
 pub(crate) struct Stage {
     pub(crate) database: TestDatabase,
     pub(crate) kafka: KafkaOptions,
     pub(crate) topic: String,
-    /// Of its source.
+    /// The `delivery` setting of the publishers.
     pub(crate) delivery: &'static str,
-    /// Published from the log.
+    /// Whether the outbox is in CDC mode.
     pub(crate) cdc: bool,
 }
 
 impl Stage {
-    /// Whose publishers deliver exactly once.
+    /// Creates a stage whose publishers use exactly-once delivery.
     pub(crate) async fn exactly_once(kafka: KafkaOptions) -> Self {
-        // Its name is that of the lanes' transactional ids, so no other test's.
+        // The lanes' transactional ids contain the outbox name, so each test needs a unique one.
         let source = format!("shop-{}", uuid::Uuid::new_v4().simple());
         testkit::progress_topic(&kafka, &source).await;
         let topic = testkit::topic(&kafka, None).await;
@@ -32,17 +33,18 @@ impl Stage {
         Self { database, kafka, topic, delivery: "exactly-once", cdc: false }
     }
 
-    pub(crate) async fn on(kafka: KafkaOptions) -> Self {
+    /// Creates a stage whose publishers poll and deliver at least once.
+    pub(crate) async fn polling(kafka: KafkaOptions) -> Self {
         let topic = testkit::topic(&kafka, None).await;
         Self::with_topic(kafka, topic).await
     }
 
-    /// Whose publishers read the log.
+    /// Creates a stage whose outbox is in CDC mode.
     pub(crate) async fn cdc(kafka: KafkaOptions) -> Self {
         Self::cdc_in(testkit::database(outbox::migrations("shop")).await, kafka).await
     }
 
-    /// The same, in a database that is given.
+    /// Like [`Self::cdc`], but in the given database.
     pub(crate) async fn cdc_in(database: TestDatabase, kafka: KafkaOptions) -> Self {
         testkit::stream(&database).await;
         let topic = testkit::topic(&kafka, None).await;
@@ -54,7 +56,7 @@ impl Stage {
         Self { database, kafka, topic, delivery: "at-least-once", cdc: false }
     }
 
-    /// `rows` events more, in turn of each of `aggregates`.
+    /// Inserts `rows` events, distributed round-robin over `aggregates` aggregates.
     pub(crate) async fn append(&self, rows: u32, aggregates: u32) {
         let insert = format!(
             "insert into outbox (aggregate_id, topic, payload)
@@ -73,26 +75,26 @@ impl Stage {
     }
 
     pub(crate) async fn until_published(&self) {
-        testkit::until("all to be published", async || (self.pending().await == 0).then_some(())).await;
+        testkit::until("all rows to be published", async || (self.pending().await == 0).then_some(())).await;
     }
 
-    /// A publisher, with `more` settings.
+    /// Starts a publisher with the additional settings `more`.
     pub(crate) fn publisher(&self, more: &[(&str, &str)]) -> Service {
         Service::start(PROGRAM, &["--batch-size", BATCH], &self.settings(more))
     }
 
-    /// A publisher that ends when nothing is pending.
+    /// Runs a publisher until no rows are pending.
     pub(crate) async fn drain(&self) {
         self.drain_with(&[]).await;
     }
 
-    /// The same, with `more` settings.
+    /// Like [`Self::drain`], with the additional settings `more`.
     pub(crate) async fn drain_with(&self, more: &[(&str, &str)]) {
         let run = run_to_end(PROGRAM, &["--exit-when-drained"], &self.settings(more)).await;
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     }
 
-    /// The report of `doctor`, which is an error if it has found a problem.
+    /// Runs `doctor` and returns its report, as an error if it found a problem.
     #[allow(dead_code, reason = "not every test binary uses it")]
     pub(crate) async fn doctor(&self, more: &[(&str, &str)]) -> Result<String, String> {
         let run = run_to_end(PROGRAM, &["doctor"], &self.settings(more)).await;
@@ -105,7 +107,8 @@ impl Stage {
     pub(crate) async fn publisher_that_reports(&self, cause: &str, more: &[(&str, &str)]) -> Service {
         let admin = testkit::free_address();
         let publisher = self.publisher(&[more, &[("BREW__ADMIN__ADDRESS", &admin)]].concat());
-        let named = async || testkit::asked(&admin, "/readyz").await.filter(|answer| answer.contains(cause));
+        let named =
+            async || testkit::http_get(&admin, "/readyz").await.filter(|answer| answer.contains(cause));
         testkit::until(cause, named).await;
         publisher
     }
@@ -121,24 +124,29 @@ impl Stage {
         settings
     }
 
-    /// Waits until all is published, and ends `publishers`; then all must be [sound](Self::sound).
-    pub(crate) async fn settled(&self, publishers: impl IntoIterator<Item = Service>) -> History {
+    /// Waits until every row is published, terminates `publishers`, and calls [`Self::assert_delivered`].
+    pub(crate) async fn finish(&self, publishers: impl IntoIterator<Item = Service>) -> History {
         self.until_published().await;
         for publisher in publishers {
-            end(publisher).await;
+            terminate(publisher).await;
         }
-        self.sound().await
+        self.assert_delivered().await
     }
 
-    /// What must hold after any fault: each row is marked, and its event in the topic, in the order of its aggregate.
-    pub(crate) async fn sound(&self) -> History {
+    /// Asserts that every row is marked and that its event is in the topic, in order per aggregate. This must hold
+    /// after any fault.
+    pub(crate) async fn assert_delivered(&self) -> History {
         let records =
             messaging::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(60)).await.unwrap();
         let history = history(&records);
         let ids =
             "select coalesce(array_agg(id order by id), '{}') from outbox where published_at is not null";
         let ids: Vec<i64> = self.database.client().await.query_one(ids, &[]).await.unwrap().get(0);
-        assert_eq!(history.ids.iter().copied().collect::<Vec<_>>(), ids, "marked, and in the topic");
+        assert_eq!(
+            history.ids.iter().copied().collect::<Vec<_>>(),
+            ids,
+            "the ids in the topic must equal the marked ids"
+        );
         assert_eq!(history.out_of_order(), [""; 0]);
         assert_eq!(self.pending().await, 0);
         assert_eq!(self.number("select count(*) from outbox where parked_at is not null").await, 0);
@@ -146,15 +154,15 @@ impl Stage {
     }
 }
 
-/// Ends it as Kubernetes does; it must drain and say so.
-pub(crate) async fn end(service: Service) {
+/// Sends SIGTERM, as Kubernetes does, and asserts that the process exits successfully.
+pub(crate) async fn terminate(service: Service) {
     service.signal(Signal::SIGTERM);
     let status = service.ended().await;
     assert!(status.success(), "{status}");
 }
 
-/// What a publisher can die of, and how often what it had sent is repeated then.
-pub(crate) const POINTS: [(&str, Repeats); 6] = [
+/// The fail points in a batch, each with the duplicates that a crash at that point causes.
+pub(crate) const CRASH_POINTS: [(&str, Repeats); 6] = [
     ("relay-claimed", Repeats::None),
     ("producer-enqueued", Repeats::Any),
     ("producer-all-enqueued", Repeats::Any),
@@ -163,6 +171,7 @@ pub(crate) const POINTS: [(&str, Repeats); 6] = [
     ("relay-committed", Repeats::None),
 ];
 
+/// The duplicates that a test expects in the topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeats {
     None,
@@ -170,7 +179,8 @@ pub(crate) enum Repeats {
     Some,
 }
 
-/// One of `replicas` publishers dies when it has passed `point` so many times before, while events come all the time.
+/// Crashes one of `replicas` publishers at `point`, after it has passed that point `passes_before` times. Events are
+/// inserted throughout.
 pub(crate) async fn crash_at(
     stage: &Stage,
     (point, passes_before): (&str, u32),
@@ -178,16 +188,16 @@ pub(crate) async fn crash_at(
     expected: Repeats,
 ) {
     let (delivery, cdc) = (stage.delivery, stage.cdc);
-    let what = format!("{point} after {passes_before}, {replicas} replica(s), {delivery}, cdc: {cdc}");
+    let case = format!("{point} after {passes_before}, {replicas} replica(s), {delivery}, cdc: {cdc}");
     let points = format!("{point}={passes_before}*off->return");
     let victim = tokio::spawn(stage.publisher(&[("FAILPOINTS", &points)]).ended());
     if delivery == "exactly-once" || cdc {
-        // It has a lane, or the log, before the others have them all.
+        // Let the victim take a lane or the CDC leader lock before the other publishers take them all.
         stage.append(400, 50).await;
-        let lanes = "select count(*) from pg_locks where locktype = 'advisory'
+        let locks = "select count(*) from pg_locks where locktype = 'advisory'
                         and database = (select oid from pg_database where datname = current_database())";
-        let kept = async || (stage.number(lanes).await > 0 || victim.is_finished()).then_some(());
-        testkit::until("the victim to keep a lane, or the log", kept).await;
+        let has_lock = async || (stage.number(locks).await > 0 || victim.is_finished()).then_some(());
+        testkit::until("the victim to lock a lane or become the CDC leader", has_lock).await;
     }
     let others: Vec<_> = (1..replicas).map(|_| stage.publisher(&[])).collect();
     while !victim.is_finished() {
@@ -196,22 +206,22 @@ pub(crate) async fn crash_at(
         }
         tokio::task::yield_now().await;
     }
-    assert_eq!(victim.await.unwrap().signal(), Some(Signal::SIGABRT as i32), "{what}");
+    assert_eq!(victim.await.unwrap().signal(), Some(Signal::SIGABRT as i32), "{case}");
     stage.drain().await;
     for other in others {
-        end(other).await;
+        terminate(other).await;
     }
-    let repeats = stage.sound().await.repeats;
+    let repeats = stage.assert_delivered().await.repeats;
     match expected {
-        Repeats::None => assert_eq!(repeats, 0, "{what}"),
-        Repeats::Some => assert!(repeats > 0, "{what}"),
+        Repeats::None => assert_eq!(repeats, 0, "{case}"),
+        Repeats::Some => assert!(repeats > 0, "{case}"),
         Repeats::Any => {}
     }
 }
 
-/// While events come all the time, the outbox is published now one way, now the other, `times` times. Returns how many
-/// events there were, and how many repeats.
-pub(crate) async fn switch(stage: Stage, times: u32) -> (usize, usize) {
+/// Switches between CDC and polling `times` times while events are inserted. Returns the number of events and the
+/// number of duplicates.
+pub(crate) async fn switch_modes(stage: Stage, times: u32) -> (usize, usize) {
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
     let mut control = stage.database.client().await;
     for round in 1..=times {
@@ -220,7 +230,7 @@ pub(crate) async fn switch(stage: Stage, times: u32) -> (usize, usize) {
         let streamed = i64::from(mode == outbox::Mode::Cdc) * 64;
         let shards = "select count(*) from outbox_shard where streamed";
         let switched = async || {
-            // As long as it takes, and beyond.
+            // Keep inserting events until the switch is complete.
             stage.append(100, 20).await;
             (stage.number(shards).await == streamed).then_some(())
         };
@@ -229,8 +239,8 @@ pub(crate) async fn switch(stage: Stage, times: u32) -> (usize, usize) {
         let last = stage.number("select max(id) from outbox").await;
         let published = format!("select count(*) from outbox where published_at is null and id <= {last}");
         let done = async || (stage.number(&published).await == 0).then_some(());
-        testkit::until("all to be published after the switch", done).await;
+        testkit::until("all rows to be published after the switch", done).await;
     }
-    let history = stage.settled(publishers).await;
+    let history = stage.finish(publishers).await;
     (history.ids.len(), history.repeats)
 }

@@ -1,9 +1,9 @@
-//! Debezium reads an outbox of Brew's, as docs/outbox/debezium.md says, beside Brew's own publisher: `make debezium`. Needs
-//! Java and the jars of deploy/debezium/pom.xml in the folder that `DEBEZIUM_JARS` names.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Debezium, configured as in docs/outbox/debezium.md, and Brew's publisher send the same outbox: `make debezium`. The
+//! test needs Java, and the jars of deploy/debezium/pom.xml in the folder that `DEBEZIUM_JARS` names.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 #[path = "../common/mod.rs"]
-#[expect(dead_code, reason = "other tests need the rest")]
+#[expect(dead_code, reason = "other test binaries use the remaining helpers")]
 mod common;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
@@ -14,10 +14,10 @@ use testkit::Service;
 
 const EVENTS: usize = 200;
 
-/// Headers that both send.
+/// The headers that both Debezium and Brew send.
 const HEADERS: [&str; 5] = ["outbox-id", "aggregate-id", "outbox-source", "event-id", "event-type"];
 
-/// `postgres://user:password@host:port/name`, as libpq's variables.
+/// Splits `postgres://user:password@host:port/name` into libpq's environment variables.
 fn libpq(url: &str) -> [(&'static str, String); 5] {
     let (user, rest) = url.strip_prefix("postgres://").and_then(|rest| rest.split_once('@')).unwrap();
     let (user, password) = user.split_once(':').unwrap();
@@ -28,7 +28,7 @@ fn libpq(url: &str) -> [(&'static str, String); 5] {
 }
 
 fn debezium(stage: &Stage, offsets: &str) -> Service {
-    let jars = std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this by `make debezium`");
+    let jars = std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this test with `make debezium`");
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
     let file = |name: &str| root.join("deploy/debezium").join(name).display().to_string();
     let listener = format!("http://{}", testkit::free_address());
@@ -72,8 +72,8 @@ async fn read(stage: &Stage) -> Vec<Received> {
 /// A record's partition, key, value and headers.
 type Content = (i32, Vec<u8>, Vec<u8>, Vec<Option<String>>);
 
-/// What a reader knows a record by, and what it reads.
-fn told(record: &Received) -> (String, Content) {
+/// Returns a record's outbox id and its content.
+fn id_and_content(record: &Received) -> (String, Content) {
     let header = |name: &&str| record.header(name).map(ToString::to_string);
     let id = record.header("outbox-id").unwrap().to_string();
     let headers = HEADERS.iter().map(header).collect();
@@ -82,34 +82,34 @@ fn told(record: &Received) -> (String, Content) {
 
 #[tokio::test]
 async fn debezium_and_brew_send_the_same_records() {
-    let stage = Stage::on(testkit::kafka()).await;
+    let stage = Stage::polling(testkit::kafka()).await;
     let client = stage.database.client().await;
     outbox::setup_stream(&client).await.unwrap();
     let slot = "select pg_create_logical_replication_slot('brew_debezium', 'pgoutput')";
     client.batch_execute(slot).await.unwrap();
-    // Before the connector is there: it begins where its slot does.
+    // These rows are written before the connector starts. It reads them because it starts at its slot's position.
     append(&stage).await;
     let folder = std::env::temp_dir().join(format!("brew-debezium-{}", stage.topic));
     std::fs::create_dir_all(&folder).unwrap();
     let connect = debezium(&stage, &folder.join("offsets").display().to_string());
     let all = async || Some(read(&stage).await).filter(|records| records.len() >= EVENTS);
-    let theirs = testkit::until("Debezium's records", all).await;
-    assert_eq!(theirs.len(), EVENTS);
+    let from_debezium = testkit::until("Debezium's records", all).await;
+    assert_eq!(from_debezium.len(), EVENTS);
     drop(connect);
     stage.drain().await;
     let both = read(&stage).await;
     assert_eq!(both.len(), 2 * EVENTS);
     let mut seen: BTreeMap<String, Vec<_>> = BTreeMap::new();
-    for (id, what) in both.iter().map(told) {
-        seen.entry(id).or_default().push(what);
+    for (id, copies) in both.iter().map(id_and_content) {
+        seen.entry(id).or_default().push(copies);
     }
     assert_eq!(seen.len(), EVENTS);
-    for (id, what) in &seen {
-        assert_eq!(what[0], what[1], "row {id}, Debezium's and Brew's");
-        assert!(what[0].3.iter().all(Option::is_some), "row {id}: {what:?}");
+    for (id, copies) in &seen {
+        assert_eq!(copies[0], copies[1], "row {id}, Debezium's and Brew's");
+        assert!(copies[0].3.iter().all(Option::is_some), "row {id}: {copies:?}");
     }
-    // Repeats, as a reader sees it.
-    let history = stage.sound().await;
+    // A consumer sees Brew's records as duplicates of Debezium's.
+    let history = stage.assert_delivered().await;
     assert_eq!((history.ids.len(), history.repeats), (EVENTS, EVENTS));
     std::fs::remove_dir_all(folder).unwrap();
 }

@@ -1,79 +1,74 @@
-//! A broker that dies, stands still, or whose answers are lost.
+//! A broker that crashes or freezes, and requests or acks that are delayed or lost.
 
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use testkit::{Broker, Proxy, Replies};
 
-use crate::common::{Stage, end};
+use crate::{
+    common::{Stage, terminate},
+    support::{rounds, until_partly_published},
+};
 
-/// So many aggregates that each partition has some.
+/// Enough aggregates for every partition to receive records.
 const AGGREGATES: u32 = 100;
 
-/// So few that a batch has several events of each: then one client sends all, and what is under way is a batch, not the
-/// first words of the other client.
-const FEW: u32 = 10;
-
-/// Some are published and some are not.
-pub(crate) async fn in_the_middle(stage: &Stage) {
-    let before = stage.pending().await;
-    testkit::until("some progress", async || (stage.pending().await < before).then_some(())).await;
-    assert!(stage.pending().await > 0, "all was published before the fault");
-}
+/// Few enough aggregates for a batch to contain several events of each.
+const FEW_AGGREGATES: u32 = 10;
 
 async fn two_publishers(stage: &Stage) -> [testkit::Service; 2] {
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
     stage.append(20_000, AGGREGATES).await;
-    in_the_middle(stage).await;
+    until_partly_published(stage).await;
     publishers
 }
 
 #[tokio::test]
-async fn a_broker_that_is_killed_and_comes_back_costs_repeats_at_most() {
+async fn a_broker_crash_loses_nothing() {
     let broker = Broker::start().await;
-    let stage = Stage::on(broker.options()).await;
-    killed_and_back(broker, stage).await;
+    let stage = Stage::polling(broker.options()).await;
+    kill_and_restart(broker, stage).await;
 }
 
 #[tokio::test]
-async fn a_broker_that_is_killed_while_the_log_is_read_costs_repeats_at_most() {
+async fn a_broker_crash_loses_nothing_in_cdc_mode() {
     let broker = Broker::start().await;
     let stage = Stage::cdc(broker.options()).await;
-    killed_and_back(broker, stage).await;
+    kill_and_restart(broker, stage).await;
 }
 
-async fn killed_and_back(mut broker: Broker, stage: Stage) {
+async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     let publishers = two_publishers(&stage).await;
     broker.kill().await;
-    // What is acknowledged can be marked; then nobody holds a shard while the broker is away.
+    // The publishers mark the acknowledged rows. After that, none of them may hold a shard while the broker is down.
     let claims = "select count(*) from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'";
-    testkit::until("the claims' end", async || (stage.number(claims).await == 0).then_some(())).await;
+    testkit::until("the claims to end", async || (stage.number(claims).await == 0).then_some(())).await;
     broker.restart().await;
-    stage.settled(publishers).await;
+    stage.finish(publishers).await;
 }
 
-/// In lanes it costs nothing, also between Kafka's commit and the mark, where each batch stands for a moment here.
+/// The fail point delays each batch for 50 ms between the Kafka commit and the mark, so that kills land there.
 #[tokio::test]
-async fn a_broker_that_is_killed_between_the_two_commits_makes_no_repeats_in_lanes() {
+async fn a_broker_crash_between_the_kafka_commit_and_the_mark_causes_no_duplicates() {
     let mut broker = Broker::start().await;
     let stage = Stage::exactly_once(broker.options()).await;
     let slow = [("FAILPOINTS", "relay-all-acked=delay(50)")];
     let publishers = [stage.publisher(&slow), stage.publisher(&slow)];
     for _ in 0..3 {
         stage.append(4000, AGGREGATES).await;
-        in_the_middle(&stage).await;
+        until_partly_published(&stage).await;
         broker.kill().await;
         broker.restart().await;
     }
-    assert_eq!(stage.settled(publishers).await.repeats, 0);
+    assert_eq!(stage.finish(publishers).await.repeats, 0);
 }
 
-/// Orders are taken all the while, nothing is marked, and a publisher that dies in the meantime changes nothing.
+/// Inserts keep succeeding during the outage. Killing a publisher in the meantime changes nothing.
 #[tokio::test]
-async fn while_the_broker_is_away_events_are_kept_and_nothing_is_marked() {
+async fn rows_stay_pending_during_a_broker_outage() {
     let mut broker = Broker::start().await;
-    let stage = Stage::on(broker.options()).await;
+    let stage = Stage::polling(broker.options()).await;
     broker.kill().await;
     for _ in 0..2 {
         let publisher = stage.publisher(&[]);
@@ -85,82 +80,86 @@ async fn while_the_broker_is_away_events_are_kept_and_nothing_is_marked() {
     assert_eq!(stage.pending().await, 100);
     broker.restart().await;
     stage.drain().await;
-    let history = stage.sound().await;
+    let history = stage.assert_delivered().await;
     assert_eq!((history.ids.len(), history.repeats), (100, 0));
 }
 
-/// A request that was given up for lost reaches the broker when all it held, and later events, have been sent again by
-/// another producer: they come twice, the second time too late, and the first time in order.
+/// A produce request times out, and a new producer sends its records and later events. The old request then reaches the
+/// broker. Its records are duplicates, and the first occurrences stay in order.
 #[tokio::test]
-async fn a_request_that_arrives_late_brings_repeats_and_no_disorder() {
+async fn a_late_request_causes_duplicates_but_no_reordering() {
     let proxy = Proxy::start().await;
     let broker = Broker::behind(&proxy).await;
-    let stage = Stage::on(broker.options()).await;
+    let stage = Stage::polling(broker.options()).await;
     let publisher = stage.publisher(&[("BREW__RELAY__SEND_DEADLINE_MS", "1000")]);
-    stage.append(2000, FEW).await;
-    in_the_middle(&stage).await;
+    stage.append(2000, FEW_AGGREGATES).await;
+    until_partly_published(&stage).await;
     proxy.hold(is_produce);
     stage.until_published().await;
     stage.append(1000, AGGREGATES).await;
     stage.until_published().await;
-    end(publisher).await;
-    let before = stage.sound().await.repeats;
+    terminate(publisher).await;
+    let before = stage.assert_delivered().await.repeats;
     proxy.release();
-    testkit::until("the late request", async || (stage.sound().await.repeats > before).then_some(())).await;
+    testkit::until("the late request", async || {
+        (stage.assert_delivered().await.repeats > before).then_some(())
+    })
+    .await;
 }
 
-/// By the key that follows a request's length: 0 is Produce.
+/// The API key follows the four-byte length of a request. Key 0 is Produce.
 fn is_produce(request: &[u8]) -> bool {
     request.get(4..6) == Some(&[0, 0])
 }
 
-/// For half a minute, which is longer than the send deadline and its cap.
+/// The broker is frozen for 30 seconds, which exceeds the send deadline and its cap.
 #[tokio::test]
-async fn a_broker_that_is_frozen_and_thawed_loses_nothing() {
+async fn a_frozen_broker_loses_nothing() {
     let broker = Broker::start().await;
-    let stage = Stage::on(broker.options()).await;
-    frozen_and_thawed(broker, stage).await;
+    let stage = Stage::polling(broker.options()).await;
+    freeze_and_thaw(broker, stage).await;
 }
 
 #[tokio::test]
-async fn a_broker_that_is_frozen_while_the_log_is_read_loses_nothing() {
+async fn a_frozen_broker_loses_nothing_in_cdc_mode() {
     let broker = Broker::start().await;
     let stage = Stage::cdc(broker.options()).await;
-    frozen_and_thawed(broker, stage).await;
+    freeze_and_thaw(broker, stage).await;
 }
 
-async fn frozen_and_thawed(broker: Broker, stage: Stage) {
+async fn freeze_and_thaw(broker: Broker, stage: Stage) {
     let publishers = two_publishers(&stage).await;
     broker.freeze();
     tokio::time::timeout(Duration::from_secs(30), stage.until_published()).await.unwrap_err();
     broker.thaw();
-    stage.settled(publishers).await;
+    stage.finish(publishers).await;
 }
 
-/// The broker has written what it was sent, and nobody hears of it: all of that is sent again.
+/// The broker stores the records, but its acks never arrive. The publisher sends those records again.
 #[tokio::test]
-async fn acks_that_are_lost_on_the_way_cost_repeats_and_no_more() {
+async fn lost_acks_cause_only_duplicates() {
     let proxy = Proxy::start().await;
     let broker = Broker::behind(&proxy).await;
-    let stage = Stage::on(broker.options()).await;
+    let stage = Stage::polling(broker.options()).await;
     let deadline = [("BREW__RELAY__SEND_DEADLINE_MS", "1000")];
     let publisher = stage.publisher(&deadline);
-    stage.append(5000, FEW).await;
-    in_the_middle(&stage).await;
+    stage.append(5000, FEW_AGGREGATES).await;
+    until_partly_published(&stage).await;
     proxy.replies(Replies::Lost);
     tokio::time::timeout(Duration::from_secs(5), stage.until_published()).await.unwrap_err();
     proxy.replies(Replies::Pass);
     stage.until_published().await;
-    end(publisher).await;
-    assert!(stage.sound().await.repeats > 0, "no ack was lost");
+    terminate(publisher).await;
+    assert!(stage.assert_delivered().await.repeats > 0, "no ack was lost");
 }
 
-/// The hole of `docs/decisions/0003` on real brokers. A follower that is frozen is taken out, so that records are
-/// refused for a moment, and accepted as soon as it is back: a fresh producer with several requests under way could
-/// then report success for what is in no log. Many are fresh here, since their deadline is short. What is marked must
-/// be there.
+/// Tests "Preventing false acks" in docs/design/producer.md on real brokers.
+///
+/// A frozen follower drops out of the in-sync replicas, so the leader rejects records until the follower returns. A new
+/// producer with several requests in flight could then report success for records that no broker stored. The short
+/// deadline makes the publishers create many new producers. Every marked row must be in the topic.
 #[tokio::test]
-async fn an_ack_is_true_while_replicas_come_and_go() {
+async fn acknowledged_records_are_stored_while_the_in_sync_replicas_change() {
     let broker = Broker::start().await;
     let second = broker.second().await;
     let topic = testkit::topic_on_two(&broker.options()).await;
@@ -168,16 +167,16 @@ async fn an_ack_is_true_while_replicas_come_and_go() {
     let deadline = [("BREW__RELAY__SEND_DEADLINE_MS", "1000"), ("BREW__RELAY__SEND_DEADLINE_CAP_MS", "1000")];
     for replicas in [1, 2, 4] {
         let publishers: Vec<_> = (0..replicas).map(|_| stage.publisher(&deadline)).collect();
-        for _ in 0..crate::rounds().max(3) {
+        for _ in 0..rounds().max(3) {
             stage.append(2_000, AGGREGATES).await;
-            in_the_middle(&stage).await;
+            until_partly_published(&stage).await;
             second.freeze();
-            // Longer than the controller waits for it (9 s).
+            // This exceeds the 9 seconds after which the controller fences a broker.
             tokio::time::timeout(Duration::from_secs(12), stage.until_published()).await.unwrap_err();
             second.thaw();
             stage.until_published().await;
         }
-        stage.settled(publishers).await;
+        stage.finish(publishers).await;
     }
     drop(second);
 }

@@ -1,46 +1,44 @@
-//! Every point, with one, two and four publishers, at a pass that chance chooses.
+//! Crashes a publisher at every fail point, after a random number of passes, with one, two and four publishers.
 
 use nix::sys::signal::Signal;
 use relay::Mode;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    chance,
-    common::{POINTS, Repeats, Stage, crash_at},
-    number, rounds,
+    common::{CRASH_POINTS, Repeats, Stage, crash_at},
+    support::{env_number, rounds, seeded_rng},
 };
 
-/// A batch has 40 records, so up to five batches.
-const RECORDS: u32 = 200;
-const TURNS: u32 = 5;
+/// A batch has 40 records, so a crash happens within the first five batches.
+const MAX_RECORDS: u32 = 200;
+const MAX_BATCHES: u32 = 5;
 
 #[tokio::test]
-async fn a_publisher_that_dies_at_any_pass_of_any_point_loses_nothing() {
-    let mut chance = chance("crash points");
+async fn a_random_crash_loses_nothing_in_polling_mode() {
+    let mut rng = seeded_rng("crash points");
     for _ in 0..rounds() {
-        for (point, repeats) in POINTS {
+        for (point, repeats) in CRASH_POINTS {
             for replicas in [1, 2, 4] {
-                let passes = passes(&mut chance, point);
-                crash_at(&Stage::on(testkit::kafka()).await, (point, passes), replicas, repeats).await;
+                let passes = passes(&mut rng, point);
+                crash_at(&Stage::polling(testkit::kafka()).await, (point, passes), replicas, repeats).await;
             }
         }
     }
 }
 
-/// The same of publishers that keep a lane, or the log.
 #[tokio::test]
-async fn a_keeper_that_dies_at_any_pass_of_any_point_loses_nothing() {
-    let mut chance = chance("keepers' crash points");
+async fn a_random_crash_of_a_lane_owner_or_cdc_leader_loses_nothing() {
+    let mut rng = seeded_rng("exactly-once and CDC crash points");
     for _ in 0..rounds() {
-        for (point, repeats) in POINTS {
+        for (point, repeats) in CRASH_POINTS {
             for replicas in [1, 2, 4] {
                 let stage = Stage::exactly_once(testkit::kafka()).await;
-                let at = (point, passes(&mut chance, point));
+                let at = (point, passes(&mut rng, point));
                 crash_at(&stage, at, replicas, Repeats::None).await;
-                // The log's keeper makes no claims.
+                // A streaming CDC leader runs no claims.
                 if point != "relay-claimed" {
                     let repeats = if point == "relay-all-acked" { repeats } else { Repeats::Any };
-                    let at = (point, passes(&mut chance, point));
+                    let at = (point, passes(&mut rng, point));
                     crash_at(&Stage::cdc(testkit::kafka()).await, at, replicas, repeats).await;
                 }
             }
@@ -48,49 +46,49 @@ async fn a_keeper_that_dies_at_any_pass_of_any_point_loses_nothing() {
     }
 }
 
-/// Beside it a service publishes what it writes, in its own process.
+/// A second relay publishes the same outbox from the test process, as a service with `relay.in_process` would.
 #[tokio::test]
-async fn a_publisher_that_dies_beside_an_in_process_relay_loses_nothing() {
-    let mut chance = chance("crash points beside an in-process relay");
+async fn a_random_crash_loses_nothing_with_an_in_process_relay() {
+    let mut rng = seeded_rng("crash points with an in-process relay");
     for _ in 0..rounds() {
-        for (point, repeats) in POINTS {
-            let stage = Stage::on(testkit::kafka()).await;
+        for (point, repeats) in CRASH_POINTS {
+            let stage = Stage::polling(testkit::kafka()).await;
             let shutdown = CancellationToken::new();
             let (url, options) = (&stage.database.url, testkit::relay_options());
             let in_process = testkit::start_relay(url, &stage.kafka, options, Mode::Forever, &shutdown);
-            let passes = passes(&mut chance, point);
+            let passes = passes(&mut rng, point);
             crash_at(&stage, (point, passes), 1, repeats).await;
             shutdown.cancel();
-            assert!(in_process.await.unwrap().published > 0, "it had nothing to do");
+            assert!(in_process.await.unwrap().published > 0, "the in-process relay published nothing");
         }
     }
 }
 
-fn passes(chance: &mut fastrand::Rng, point: &str) -> u32 {
+fn passes(rng: &mut fastrand::Rng, point: &str) -> u32 {
     match point {
-        "producer-enqueued" | "producer-acked" => chance.u32(0..RECORDS),
-        _ => chance.u32(0..TURNS),
+        "producer-enqueued" | "producer-acked" => rng.u32(0..MAX_RECORDS),
+        _ => rng.u32(0..MAX_BATCHES),
     }
 }
 
-/// One publisher after the other is killed, at a moment that chance chooses, `BREW_KILLS` times (1,000), while events
-/// come all the time. A reader of what is committed meets each event once.
+/// Kills `BREW_KILLS` publishers (1,000 by default) one after another, at random moments, while events are inserted. A
+/// `read_committed` consumer must see each event once.
 #[tokio::test]
-async fn exactly_once_outlives_a_thousand_kills() {
-    let kills = number("BREW_KILLS").unwrap_or(1000);
-    let mut chance = chance("kills");
+async fn exactly_once_survives_a_thousand_kills() {
+    let kills = env_number("BREW_KILLS").unwrap_or(1000);
+    let mut rng = seeded_rng("kills");
     let stage = Stage::exactly_once(testkit::kafka()).await;
-    let begun = "select count(*) from pg_stat_activity
+    let sessions = "select count(*) from pg_stat_activity
                   where datname = current_database() and application_name = 'brew-relay'";
     for kill in 1..=kills {
         if stage.pending().await < 400 {
             stage.append(400, 50).await;
         }
         let publisher = stage.publisher(&[]);
-        testkit::until("sessions", async || (stage.number(begun).await > 0).then_some(())).await;
+        testkit::until("sessions", async || (stage.number(sessions).await > 0).then_some(())).await;
         let before = stage.pending().await;
-        // Some die before they have sent anything, some after several batches.
-        let enough = i64::from(chance.u32(0..4)) * 40;
+        // Some publishers are killed before they have sent anything, and others after several batches.
+        let enough = i64::from(rng.u32(0..4)) * 40;
         testkit::until("progress", async || (before - stage.pending().await >= enough).then_some(())).await;
         publisher.signal(Signal::SIGKILL);
         publisher.ended().await;
@@ -99,5 +97,5 @@ async fn exactly_once_outlives_a_thousand_kills() {
         }
     }
     stage.drain().await;
-    assert_eq!(stage.sound().await.repeats, 0, "after {kills} kills");
+    assert_eq!(stage.assert_delivered().await.repeats, 0, "after {kills} kills");
 }

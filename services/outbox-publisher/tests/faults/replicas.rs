@@ -1,40 +1,40 @@
-//! Publishers that come and go, and an aggregate that has more than all others.
+//! Several replicas share the work, while their number changes or one aggregate has most of the events.
 
 use crate::{
-    chance,
-    common::{Stage, end},
-    rounds,
+    common::{Stage, terminate},
+    support::{rounds, seeded_rng},
 };
 
-/// 1 to 8 to 1 while events come, each ended as Kubernetes does: nothing repeats, since each drains.
+/// Scales between one and eight publishers under load. Each publisher gets SIGTERM, as in Kubernetes, and finishes its
+/// batch.
 #[tokio::test]
-async fn a_scale_storm_repeats_nothing() {
-    let mut chance = chance("scale storm");
+async fn scaling_up_and_down_causes_no_duplicates() {
+    let mut rng = seeded_rng("scale storm");
     for _ in 0..rounds() {
-        let stage = Stage::on(testkit::kafka()).await;
+        let stage = Stage::polling(testkit::kafka()).await;
         let mut publishers = Vec::new();
         for replicas in [1, 8, 1, 4, 8, 1] {
             while publishers.len() < replicas {
                 publishers.push(stage.publisher(&[]));
             }
             while publishers.len() > replicas {
-                let one = publishers.swap_remove(chance.usize(..publishers.len()));
-                end(one).await;
+                let one = publishers.swap_remove(rng.usize(..publishers.len()));
+                terminate(one).await;
             }
             stage.append(2000, 100).await;
-            let left = i64::from(chance.u32(0..1500));
+            let left = i64::from(rng.u32(0..1500));
             testkit::until("progress", async || (stage.pending().await <= left).then_some(())).await;
         }
-        let history = stage.settled(publishers).await;
+        let history = stage.finish(publishers).await;
         assert_eq!((history.ids.len(), history.repeats), (12_000, 0));
     }
 }
 
-/// 20,000 events of one aggregate came first. The 3,000 of a thousand others need not wait for them, but for those in
-/// its shard: a shard is sent in the order of its ids.
+/// One aggregate has the first 20,000 events. The 3,000 events of 1,000 other aggregates must not wait for them. Events
+/// in the hot aggregate's shard do wait, because a shard is sent in id order.
 #[tokio::test]
-async fn a_hot_aggregate_starves_nobody() {
-    let stage = Stage::on(testkit::kafka()).await;
+async fn a_hot_aggregate_does_not_starve_other_shards() {
+    let stage = Stage::polling(testkit::kafka()).await;
     stage.append(20_000, 1).await;
     let others = format!(
         "insert into outbox (aggregate_id, topic, payload)
@@ -45,8 +45,8 @@ async fn a_hot_aggregate_starves_nobody() {
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
     let waiting = "select count(*) from outbox where published_at is null
                       and shard <> (select shard from outbox where aggregate_id = 'order-0' limit 1)";
-    testkit::until("the others", async || (stage.number(waiting).await == 0).then_some(())).await;
+    testkit::until("the other aggregates", async || (stage.number(waiting).await == 0).then_some(())).await;
     let left = stage.pending().await;
-    assert!(left > 10_000, "the others waited for the hot one, of which {left} are left");
-    assert_eq!(stage.settled(publishers).await.repeats, 0);
+    assert!(left > 10_000, "the other aggregates waited for the hot one: {left} rows are pending");
+    assert_eq!(stage.finish(publishers).await.repeats, 0);
 }

@@ -1,4 +1,4 @@
-//! `migrate --adopt`.
+//! `migrate --adopt` takes over an existing outbox table.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,13 +6,10 @@ use futures::future::join_all;
 use testkit::{Service, TestDatabase, history, until};
 use tokio_util::sync::CancellationToken;
 
-use crate::{PROGRAM, install::run};
-
-pub(crate) const OLD_TABLE: &str = "
-    create table outbox (
-        id bigserial primary key, aggregate_id text not null, topic varchar(255) not null, payload jsonb not null,
-        created_at timestamptz not null default now(), published_at timestamptz);
-    create index outbox_pending on outbox (id) where published_at is null;";
+use crate::{
+    common::PROGRAM,
+    support::{OLD_TABLE, run},
+};
 
 async fn old_outbox(sql: &str) -> TestDatabase {
     let database = testkit::database(Vec::new()).await;
@@ -20,7 +17,8 @@ async fn old_outbox(sql: &str) -> TestDatabase {
     database
 }
 
-/// Inserts with one prepared statement until `stop`, and returns the ids. A wait of two seconds fails the write.
+/// Inserts with one prepared statement until `stop` is cancelled, and returns the ids. An insert fails if it waits two
+/// seconds for a lock.
 async fn write(
     database: &TestDatabase,
     role: &str,
@@ -98,7 +96,7 @@ async fn a_million_rows_are_adopted_under_writes_and_after_an_interruption() {
 }
 
 #[tokio::test]
-async fn a_dry_run_and_any_other_shape_change_nothing() {
+async fn a_dry_run_and_a_refused_adoption_change_nothing() {
     for (change, difference) in [
         ("alter table outbox add tenant text", "column tenant is not one of the six"),
         ("alter table outbox drop topic", "column topic is missing"),
@@ -138,15 +136,15 @@ async fn an_owner_adopts_its_table_and_the_history_is_pruned_only_on_request() {
     run(&format!("{}?user={owner}&password=p", database.url), "migrate --adopt").await.unwrap();
 
     let timeout = Duration::from_secs(10);
-    let upkeep = outbox::Upkeep {
+    let options = outbox::MaintenanceOptions {
         days_ahead: 2,
         retention: Some(Duration::ZERO),
         lock_timeout: timeout,
         statement_timeout: timeout,
     };
-    assert_eq!(outbox::keep(&mut client, upkeep).await.unwrap().pruned, []);
+    assert_eq!(outbox::maintain_partitions(&mut client, options).await.unwrap().pruned, []);
     outbox::adopt::allow_pruning(&mut client, outbox::Decider { who: "a test", why: "archived" })
         .await
         .unwrap();
-    assert_eq!(outbox::keep(&mut client, upkeep).await.unwrap().pruned[0].1, 1);
+    assert_eq!(outbox::maintain_partitions(&mut client, options).await.unwrap().pruned[0].1, 1);
 }

@@ -1,32 +1,32 @@
-//! A publisher that dies at each point of a turn. The whole matrix, by a seed, is in `make test-faults`.
+//! Crashes a publisher at each fail point of a batch. `make test-faults` runs the full, randomised matrix.
 
 use nix::sys::signal::Signal;
 
-use crate::common::{POINTS, Repeats, Stage, crash_at, end};
+use crate::common::{CRASH_POINTS, Repeats, Stage, crash_at, terminate};
 
 #[tokio::test]
-async fn a_publisher_that_dies_at_any_point_of_a_turn_loses_nothing() {
-    for (point, repeats) in POINTS {
-        crash_at(&Stage::on(testkit::kafka()).await, (point, 2), 2, repeats).await;
+async fn a_crash_at_any_point_of_a_batch_loses_nothing() {
+    for (point, repeats) in CRASH_POINTS {
+        crash_at(&Stage::polling(testkit::kafka()).await, (point, 2), 2, repeats).await;
     }
 }
 
-/// The same in lanes, where nothing is ever visible twice.
+/// With exactly-once delivery, a `read_committed` consumer never sees a duplicate.
 #[tokio::test]
-async fn an_exactly_once_publisher_that_dies_at_any_point_of_a_turn_repeats_nothing() {
-    let points = POINTS.map(|(point, _)| point).into_iter().chain(["relay-progress-acked"]);
+async fn a_crash_at_any_point_of_an_exactly_once_batch_causes_no_duplicates() {
+    let points = CRASH_POINTS.map(|(point, _)| point).into_iter().chain(["relay-progress-acked"]);
     for point in points {
         crash_at(&Stage::exactly_once(testkit::kafka()).await, (point, 2), 2, Repeats::None).await;
     }
 }
 
-/// The first commit with a mark goes through `fuse`, which is called by a deferred trigger: after the mark, inside the
-/// commit.
-async fn with_fuse(stage: &Stage, fuse: &str) {
+/// Runs the SQL expression `action` in the first transaction that marks rows. A deferred trigger runs it after the
+/// mark, during the commit.
+async fn on_first_commit(stage: &Stage, action: &str) {
     let trigger = format!(
         "create sequence fuse;
          create function fuse() returns trigger language plpgsql as
-             $$ begin if nextval('fuse') = 1 then perform {fuse}; end if; return null; end $$;
+             $$ begin if nextval('fuse') = 1 then perform {action}; end if; return null; end $$;
          do $$ declare leaf regclass; begin
              for leaf in select relid from pg_partition_tree('outbox') where isleaf loop
                  execute format('create constraint trigger fuse after update of published_at on %s
@@ -36,33 +36,33 @@ async fn with_fuse(stage: &Stage, fuse: &str) {
     stage.database.client().await.batch_execute(&trigger).await.unwrap();
 }
 
-/// The server ends the session between mark and commit: the mark is undone, the batch is sent again.
+/// Postgres terminates the session between the mark and the commit. The mark rolls back, and the batch is sent again.
 #[tokio::test]
-async fn a_mark_that_is_not_committed_is_made_again() {
-    let stage = Stage::on(testkit::kafka()).await;
+async fn a_batch_whose_mark_rolls_back_is_sent_again() {
+    let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
-    with_fuse(&stage, "pg_terminate_backend(pg_backend_pid())").await;
+    on_first_commit(&stage, "pg_terminate_backend(pg_backend_pid())").await;
     let publisher = stage.publisher(&[]);
     stage.until_published().await;
-    end(publisher).await;
-    assert!(stage.sound().await.repeats > 0);
+    terminate(publisher).await;
+    assert!(stage.assert_delivered().await.repeats > 0);
 }
 
-/// The publisher is killed while its commit is under way: the server ends the commit, and nothing is sent again.
+/// The publisher is killed during its commit. Postgres completes the commit, so nothing is sent again.
 #[tokio::test]
-async fn a_publisher_that_dies_in_its_commit_repeats_nothing() {
-    let stage = Stage::on(testkit::kafka()).await;
+async fn a_crash_during_the_commit_causes_no_duplicates() {
+    let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
-    with_fuse(&stage, "pg_advisory_xact_lock(7)").await;
-    let commits = stage.database.client().await;
-    commits.batch_execute("select pg_advisory_lock(7)").await.unwrap();
+    on_first_commit(&stage, "pg_advisory_xact_lock(7)").await;
+    let lock_holder = stage.database.client().await;
+    lock_holder.batch_execute("select pg_advisory_lock(7)").await.unwrap();
     let publisher = stage.publisher(&[]);
     let committing = "select count(*) from pg_stat_activity
                        where datname = current_database() and wait_event = 'advisory'";
     testkit::until("the commit", async || (stage.number(committing).await == 1).then_some(())).await;
     publisher.signal(Signal::SIGKILL);
     assert!(!publisher.ended().await.success());
-    commits.batch_execute("select pg_advisory_unlock(7)").await.unwrap();
+    lock_holder.batch_execute("select pg_advisory_unlock(7)").await.unwrap();
     stage.drain().await;
-    assert_eq!(stage.sound().await.repeats, 0);
+    assert_eq!(stage.assert_delivered().await.repeats, 0);
 }

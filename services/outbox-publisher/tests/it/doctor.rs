@@ -1,13 +1,11 @@
-//! `doctor` names each problem, and its fix removes it.
+//! `doctor` reports each problem, and the fix that it prints solves the problem.
 
-use testkit::{Service, asked, run_to_end, until};
+use testkit::{Service, http_get, run_to_end, until};
 
-use crate::{PROGRAM, common::Stage, install::run};
-
-pub(crate) async fn first_fix(url: &str) -> String {
-    let output = run(url, "doctor").await.unwrap_err();
-    output.lines().find_map(|line| line.trim().strip_prefix("fix: ")).unwrap().to_owned()
-}
+use crate::{
+    common::{PROGRAM, Stage},
+    support::{first_fix, outbox_with_rows, run},
+};
 
 #[tokio::test]
 async fn following_the_fixes_leads_to_a_clean_report() {
@@ -43,7 +41,7 @@ async fn the_doctor_and_readyz_name_a_wrong_password_and_a_missing_acl() {
     let broker = testkit::Broker::start().await;
     let topic = testkit::topic(&broker.options(), None).await;
     let (_second, address) = broker.without_acls().await;
-    let database = crate::filled("shop", &topic, 1).await;
+    let database = outbox_with_rows("shop", &topic, 1).await;
     for (password, cause) in
         [("byron", ["SASL", "authentication failed"]), ("lovelace", ["not authorized", &topic])]
     {
@@ -61,12 +59,12 @@ async fn the_doctor_and_readyz_name_a_wrong_password_and_a_missing_acl() {
         let report = String::from_utf8(run_to_end(PROGRAM, &["doctor"], &settings).await.stdout).unwrap();
         assert!(names_cause(&report) && !report.contains(password), "{report}");
         let _publisher = Service::start(PROGRAM, &[], &settings);
-        until(cause[0], async || asked(&admin, "/readyz").await.filter(names_cause)).await;
+        until(cause[0], async || http_get(&admin, "/readyz").await.filter(names_cause)).await;
     }
 }
 
 #[tokio::test]
-async fn the_doctor_fails_whenever_the_outbox_holds_events_back() {
+async fn the_doctor_fails_on_a_pause_a_blocked_aggregate_or_a_mode_conflict() {
     let block = "insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason)
                  select aggregate_id, id, created_at, topic, 'too large' from outbox";
     for (sql, delivery, cause) in [
@@ -84,7 +82,7 @@ async fn the_doctor_fails_whenever_the_outbox_holds_events_back() {
 
 #[tokio::test]
 async fn the_doctor_fails_when_a_running_publisher_makes_no_progress_for_an_unknown_cause() {
-    let stage = Stage::on(testkit::kafka()).await;
+    let stage = Stage::polling(testkit::kafka()).await;
     stage.append(1, 1).await;
     let ignore_marks = "
         update outbox set created_at = now() - interval '1 hour';

@@ -1,11 +1,11 @@
-//! A database that is locked down: serializable, no superuser, no EXECUTE for PUBLIC, and unusual session defaults.
+//! Publishing from a locked-down database: serializable isolation, no superuser, no EXECUTE for PUBLIC, and unusual
+//! session defaults.
 
-use testkit::TestDatabase;
+use testkit::{TestDatabase, run_to_end};
 
 use crate::{
-    common::{Stage, end},
-    doctor::first_fix,
-    install::run,
+    common::{PROGRAM, Stage, terminate},
+    support::{OLD_TABLE, first_fix, outbox_with_rows, run},
 };
 
 const DEFAULTS: [&str; 8] = [
@@ -21,14 +21,14 @@ const DEFAULTS: [&str; 8] = [
 ];
 
 struct Hardened {
-    /// Its database connects as the superuser.
+    /// `stage.database` connects as the superuser.
     stage: Stage,
     owner: TestDatabase,
     writer: TestDatabase,
 }
 
 impl Hardened {
-    /// A database without tables.
+    /// Creates the roles and a database without tables.
     async fn new() -> Self {
         let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
         let name = database.name();
@@ -101,7 +101,7 @@ async fn a_writer_with_the_documented_grants_is_published_in_every_mode() {
             (written >= 60 && stage.number("select count(*) from outbox_default").await == 0).then_some(())
         })
         .await;
-        assert_eq!(stage.settled(publishers).await.ids.len(), written, "{delivery}, {mode}");
+        assert_eq!(stage.finish(publishers).await.ids.len(), written, "{delivery}, {mode}");
         stage.doctor(&hardened.as_owner()).await.unwrap();
     }
 }
@@ -111,17 +111,14 @@ async fn the_writer_of_an_adopted_table_needs_no_new_grant() {
     let hardened = Hardened::new().await;
     let Hardened { stage, owner, writer } = &hardened;
     let role = hardened.writer_role();
-    let old = format!(
-        "{} grant insert on outbox to {role}; grant usage on outbox_id_seq to {role}",
-        crate::adopt::OLD_TABLE
-    );
+    let old = format!("{OLD_TABLE} grant insert on outbox to {role}; grant usage on outbox_id_seq to {role}");
     owner.execute(&old).await;
     writer.execute(&hardened.insert()).await;
     assert!(run(&owner.url, "migrate --adopt --dry-run").await.unwrap().contains("nextval"));
     run(&owner.url, "migrate --adopt").await.unwrap();
     writer.execute(&hardened.insert()).await;
     stage.drain_with(&hardened.as_owner()).await;
-    assert_eq!(stage.sound().await.ids.len(), 2);
+    assert_eq!(stage.assert_delivered().await.ids.len(), 2);
 }
 
 #[tokio::test]
@@ -153,7 +150,44 @@ async fn row_level_security_stops_publishing_until_the_doctors_fix_is_applied() 
         assert_eq!(stage.pending().await, 20);
         stage.database.execute(&first_fix(url).await).await;
         stage.until_published().await;
-        end(publisher).await;
-        stage.sound().await;
+        terminate(publisher).await;
+        stage.assert_delivered().await;
     }
+}
+
+/// Uses the privileges that docs/operations/configuration.md lists for a publisher without partition maintenance. They
+/// must also suffice to park a row and block the rows behind it.
+#[tokio::test]
+async fn a_role_with_minimal_privileges_publishes_and_parks() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = outbox_with_rows("shop", &topic, 20).await;
+    let (server, name) = database.url.rsplit_once('/').unwrap();
+    let role = format!("publisher_{name}");
+    let grants = format!(
+        "create role {role} login password 'brew';
+         grant select on seaql_migrations, outbox_id_seq to {role};
+         do $$ declare one regclass; begin
+            for one in select oid from pg_class where relname like 'outbox%' and relkind in ('r', 'p') loop
+                execute format('grant select, insert, update, delete on %s to {role}', one);
+            end loop; end $$;
+         insert into outbox (aggregate_id, topic, payload)
+         select 'large', '{topic}', jsonb_build_object('text', repeat('x', case n when 1 then 5000 else 1 end))
+           from generate_series(1, 3) n"
+    );
+    database.client().await.batch_execute(&grants).await.unwrap();
+    let url = format!("postgres://{role}:brew@{}/{name}", server.split_once('@').unwrap().1);
+    let settings = [
+        ("BREW__SOURCES__SHOP__URL", url.as_str()),
+        ("BREW__KAFKA__BROKERS", &kafka.brokers),
+        ("BREW__KAFKA__MAX_MESSAGE_BYTES", "3000"),
+        ("BREW__UPKEEP__ENABLED", "false"),
+    ];
+    for arguments in [["await-schema"], ["--exit-when-drained"]] {
+        let run = run_to_end(PROGRAM, &arguments, &settings).await;
+        assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    }
+    assert_eq!(testkit::read(&topic).await.len(), 20);
+    let parked_and_held = "select count(parked_at) * 10 + count(*) filter (where held) from outbox";
+    assert_eq!(database.number(parked_and_held).await, 12);
 }

@@ -1,16 +1,8 @@
-//! `migrate` in a database that belongs to another application.
+//! `migrate` installs the outbox in an empty database or in the database of another application.
 
 use testkit::run_to_end;
 
-use crate::PROGRAM;
-
-/// Runs the publisher with the two variables of a single outbox. Returns its output, or everything if it fails.
-pub(crate) async fn run(url: &str, arguments: &str) -> Result<String, String> {
-    let settings = [("DATABASE_URL", url), ("KAFKA_BROKERS", &testkit::kafka().brokers)];
-    let run = run_to_end(PROGRAM, &arguments.split(' ').collect::<Vec<_>>(), &settings).await;
-    let output = String::from_utf8(run.stdout).unwrap();
-    if run.status.success() { Ok(output) } else { Err(output + &String::from_utf8_lossy(&run.stderr)) }
-}
+use crate::{common::PROGRAM, support::run};
 
 #[tokio::test]
 async fn an_outbox_in_its_own_schema_leaves_the_owners_tables_alone() {
@@ -44,7 +36,7 @@ async fn the_printed_script_installs_and_upgrades_and_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn the_password_can_come_from_pgpassword_and_a_bad_setting_is_named() {
+async fn pgpassword_is_used_and_errors_name_the_invalid_setting() {
     let database = testkit::database(Vec::new()).await;
     let password =
         database.url.parse::<database::ConnectionString>().unwrap().get("password").unwrap().to_owned();
@@ -63,4 +55,24 @@ async fn the_password_can_come_from_pgpassword_and_a_bad_setting_is_named() {
         let run = run_to_end(PROGRAM, &[], &[settings[0], (variable, "http://127.0.0.1")]).await;
         assert!(String::from_utf8_lossy(&run.stderr).contains(name), "{run:?}");
     }
+}
+
+/// A writer in any language needs only `migrate` and an `INSERT`. The record carries the name given to `migrate`.
+#[tokio::test]
+async fn migrate_creates_a_named_outbox_in_an_empty_database() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = testkit::database(Vec::new()).await;
+    let settings =
+        [("BREW__SOURCES__SHOP__URL", database.url.as_str()), ("BREW__KAFKA__BROKERS", &kafka.brokers)];
+    for _ in 0..2 {
+        let migrated = run_to_end(PROGRAM, &["migrate", "--name", "kiosk"], &settings).await;
+        assert!(migrated.status.success(), "{}", String::from_utf8_lossy(&migrated.stderr));
+    }
+    let insert = format!("insert into outbox (aggregate_id, topic, payload) values ('a', '{topic}', '{{}}')");
+    database.client().await.batch_execute(&insert).await.unwrap();
+    let run = run_to_end(PROGRAM, &["--exit-when-drained"], &settings).await;
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    let records = testkit::read(&topic).await;
+    assert_eq!(records[0].header(events::header::OUTBOX_SOURCE), Some("kiosk"));
 }

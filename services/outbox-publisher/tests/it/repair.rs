@@ -1,12 +1,15 @@
-//! `doctor` names what another tool has removed, and `migrate` restores it.
+//! `doctor` reports the tables and rows that another tool has removed, and `migrate` restores them.
 
 use std::collections::BTreeSet;
 
 use testkit::{TestDatabase, until};
 
-use crate::{adopt::OLD_TABLE, common::Stage, doctor::first_fix, install::run};
+use crate::{
+    common::Stage,
+    support::{OLD_TABLE, first_fix, run},
+};
 
-/// Runs `command` on each table that is not a partitioned parent, or on every table.
+/// Returns SQL that runs `command` on each table whose `relkind` is in `kinds`.
 fn on_tables(command: &str, kinds: &str) -> String {
     format!(
         "do $$ declare name text; begin
@@ -17,7 +20,7 @@ fn on_tables(command: &str, kinds: &str) -> String {
     )
 }
 
-/// What `pg_dump --schema-only` leaves, and a test reset that truncates every table.
+/// Empties every table, as a test reset or a restore from `pg_dump --schema-only` does.
 fn truncate_all() -> String {
     on_tables("truncate %I", "'r', 'p'")
 }
@@ -65,11 +68,11 @@ async fn migrate_restores_each_released_schema_after_each_tool() {
 #[tokio::test]
 async fn a_publisher_is_not_ready_while_a_fixed_row_is_missing_and_the_repair_changes_no_event() {
     for table in ["outbox_shard", "outbox_control", "outbox_bound"] {
-        let stage = Stage::on(testkit::kafka()).await;
+        let stage = Stage::polling(testkit::kafka()).await;
         let admin = testkit::free_address();
         let running = stage.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
         let reports =
-            async |text| testkit::asked(&admin, "/readyz").await.filter(|answer| answer.contains(text));
+            async |text| testkit::http_get(&admin, "/readyz").await.filter(|answer| answer.contains(text));
         until("readiness", async || reports("200 OK").await).await;
         stage
             .database
@@ -82,14 +85,14 @@ async fn a_publisher_is_not_ready_while_a_fixed_row_is_missing_and_the_repair_ch
         let events = "select sum(hashtext((id, event_id, payload, created_at)::text)) from outbox";
         let before = stage.number(events).await;
         run(&stage.database.url, "migrate").await.unwrap();
-        assert_eq!(stage.settled([running, started]).await.ids.len(), 100);
+        assert_eq!(stage.finish([running, started]).await.ids.len(), 100);
         assert_eq!(stage.number(events).await, before);
     }
 }
 
 #[tokio::test]
-async fn rows_behind_a_parked_row_stay_blocked_when_the_table_of_blocks_is_restored() {
-    let stage = Stage::on(testkit::kafka()).await;
+async fn rows_behind_a_parked_row_stay_blocked_when_outbox_blocked_is_restored() {
+    let stage = Stage::polling(testkit::kafka()).await;
     stage
         .database
         .execute("insert into outbox (aggregate_id, topic, payload) values ('order-0', '?', '1')")
@@ -113,7 +116,7 @@ async fn rows_behind_a_parked_row_stay_blocked_when_the_table_of_blocks_is_resto
 }
 
 #[tokio::test]
-async fn the_advice_for_a_table_that_replaced_brews_leads_to_its_adoption() {
+async fn the_printed_fixes_adopt_a_table_that_replaced_the_outbox() {
     let database = testkit::database(outbox::migrations("shop")).await;
     database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
     assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");

@@ -1,43 +1,46 @@
-//! The database's log, over a long time, and a server that crashes or forgets.
+//! CDC mode under many mode switches, Postgres crashes, an invalidated slot and a frozen leader.
 
 use nix::sys::signal::Signal;
 use testkit::Server;
 
 use crate::{
-    common::{Stage, end, switch},
-    frozen::SHORT,
-    number,
+    common::{Stage, switch_modes, terminate},
+    support::{SHORT_TIMEOUTS, env_number},
 };
 
-const READ: &str = "select count(*) from pg_replication_slots where active and database = current_database()";
+const ACTIVE_SLOTS: &str =
+    "select count(*) from pg_replication_slots where active and database = current_database()";
 
-/// On a server of its own.
+/// Creates a CDC stage on a Postgres server that only this test uses.
 async fn stage_on(server: &Server) -> Stage {
     Stage::cdc_in(server.database(outbox::migrations("shop")).await, testkit::kafka()).await
 }
 
-async fn streaming(stage: &Stage) {
-    testkit::until("the log to be read", async || (stage.number(READ).await == 1).then_some(())).await;
+async fn until_streaming(stage: &Stage) {
+    testkit::until("the replication slot to be active", async || {
+        (stage.number(ACTIVE_SLOTS).await == 1).then_some(())
+    })
+    .await;
 }
 
-/// `BREW_SWITCHES` times (100), under load, with two publishers.
+/// Switches the mode `BREW_SWITCHES` times (100 by default), under load and with two publishers.
 #[tokio::test]
-async fn a_hundred_switches_lose_nothing_and_repeat_nothing() {
-    let times = number("BREW_SWITCHES").unwrap_or(100);
-    let stage = Stage::on(testkit::kafka()).await;
+async fn a_hundred_mode_switches_cause_no_loss_or_duplicates() {
+    let times = env_number("BREW_SWITCHES").unwrap_or(100);
+    let stage = Stage::polling(testkit::kafka()).await;
     outbox::setup_stream(&stage.database.client().await).await.unwrap();
-    let (events, repeats) = switch(stage, u32::try_from(times).unwrap()).await;
+    let (events, repeats) = switch_modes(stage, u32::try_from(times).unwrap()).await;
     eprintln!("{times} switches, {events} events, {repeats} repeats");
-    assert_eq!(repeats, 0, "a switch drains what is under way");
+    assert_eq!(repeats, 0, "a switch must finish the batches in flight");
 }
 
-/// Marks that were not on the disk yet are lost, and their rows sent again.
+/// The crash loses the marks that were not yet flushed to disk, so their rows are sent again.
 #[tokio::test]
-async fn a_primary_that_crashes_and_comes_back_loses_nothing() {
+async fn a_postgres_crash_loses_nothing() {
     let mut server = Server::start().await;
     let stage = stage_on(&server).await;
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
-    streaming(&stage).await;
+    until_streaming(&stage).await;
     for _ in 0..3 {
         stage.append(5000, 100).await;
         testkit::until("some progress", async || (stage.pending().await < 5000).then_some(())).await;
@@ -46,16 +49,16 @@ async fn a_primary_that_crashes_and_comes_back_loses_nothing() {
         stage.append(100, 100).await;
         stage.until_published().await;
     }
-    stage.settled(publishers).await;
+    stage.finish(publishers).await;
 }
 
-/// The keeper stands still, the server writes more log than it may keep for it, and forgets what the slot needed.
+/// While the leader is frozen, the WAL outgrows `max_slot_wal_keep_size`, and Postgres invalidates the slot.
 #[tokio::test]
-async fn a_slot_that_the_server_has_given_up_costs_no_event() {
+async fn an_invalidated_slot_loses_nothing() {
     let server = Server::start().await;
     let stage = stage_on(&server).await;
     let publisher = stage.publisher(&[]);
-    streaming(&stage).await;
+    until_streaming(&stage).await;
     stage.append(300, 50).await;
     stage.until_published().await;
     publisher.signal(Signal::SIGSTOP);
@@ -75,34 +78,34 @@ async fn a_slot_that_the_server_has_given_up_costs_no_event() {
     testkit::until("the slot to be lost", lost).await;
     publisher.signal(Signal::SIGCONT);
     stage.until_published().await;
-    streaming(&stage).await;
+    until_streaming(&stage).await;
     stage.append(300, 50).await;
     stage.until_published().await;
-    end(publisher).await;
-    assert_eq!(stage.sound().await.ids.len(), 900);
+    terminate(publisher).await;
+    assert_eq!(stage.assert_delivered().await.ids.len(), 900);
 }
 
-/// The keeper stands still for longer than its sessions may be silent. Another takes over; thawed, the first stands by,
-/// and what it still sends comes too late to be the first.
+/// The leader is frozen for longer than its session timeouts, so another publisher takes over. After SIGCONT, the old
+/// leader stands by. Any record that it still sends is a duplicate.
 #[tokio::test]
-async fn a_keeper_that_is_frozen_is_replaced_and_does_no_harm() {
+async fn a_frozen_leader_is_replaced_without_loss_or_reordering() {
     let stage = Stage::cdc(testkit::kafka()).await;
-    let points = [&SHORT[..], &[("FAILPOINTS", "producer-all-enqueued=delay(50)")]].concat();
+    let points = [&SHORT_TIMEOUTS[..], &[("FAILPOINTS", "producer-all-enqueued=delay(50)")]].concat();
     let frozen = stage.publisher(&points);
-    streaming(&stage).await;
-    let other = stage.publisher(&SHORT);
+    until_streaming(&stage).await;
+    let other = stage.publisher(&SHORT_TIMEOUTS);
     stage.append(2000, 50).await;
     testkit::until("some progress", async || (stage.pending().await < 2000).then_some(())).await;
     frozen.signal(Signal::SIGSTOP);
-    assert!(stage.pending().await > 0, "all was published before it was frozen");
+    assert!(stage.pending().await > 0, "every row was published before it was frozen");
     stage.append(1000, 50).await;
     stage.until_published().await;
     frozen.signal(Signal::SIGCONT);
     stage.append(1000, 50).await;
     stage.until_published().await;
-    end(other).await;
+    terminate(other).await;
     stage.append(1000, 50).await;
     stage.until_published().await;
-    end(frozen).await;
-    assert_eq!(stage.sound().await.ids.len(), 5000);
+    terminate(frozen).await;
+    assert_eq!(stage.assert_delivered().await.ids.len(), 5000);
 }

@@ -1,13 +1,18 @@
-//! Exactly-once delivery marks a row only if a progress record proves that this very event was sent.
+//! Exactly-once delivery keeps outboxes apart that share a name or a database. A row is marked only if a progress
+//! record proves that this same event was sent.
 
 use testkit::run_to_end;
 
-use crate::common::{PROGRAM, Stage};
+use crate::{
+    common::{PROGRAM, Stage, terminate},
+    support::run,
+};
 
-/// Two outboxes with one name. The second has 100 pending rows, and the first has published the same ids.
-async fn twins() -> (Stage, Stage) {
+/// Creates two outboxes with the same name. The second has 100 pending rows, and the first has published rows with the
+/// same ids.
+async fn outboxes_with_one_name() -> (Stage, Stage) {
     let (first, mut second) =
-        (Stage::exactly_once(testkit::kafka()).await, Stage::on(testkit::kafka()).await);
+        (Stage::exactly_once(testkit::kafka()).await, Stage::polling(testkit::kafka()).await);
     let name = first.database.client().await.query_one("select outbox_source_name()", &[]).await.unwrap();
     second.database.execute(&format!("select outbox_set_source('{}')", name.get::<_, &str>(0))).await;
     second.delivery = first.delivery;
@@ -20,19 +25,19 @@ async fn twins() -> (Stage, Stage) {
 
 #[tokio::test]
 async fn two_outboxes_with_one_name_lose_nothing() {
-    let (first, second) = twins().await;
+    let (first, second) = outboxes_with_one_name().await;
     second.drain().await;
     first.append(100, 10).await;
     first.drain().await;
     for (stage, events) in [(first, 300), (second, 100)] {
-        let history = stage.sound().await;
+        let history = stage.assert_delivered().await;
         assert_eq!((history.ids.len(), history.repeats), (events, 0));
     }
 }
 
 #[tokio::test]
 async fn a_shared_name_is_reported_and_renaming_removes_the_report() {
-    let (first, second) = twins().await;
+    let (first, second) = outboxes_with_one_name().await;
     first.doctor(&[]).await.unwrap();
     assert!(second.doctor(&[]).await.unwrap_err().contains("brewctl outbox rename"));
     let env = [
@@ -50,13 +55,13 @@ async fn a_shared_name_is_reported_and_renaming_removes_the_report() {
     let publisher = second.publisher(&[]);
     second.until_published().await;
     assert!(String::from_utf8(rename().await.stderr).unwrap().contains("stop"), "a lane is in use");
-    crate::common::end(publisher).await;
+    terminate(publisher).await;
     testkit::until("the rename", async || rename().await.status.success().then_some(())).await;
     testkit::progress_topic(&second.kafka, &name).await;
     second.append(100, 10).await;
     second.drain().await;
     second.doctor(&[]).await.unwrap();
-    assert_eq!(second.sound().await.repeats, 0);
+    assert_eq!(second.assert_delivered().await.repeats, 0);
     assert_eq!(second.number("select count(*) from outbox_decisions where action = 'rename'").await, 1);
 }
 
@@ -65,7 +70,7 @@ async fn outboxes_in_two_schemas_of_one_database_are_both_published() {
     let first = Stage::exactly_once(testkit::kafka()).await;
     let (url, name) =
         (format!("{}?schema=other", first.database.url), first.database.name().replace('_', "-"));
-    crate::install::run(&url, &format!("migrate --name {name}")).await.unwrap();
+    run(&url, &format!("migrate --name {name}")).await.unwrap();
     testkit::progress_topic(&first.kafka, &name).await;
     let _first = first.publisher(&[]);
     first.append(1, 1).await;

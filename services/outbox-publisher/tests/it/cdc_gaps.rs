@@ -1,10 +1,10 @@
-//! CDC publishes what the table shows: no row that the stream has missed stays behind, and none is sent early.
+//! CDC publishes exactly the table's pending rows, even if the replication stream omits a row or delivers it early.
 
 use testkit::{Server, until};
 
 use crate::{
-    common::{Stage, end},
-    stream::{SLOT, streaming},
+    common::{Stage, terminate},
+    support::{SLOT, until_streaming},
 };
 
 const OMIT_TABLE: &str = "alter publication brew_outbox drop table outbox";
@@ -13,7 +13,7 @@ const ADD_TABLE: &str = "alter publication brew_outbox add table outbox";
 async fn started() -> (Stage, testkit::Service) {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
-    streaming(&stage).await;
+    until_streaming(&stage).await;
     for _ in 0..2 {
         stage.append(10, 5).await;
         stage.until_published().await;
@@ -25,13 +25,13 @@ async fn started() -> (Stage, testkit::Service) {
 async fn order_holds_when_the_publication_is_recreated_while_no_publisher_runs() {
     for remove in [OMIT_TABLE, "drop publication brew_outbox"] {
         let (stage, publisher) = started().await;
-        end(publisher).await;
+        terminate(publisher).await;
         stage.database.execute(remove).await;
         stage.append(10, 5).await;
         stage.database.execute("drop publication if exists brew_outbox").await;
         outbox::setup_stream(&stage.database.client().await).await.unwrap();
         stage.append(10, 5).await;
-        assert_eq!(stage.settled([stage.publisher(&[])]).await.ids.len(), 40, "{remove}");
+        assert_eq!(stage.finish([stage.publisher(&[])]).await.ids.len(), 40, "{remove}");
     }
 }
 
@@ -40,7 +40,7 @@ async fn order_holds_when_the_publication_briefly_omits_the_table() {
     let (stage, publisher) = started().await;
     let insert = format!("select outbox_append('order-1', '{}', '{{}}')", stage.topic);
     stage.database.execute(&format!("{OMIT_TABLE}; {insert}; {ADD_TABLE}; {insert}")).await;
-    assert_eq!(stage.settled([publisher]).await.ids.len(), 22);
+    assert_eq!(stage.finish([publisher]).await.ids.len(), 22);
 }
 
 #[tokio::test]
@@ -52,17 +52,17 @@ async fn a_row_that_an_operator_makes_pending_again_is_published() {
         stage.topic
     );
     stage.database.execute(&reset).await;
-    assert_eq!(stage.settled([publisher]).await.ids.len(), 21);
+    assert_eq!(stage.finish([publisher]).await.ids.len(), 21);
 }
 
 #[tokio::test]
-async fn a_backlog_above_a_sequence_that_was_set_back_is_published() {
-    let stage = Stage::on(testkit::kafka()).await;
+async fn a_backlog_is_published_after_the_id_sequence_is_reset() {
+    let stage = Stage::polling(testkit::kafka()).await;
     stage.append(10, 5).await;
     stage.database.execute("update outbox set id = id + 100; alter sequence outbox_id_seq restart").await;
     testkit::stream(&stage.database).await;
     stage.drain().await;
-    stage.sound().await;
+    stage.assert_delivered().await;
 }
 
 #[tokio::test]
@@ -85,7 +85,7 @@ async fn an_event_is_not_sent_while_its_commit_waits_for_a_synchronous_standby()
         async || testkit::read(&stage.topic).await.into_iter().map(|record| record.key).collect::<Vec<_>>();
 
     wait_for("absent").await;
-    // The checkpointer switches the waiting on, and it reloads its settings before it starts a checkpoint.
+    // The checkpointer enables synchronous replication, and it reloads its settings before it starts a checkpoint.
     admin.batch_execute("checkpoint").await.unwrap();
     admin.batch_execute("checkpoint").await.unwrap();
     let (writer, waiting) = (stage.database.client().await, append("waiting"));
@@ -102,7 +102,7 @@ async fn an_event_is_not_sent_while_its_commit_waits_for_a_synchronous_standby()
     let (committed, sent) = tokio::join!(writer.batch_execute(&waiting), observe);
     committed.unwrap();
     assert!(!sent.contains(&b"waiting".to_vec()));
-    assert_eq!(stage.settled([publisher]).await.ids.len(), 3);
+    assert_eq!(stage.finish([publisher]).await.ids.len(), 3);
 }
 
 #[tokio::test]
@@ -118,5 +118,73 @@ async fn draining_advances_the_slot() {
         assert!(stage.number(&confirmed).await >= written);
     }
     stage.append(100, 10).await;
-    assert_eq!(stage.settled([stage.publisher(&[])]).await.repeats, 0);
+    assert_eq!(stage.finish([stage.publisher(&[])]).await.repeats, 0);
+}
+
+/// Postgres cannot decode the part of the WAL that was written while the publication did not exist.
+#[tokio::test]
+async fn a_slot_with_undecodable_wal_is_recreated() {
+    let stage = Stage::cdc(testkit::kafka()).await;
+    let publisher = stage.publisher(&[]);
+    until_streaming(&stage).await;
+    stage.append(300, 50).await;
+    stage.until_published().await;
+    terminate(publisher).await;
+    let client = stage.database.client().await;
+    client.batch_execute("drop publication brew_outbox").await.unwrap();
+    stage.append(300, 50).await;
+    outbox::setup_stream(&client).await.unwrap();
+    let recreated_at = stage.number("select (pg_current_wal_lsn() - '0/0')::bigint").await;
+    let publisher = stage.publisher(&[]);
+    let advanced = format!(
+        "select count(*) from pg_replication_slots
+          where {SLOT} and active and confirmed_flush_lsn - '0/0' > {recreated_at}"
+    );
+    testkit::until("the slot to advance", async || {
+        stage.append(1, 1).await;
+        (stage.number(&advanced).await == 1).then_some(())
+    })
+    .await;
+    stage.until_published().await;
+    terminate(publisher).await;
+    stage.assert_delivered().await;
+}
+
+/// An operator might insert such rows when restoring them from an archive.
+#[tokio::test]
+async fn a_row_inserted_as_published_is_not_sent() {
+    let stage = Stage::cdc(testkit::kafka()).await;
+    let publisher = stage.publisher(&[]);
+    until_streaming(&stage).await;
+    // The first rows of a stream are checked against the table. Publish some, so that the next row is not.
+    stage.append(100, 10).await;
+    stage.until_published().await;
+    let old = format!(
+        "insert into outbox (aggregate_id, topic, payload, published_at) values ('old', '{}', '{{}}', now())",
+        stage.topic
+    );
+    stage.database.client().await.batch_execute(&old).await.unwrap();
+    stage.append(100, 10).await;
+    stage.until_published().await;
+    terminate(publisher).await;
+    assert_eq!(testkit::history(&testkit::read(&stage.topic).await).ids.len(), 200);
+}
+
+/// The topic's rows need a sweep of the table only until the stream's producer knows the topic.
+#[tokio::test]
+async fn a_topic_created_later_is_published_from_the_wal() {
+    let mut stage = Stage::cdc(testkit::kafka()).await;
+    let publisher = stage.publisher(&[]);
+    until_streaming(&stage).await;
+    stage.topic = testkit::topic(&stage.kafka, None).await;
+    testkit::until("rows to be published without a sweep", async || {
+        let swept = "select (swept_lsn - '0/0')::bigint from outbox_stream";
+        let before = stage.number(swept).await;
+        stage.append(10, 10).await;
+        stage.until_published().await;
+        (stage.number(swept).await == before).then_some(())
+    })
+    .await;
+    terminate(publisher).await;
+    assert_eq!(stage.assert_delivered().await.repeats, 0);
 }

@@ -7,7 +7,9 @@ use crate::common::Stage;
 #[tokio::test]
 async fn bytes_arrive_unchanged_in_every_mode_once_they_are_enabled() {
     let kafka = testkit::kafka;
-    for stage in [Stage::on(kafka()).await, Stage::cdc(kafka()).await, Stage::exactly_once(kafka()).await] {
+    for stage in
+        [Stage::polling(kafka()).await, Stage::cdc(kafka()).await, Stage::exactly_once(kafka()).await]
+    {
         let mut client = stage.database.client().await;
         let append = format!("select outbox_append_bytes('a', '{}', $1, 'application/avro')", stage.topic);
         let refused = client.execute(&append, &[&vec![1_u8]]).await.unwrap_err();
@@ -25,7 +27,7 @@ async fn bytes_arrive_unchanged_in_every_mode_once_they_are_enabled() {
         for payload in &payloads {
             client.execute(&append, &[payload]).await.unwrap();
         }
-        stage.settled([publisher]).await;
+        stage.finish([publisher]).await;
 
         let mut records = testkit::read(&stage.topic).await;
         records.retain(|record| record.header(header::CONTENT_TYPE) == Some("application/avro"));

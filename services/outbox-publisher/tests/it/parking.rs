@@ -1,6 +1,9 @@
-//! A row that Postgres cannot send is parked, and blocks only its own aggregate.
+//! A row that Postgres cannot read or that Kafka rejects is parked, and blocks only its own aggregate.
 
-use crate::common::Stage;
+use crate::{
+    common::{Stage, terminate},
+    support::until_streaming,
+};
 
 /// Byte 0x81 is not UTF-8, and has no character in WIN1252.
 const BAD_TEXT: &str = "convert_from('\\x81', getdatabaseencoding())";
@@ -8,12 +11,12 @@ const BAD_TEXT: &str = "convert_from('\\x81', getdatabaseencoding())";
 #[tokio::test]
 async fn a_row_that_cannot_be_converted_to_utf8_is_parked_and_can_be_discarded() {
     for (encoding, cdc) in [("sql_ascii", false), ("win1252", false), ("sql_ascii", true)] {
-        let mut stage = Stage::on(testkit::kafka()).await;
+        let mut stage = Stage::polling(testkit::kafka()).await;
         stage.database = testkit::database_encoded(encoding, outbox::migrations("shop")).await;
         let publisher = stage.publisher(&[]);
         if cdc {
             testkit::stream(&stage.database).await;
-            crate::stream::streaming(&stage).await;
+            until_streaming(&stage).await;
         }
         let rows = format!(
             "insert into outbox (aggregate_id, topic, payload)
@@ -47,7 +50,7 @@ async fn a_row_that_cannot_be_converted_to_utf8_is_parked_and_can_be_discarded()
             outbox::decide(&mut client, outbox::Action::Discard, id, decider, false).await.unwrap();
         }
         wait_for("sent - sent parked - sent").await;
-        crate::common::end(publisher).await;
+        terminate(publisher).await;
         let records = testkit::read(&stage.topic).await;
         assert!(records.iter().any(|record| record.payload == "\"é\"".as_bytes()), "{encoding}");
     }
@@ -55,7 +58,7 @@ async fn a_row_that_cannot_be_converted_to_utf8_is_parked_and_can_be_discarded()
 
 #[tokio::test]
 async fn a_row_with_damaged_toast_data_is_parked() {
-    let stage = Stage::on(testkit::kafka()).await;
+    let stage = Stage::polling(testkit::kafka()).await;
     stage.append(5, 5).await;
     let damage = format!(
         "select outbox_append('large', '{}', to_jsonb(string_agg(md5(n::text), ''))) from generate_series(1, 900) n;
@@ -75,4 +78,39 @@ async fn a_row_with_damaged_toast_data_is_parked() {
     testkit::until("the other rows", async || (stage.pending().await == 1).then_some(())).await;
     let parked = outbox::parked(&stage.database.client().await, 0, 10).await.unwrap();
     assert!(parked[0].outbox_id == 6 && parked[0].reason.contains("chunk"), "{parked:?}");
+}
+
+/// Two aggregates each have an oversized record between valid ones. In every mode, the earlier records are sent, the
+/// oversized ones are parked, and the later ones wait. With exactly-once delivery, they all start in one Kafka
+/// transaction, which fails.
+#[tokio::test]
+async fn a_rejected_record_is_parked_after_its_predecessors_are_sent() {
+    let kafka = testkit::kafka();
+    let small_limit = messaging::KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
+    let stages = [
+        Stage::exactly_once(kafka.clone()).await,
+        Stage::polling(kafka.clone()).await,
+        Stage::cdc(kafka).await,
+    ];
+    for mut stage in stages {
+        stage.topic = testkit::topic(&small_limit, None).await;
+        stage.append(40, 4).await;
+        let large = format!(
+            "insert into outbox (aggregate_id, topic, payload) select name, '{}',
+                 to_jsonb(string_agg(md5(n::text), '')) from generate_series(1, 1000) n,
+                 (values ('order-1'), ('order-2')) two (name) group by name order by name",
+            stage.topic
+        );
+        stage.database.client().await.batch_execute(&large).await.unwrap();
+        stage.append(40, 4).await;
+        stage.drain().await;
+        let parked = "select count(*) from outbox where parked_at is not null and id in (41, 42)";
+        assert_eq!(stage.number(parked).await, 2, "{} {}", stage.delivery, stage.cdc);
+        assert_eq!(stage.pending().await, 22);
+        let before = "select count(*) from outbox where id < 41 and published_at is null";
+        assert_eq!(stage.number(before).await, 0);
+        let records = messaging::read_all(&stage.kafka, &stage.topic, std::time::Duration::from_secs(60));
+        let history = testkit::history(&records.await.unwrap());
+        assert_eq!((history.ids.len(), history.out_of_order().len()), (60, 0));
+    }
 }

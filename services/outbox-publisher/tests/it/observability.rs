@@ -1,0 +1,55 @@
+//! The record headers, metrics and readiness that let an operator detect a stall.
+
+use testkit::{Service, free_address, http_get, until};
+
+use crate::common::{PROGRAM, terminate};
+
+#[tokio::test]
+async fn records_carry_their_creation_time_and_failures_name_their_topic() {
+    let (kafka, admin) = (testkit::kafka(), free_address());
+    let topic = testkit::topic(&kafka, None).await;
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let rows = format!(
+        "insert into outbox (aggregate_id, topic, payload, created_at)
+         values ('a', '{topic}', '{{}}', '2026-01-02 04:04:05.678+01'), ('b', 'missing', '{{}}', now())"
+    );
+    database.client().await.batch_execute(&rows).await.unwrap();
+    let settings = [
+        ("BREW__SOURCES__SHOP__URL", database.url.as_str()),
+        ("BREW__KAFKA__BROKERS", &kafka.brokers),
+        ("BREW__ADMIN__ADDRESS", &admin),
+    ];
+    let _publisher = Service::start(PROGRAM, &[], &settings);
+
+    let record = until("the record", async || testkit::read(&topic).await.pop()).await;
+    assert_eq!(record.header("outbox-created-at"), Some("2026-01-02T03:04:05.678Z"));
+    for series in [
+        r#"brew_relay_record_failures_total{reason="unknown_topic",source="shop",topic="missing"} "#,
+        r#"brew_notify_queue_usage_ratio{source="shop"} 0"#,
+    ] {
+        until(series, async || http_get(&admin, "/metrics").await.filter(|all| all.contains(series))).await;
+    }
+}
+
+/// Otherwise a rollout with a wrong broker address would replace every working replica.
+#[tokio::test]
+async fn an_idle_publisher_is_ready_only_after_a_broker_responds() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    for (brokers, ready) in [("127.0.0.1:1", false), (testkit::kafka().brokers.as_str(), true)] {
+        let admin = testkit::free_address();
+        let settings = [
+            ("BREW__SOURCES__SHOP__URL", database.url.as_str()),
+            ("BREW__KAFKA__BROKERS", brokers),
+            ("BREW__ADMIN__ADDRESS", &admin),
+        ];
+        let publisher = Service::start(PROGRAM, &[], &settings);
+        // Wait until the relay's own check has passed, so that only the broker check decides readiness.
+        testkit::until("the expected readiness", async || {
+            let answer = testkit::http_get(&admin, "/readyz").await?;
+            let wanted = if ready { "200 OK" } else { "broker: no broker is reachable" };
+            (answer.contains(wanted) && !answer.contains("relay of")).then_some(())
+        })
+        .await;
+        terminate(publisher).await;
+    }
+}

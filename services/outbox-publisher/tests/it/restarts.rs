@@ -1,0 +1,83 @@
+//! A publisher that crashes, is killed or is terminated loses no event.
+
+use std::os::unix::process::ExitStatusExt;
+
+use nix::sys::signal::Signal;
+use testkit::{Service, history, run_to_end};
+
+use crate::{
+    common::PROGRAM,
+    support::{outbox_with_rows, pending},
+};
+
+#[tokio::test]
+async fn a_crash_between_produce_and_mark_repeats_the_batch_and_loses_nothing() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = outbox_with_rows("shop", &topic, 40).await;
+    let mut settings =
+        vec![("BREW__SOURCES__SHOP__URL", database.url.as_str()), ("BREW__KAFKA__BROKERS", &kafka.brokers)];
+    settings.push(("BREW_FAULT_INJECTION", "after-ack-before-mark"));
+    let arguments = ["--exit-when-drained", "--print-records", "--batch-size", "10"];
+    let crash = run_to_end(PROGRAM, &arguments, &settings).await;
+    assert_eq!(crash.status.signal(), Some(Signal::SIGABRT as i32));
+    let stdout = String::from_utf8(crash.stdout).unwrap();
+    assert_eq!(stdout.lines().filter(|line| line.starts_with("PUB outbox_id=")).count(), 10);
+    assert!(stdout.lines().last().unwrap().starts_with("CRASH after-ack-before-mark"));
+    assert_eq!(pending(&database).await, 40);
+
+    settings.pop();
+    let run = run_to_end(PROGRAM, &arguments, &settings).await;
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    assert_eq!(String::from_utf8(run.stdout).unwrap().lines().count(), 40);
+    assert_eq!(pending(&database).await, 0);
+    let history = history(&testkit::read(&topic).await);
+    assert_eq!((history.ids.len(), history.repeats), (40, 10));
+    assert_eq!(history.out_of_order(), [""; 0]);
+}
+
+/// Two publishers at a time are killed at arbitrary moments.
+#[tokio::test]
+async fn repeated_kills_lose_and_reorder_nothing() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = outbox_with_rows("shop", &topic, 3000).await;
+    let settings =
+        [("BREW__SOURCES__SHOP__URL", database.url.as_str()), ("BREW__KAFKA__BROKERS", &kafka.brokers)];
+    let arguments = ["--batch-size", "40"];
+    let mut kills = 0;
+    while pending(&database).await > 500 {
+        let before = pending(&database).await;
+        let (one, two) =
+            (Service::start(PROGRAM, &arguments, &settings), Service::start(PROGRAM, &arguments, &settings));
+        testkit::until("some progress", async || (pending(&database).await < before - 200).then_some(()))
+            .await;
+        for service in [one, two] {
+            service.signal(Signal::SIGKILL);
+            assert!(!service.ended().await.success());
+            kills += 1;
+        }
+    }
+    assert!(kills >= 4, "only {kills} kills");
+    let run = run_to_end(PROGRAM, &["--exit-when-drained"], &settings).await;
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    let history = history(&testkit::read(&topic).await);
+    assert_eq!(history.ids.len(), 3000);
+    assert_eq!(history.out_of_order(), [""; 0]);
+}
+
+#[tokio::test]
+async fn sigterm_finishes_the_batch_and_causes_no_duplicates() {
+    let kafka = testkit::kafka();
+    let topic = testkit::topic(&kafka, None).await;
+    let database = outbox_with_rows("shop", &topic, 5000).await;
+    let settings =
+        [("BREW__SOURCES__SHOP__URL", database.url.as_str()), ("BREW__KAFKA__BROKERS", &kafka.brokers)];
+    let service = Service::start(PROGRAM, &["--batch-size", "50"], &settings);
+    testkit::until("some progress", async || (pending(&database).await < 4500).then_some(())).await;
+    service.signal(Signal::SIGTERM);
+    assert!(service.ended().await.success());
+    let marked = database.number("select count(published_at) from outbox").await;
+    let history = history(&testkit::read(&topic).await);
+    assert_eq!((history.ids.len() as i64, history.repeats), (marked, 0));
+}
