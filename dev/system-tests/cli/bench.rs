@@ -1,25 +1,26 @@
-//! A bench in small: its figures say nothing, but all are there, and none where something is wrong.
+//! A small run of `brewctl bench`. The values are meaningless at this size, but every figure must be present. A run
+//! that fails its correctness check must report no figure.
 
 use serde_json::Value;
 
-use crate::Lab;
+use crate::harness::Lab;
 
 const SMALL: &str = "bench --events 1000 --repeats 1 --latency 300ms --quiet-wait 0s --out";
 
-fn number(of: &Value) -> f64 {
-    of.as_f64().unwrap_or_else(|| panic!("{of} is no number"))
+fn number(value: &Value) -> f64 {
+    value.as_f64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
 #[tokio::test]
-async fn a_bench_measures_every_part() {
+async fn bench_reports_every_figure() {
     let lab = Lab::new("bench");
     let out = lab.state.join("out");
-    let said = lab.brew(&format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display())).await;
-    let all: Value = serde_json::from_str(&said).unwrap();
+    let stdout = lab.brew(&format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display())).await;
+    let all: Value = serde_json::from_str(&stdout).unwrap();
     let (medians, measured) = (&all["medians"], &all["measured"]);
     for part in ["drain", "cdc", "exactly_once", "fetch_and_mark", "produce", "consumer"] {
         assert!(number(&medians[part]["per_second"]) > 0.0, "{part}");
-        // Postgres and Kafka of the tests are not the bench's own.
+        // The benchmark did not start the shared test servers, so it cannot measure their CPU time.
         assert_eq!(medians[part]["postgres_cpu_s"], Value::Null);
         assert_eq!(medians[part]["kafka_cpu_s"], Value::Null);
     }
@@ -38,7 +39,7 @@ async fn a_bench_measures_every_part() {
     assert_eq!(measured["replicas"]["check"]["events"], 600);
     assert!(number(&measured["replicas"]["figures"]["four_replicas"]) > 0.0);
     let order = &measured["place_order"];
-    // Which is more is not asked: other tests write to the same log at the same time.
+    // The two figures are not compared, because other tests write to the same WAL concurrently.
     assert!(number(&order["with"]["wal_bytes"]) > 100.0 && number(&order["without"]["wal_bytes"]) > 100.0);
     let backlog = &measured["backlog"];
     assert_eq!((&backlog["check"]["events"], &backlog["check"]["lost"]), (&2000.into(), &0.into()));
@@ -47,16 +48,16 @@ async fn a_bench_measures_every_part() {
     std::fs::remove_dir_all(&lab.state).unwrap();
 }
 
-/// The publisher is built with bugs that can be switched on: run the tests by `make test`.
+/// The publisher must be built with its seeded bugs, as `make test` does.
 #[tokio::test]
-async fn a_publisher_that_sends_backwards_has_no_rate() {
+async fn bench_reports_no_rate_for_a_publisher_that_reorders() {
     let lab = Lab::new("bad-bench");
     let out = lab.state.join("out");
-    let (code, said, noted) =
-        lab.ends(&format!("{SMALL} {} --only rates", out.display()), Some("sends-backwards")).await;
-    assert_eq!(code, Some(1), "{said}{noted}");
-    assert!(said.contains("NOT CORRECT"), "{said}");
-    assert!(said.contains("fetch and mark") && !said.contains("outbox-publisher, polling"), "{said}");
+    let (code, stdout, stderr) =
+        lab.try_brew(&format!("{SMALL} {} --only rates", out.display()), Some("sends-backwards")).await;
+    assert_eq!(code, Some(1), "{stdout}{stderr}");
+    assert!(stdout.contains("NOT CORRECT"), "{stdout}");
+    assert!(stdout.contains("fetch and mark") && !stdout.contains("outbox-publisher, polling"), "{stdout}");
     let all: Value = serde_json::from_slice(&std::fs::read(out.join("bench.json")).unwrap()).unwrap();
     let drain = &all["measured"]["rates"]["drain"];
     assert!(number(&drain["check"]["out_of_order"]) > 0.0);

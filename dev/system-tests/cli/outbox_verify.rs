@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::TestDatabase;
 use tokio_util::sync::CancellationToken;
 
-use crate::BREW;
+use crate::harness::BREW;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -48,7 +48,8 @@ impl Outbox {
         (run.status.code(), String::from_utf8([run.stdout, run.stderr].concat()).unwrap())
     }
 
-    /// The exit code, and the numbers of verified, missing, unchecked and inverted events.
+    /// Runs `outbox verify`. Returns its exit code and the numbers of verified, missing, unchecked and reordered
+    /// events.
     async fn verify(&self, options: &str) -> (Option<i32>, Value) {
         let (code, output) = self.brew(&format!("outbox verify --json{options}")).await;
         let report: Value = serde_json::from_str(&output).expect(&output);

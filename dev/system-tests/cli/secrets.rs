@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::BREW;
+use crate::harness::BREW;
 
 #[tokio::test]
 async fn a_password_appears_in_no_error_or_log() {

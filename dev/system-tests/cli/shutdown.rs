@@ -3,9 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use nix::sys::signal::Signal;
-use testkit::{Proxy, Service, asked, free_address, until};
+use testkit::{Proxy, Service, free_address, http_get, until};
 
-use crate::BREW;
+use crate::harness::BREW;
 
 const GRACE: Duration = Duration::from_secs(6);
 
@@ -25,7 +25,7 @@ async fn stop(program: &str, dependency: &str) {
         ("OTEL_EXPORTER_OTLP_ENDPOINT", &http),
     ]);
     let service = Service::start(Path::new(BREW).with_file_name(program).to_str().unwrap(), &[], &settings);
-    until("the admin port", async || asked(&admin, "/livez").await).await;
+    until("the admin port", async || http_get(&admin, "/livez").await).await;
 
     service.signal(Signal::SIGTERM);
     let status = tokio::time::timeout(GRACE, service.ended()).await;

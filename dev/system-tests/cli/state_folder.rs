@@ -2,7 +2,7 @@
 
 use tokio::process::Command;
 
-use crate::BREW;
+use crate::harness::BREW;
 
 #[tokio::test]
 async fn kafka_restarts_in_a_folder_with_accents_spaces_and_separators() {

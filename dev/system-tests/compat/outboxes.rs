@@ -79,7 +79,7 @@ async fn finish(name: &str, delivery: &str) -> TestDatabase {
 }
 
 #[tokio::test]
-async fn an_outbox_in_cdc_mode_stays_in_it() {
+async fn an_outbox_stays_in_cdc_mode() {
     let database = finish("cdc", "at-least-once").await;
     assert_eq!(database.number("select count(*) from outbox_shard where streamed").await, 64);
 }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use futures::FutureExt;
 use nix::sys::signal::Signal;
 use serde_json::json;
-use testkit::{Service, asked, free_address, until};
+use testkit::{Service, free_address, http_get, until};
 
 use crate::{
     Brew, RELEASES, binary, brokers,
@@ -13,7 +13,8 @@ use crate::{
     fixture_path, json_fields, records,
 };
 
-/// For each order: its status, its reservation, its payment, and the operations in the provider's ledger.
+/// The expected result for each order: its status, its reservation, its payment, and the operations in the provider's
+/// ledger.
 const FINAL_STATES: [&str; 12] = [
     "order-1 | cancelled timed_out | released | voided | authorize void",
     "order-2 | completed | committed | captured | authorize capture",
@@ -174,7 +175,7 @@ async fn start(release: &str, name: &str, overrides: &[(&str, String)]) -> Servi
     env.extend(overrides.iter().map(|(key, value)| (*key, value.as_str())));
     let service = Service::start(&binary(name), &["--config", file.as_str()], &env);
     until(&format!("{name} is ready"), async || {
-        asked(&admin, "/readyz").await.filter(|response| response.starts_with("HTTP/1.1 200"))
+        http_get(&admin, "/readyz").await.filter(|response| response.starts_with("HTTP/1.1 200"))
     })
     .await;
     service

@@ -1,5 +1,5 @@
-//! Long outages and failovers of the whole shop, on the shipped settings: `make test-faults`.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Long outages and failovers of the whole shop, with the default settings: `make test-faults`.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 #[path = "../shop/mod.rs"]
 mod shop;
@@ -42,7 +42,7 @@ async fn a_five_minute_pause_cancels_no_order() {
 }
 
 #[tokio::test]
-async fn a_silent_provider_cancels_orders_within_seventy_seconds() {
+async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
     let (server, broker) = tokio::join!(Server::start(), Broker::start());
     let shop = open(&server, &broker).await;
     shop.customers.load(5, SECOND).await;
@@ -60,7 +60,7 @@ async fn a_lossy_failover_of_all_three_databases_loses_no_served_order() {
     let (mut server, broker) = tokio::join!(Server::start(), Broker::start());
     server.add_standby(false).await;
     let mut shop = open(&server, &broker).await;
-    // The provider's database is on another server, and does not go back in time.
+    // The provider's database is on another server, so the failover does not roll it back.
     let provider = testkit::database(Vec::new()).await;
     let provider_url = [("BREW__DATABASE__URL", provider.url.as_str())];
     let gateway = std::path::Path::new(BREW).with_file_name(GATEWAY);
@@ -83,7 +83,7 @@ async fn a_lossy_failover_of_all_three_databases_loses_no_served_order() {
 }
 
 #[tokio::test]
-async fn topics_are_replicated_on_the_brokers_that_exist() {
+async fn the_replication_factor_follows_the_broker_count() {
     let broker = Broker::start().await;
     let _second = broker.second().await;
     let kafka = broker.options();

@@ -1,4 +1,4 @@
-//! Every RPC and every route of the console, over TLS, with each kind of token.
+//! Calls every RPC and every console route over TLS, with each kind of token.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ use tonic::{
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Shop};
 
-/// The columns of the tables: no token, expired, wrong audience, another customer, the owner, an operator.
+/// Returns one token for each column of `RPCS` and `ROUTES`: no token, an expired one, one for another audience, and
+/// tokens of another customer, the owner and an operator.
 fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     let scope = "brew:operator";
     [
@@ -32,7 +33,7 @@ fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     .map(|claims| Some(issuer.token(claims?)))
 }
 
-/// Only the last three columns. The first three are `UNAUTHENTICATED` for every RPC.
+/// The expected status codes for the last three tokens. The first three get `UNAUTHENTICATED` from every RPC.
 const RPCS: [(&str, &str, [Code; 3]); 9] = [
     (ORDERS, "PlaceOrder", [PermissionDenied, Code::Ok, Code::Ok]),
     (ORDERS, "GetOrder", [NotFound, Code::Ok, Code::Ok]),
@@ -90,7 +91,7 @@ fn the_tables_cover_every_rpc_and_route() {
 }
 
 #[tokio::test]
-async fn each_token_can_do_what_the_tables_say() {
+async fn each_token_gets_the_expected_status_from_every_rpc_and_route() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     shop.customers.place("latte", "tok_good").await;
     let order = shop.brew("order place latte --customer owner").await.trim().to_owned();

@@ -1,4 +1,4 @@
-//! The console's guards, on a user's own outbox. `make test-console` covers the pages.
+//! The console's request checks, on an outbox that is not the shop's. `make test-console` covers the pages.
 
 use reqwest::{Client, RequestBuilder};
 use serde_json::Value;

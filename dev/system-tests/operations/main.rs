@@ -1,12 +1,12 @@
-//! Restores, stalls and recovery commands on the whole shop.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Operator tasks on the whole shop: restores, stalls, recovery commands, access control and the console.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod access;
-mod commands;
 mod console;
 mod find;
+mod http_proxy;
 mod journal;
-mod proxy;
+mod recovery_commands;
 mod restore;
 #[path = "../shop/mod.rs"]
 mod shop;

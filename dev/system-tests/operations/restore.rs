@@ -1,4 +1,4 @@
-//! One database goes back in time, while Kafka and the provider do not.
+//! One service's database is restored from a backup, while Kafka and the provider keep their newer state.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -29,7 +29,7 @@ async fn restore(shop: &Shop, service: &str, backup: &str) {
     admin.batch_execute(&format!("alter database {backup} rename to {name}")).await.unwrap();
 }
 
-/// The report of `brewctl reconcile` for one service.
+/// Runs `brewctl reconcile`, and returns its report for one service.
 async fn reconcile(shop: &Shop, service: &str, flags: &str) -> Value {
     let reports: Vec<Value> =
         serde_json::from_str(&shop.brew(&format!("reconcile --json {flags}")).await).unwrap();
@@ -55,7 +55,7 @@ async fn each_database_is_restored_under_load_while_the_services_run() {
             let served = shop.customers.load(10, SECOND).await.pop().unwrap();
             let completed = format!("orders where 'order-' || id = '{served}' and status = 'completed'");
             shop.await_count(ORDERS, &completed, 1).await;
-            // The provider has forgotten all idempotency keys.
+            // Simulate that all idempotency keys have expired at the provider.
             shop.execute(GATEWAY, "delete from answers; update ledger set idempotency_key = id").await;
             restore(&shop, service, &backup).await;
             shop.customers.load(10, 2 * SECOND).await;

@@ -1,4 +1,5 @@
-//! Order timeouts while a part of the pipeline is stalled. `make test-faults` has the same on the shipped timeouts.
+//! Order timeouts while a part of the pipeline is stalled. `make test-faults` runs similar tests with the default
+//! timeouts.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ async fn a_stall_anywhere_in_the_pipeline_cancels_no_order() {
 
 /// Exactly-once delivery leaves transaction markers at the ends of the topics, which must not look like consumer lag.
 #[tokio::test]
-async fn a_silent_provider_still_times_an_order_out() {
+async fn an_order_times_out_if_the_provider_hangs() {
     let mut shop = Shop::open().await;
     let exactly_once = ["BREW__SOURCES__ORDERS__DELIVERY", "BREW__SOURCES__INVENTORY__DELIVERY"];
     shop.start(crate::shop::PUBLISHER, &exactly_once.map(|key| (key, "exactly-once"))).await;

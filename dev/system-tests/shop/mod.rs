@@ -1,4 +1,4 @@
-//! The whole shop as processes on the shipped settings, for tests that operate it.
+//! Runs the whole shop as processes with the default settings, for the tests of operator tasks.
 #![allow(dead_code, reason = "each test binary uses a part")]
 
 use std::{
@@ -76,7 +76,7 @@ impl Shop {
         self.database(service).client().await.batch_execute(sql).await.unwrap();
     }
 
-    /// Starts or restarts a process, with `overrides` on top of its addresses.
+    /// Starts or restarts a process. `overrides` is applied after the settings that connect it to the shop.
     pub async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
         self.stop(name).await;
         let url = |service| self.database(service).url;
@@ -93,7 +93,7 @@ impl Shop {
             _ => vec![
                 ("BREW__DATABASE__URL", url(name)),
                 ("BREW__GRPC__ADDRESS", self.addresses[name].clone()),
-                // A group of its own does not wait for the killed members of the previous test.
+                // A new consumer group avoids waiting for the previous test's killed members to time out.
                 ("BREW__CONSUMER__GROUP", format!("{name}-{}", self.addresses[name])),
             ],
         };
@@ -163,7 +163,7 @@ impl Shop {
         stdout
     }
 
-    /// Counts `rows`, which is the part of a query after `from`.
+    /// Runs `select count(*) from {rows}` in the database of `service`.
     pub async fn count(&self, service: &str, rows: &str) -> i64 {
         self.database(service).number(&format!("select count(*) from {rows}")).await
     }

@@ -1,6 +1,6 @@
-//! The writers of `docs/outbox/writers.md`, and some that are wrong, judged by `brewctl outbox selftest`: `make writers`. Needs
-//! psql, a Python with psycopg (`PYTHON`), and the Go writer (`GO_WRITER`).
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Runs `brewctl outbox selftest` on the writers of `docs/outbox/writers.md` and on incorrect writers: `make writers`.
+//! The tests need psql, a Python with psycopg (`PYTHON`), and the Go writer (`GO_WRITER`).
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ async fn outbox() -> TestDatabase {
     testkit::database(outbox::migrations("ratings")).await
 }
 
-/// How the selftest ends, and what it prints.
+/// Runs the selftest on `writer`, and returns its exit code and output.
 async fn selftest(database: &TestDatabase, writer: &[&str]) -> (Option<i32>, String) {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut command = Command::new(env!("CARGO_BIN_EXE_brew"));
@@ -20,39 +20,39 @@ async fn selftest(database: &TestDatabase, writer: &[&str]) -> (Option<i32>, Str
         command.arg("--").args(writer);
     }
     let output = command.output().await.unwrap();
-    let noted = String::from_utf8(output.stderr).unwrap();
-    (output.status.code(), String::from_utf8(output.stdout).unwrap() + &noted)
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap() + &stderr)
 }
 
-async fn passes(writer: &[&str]) {
+async fn assert_passes(writer: &[&str]) {
     let database = outbox().await;
-    let (code, said) = selftest(&database, writer).await;
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("a second writer of the aggregate waits for the first"), "{said}");
+    let (code, output) = selftest(&database, writer).await;
+    assert_eq!(code, Some(0), "{output}");
+    assert!(output.contains("a second writer of the aggregate waits for the first"), "{output}");
     let left =
         "select (select count(*) from outbox) + (select count(*) from pg_trigger where tgname ~ 'selftest')";
-    assert_eq!(database.number(left).await, 0, "the selftest leaves something behind");
+    assert_eq!(database.number(left).await, 0, "the selftest must remove its rows and triggers");
 }
 
 #[tokio::test]
-async fn psql_keeps_the_contract() {
-    passes(&["sh", "docs/outbox/writers/append.sh"]).await;
+async fn the_psql_writer_passes_the_selftest() {
+    assert_passes(&["sh", "docs/outbox/writers/append.sh"]).await;
 }
 
 #[tokio::test]
-async fn python_keeps_the_contract() {
+async fn the_python_writer_passes_the_selftest() {
     let python = std::env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    passes(&[&python, "docs/outbox/writers/append.py"]).await;
+    assert_passes(&[&python, "docs/outbox/writers/append.py"]).await;
 }
 
 #[tokio::test]
-async fn go_keeps_the_contract() {
-    let writer = std::env::var("GO_WRITER").expect("GO_WRITER, as `make writers` builds it");
-    passes(&[&writer]).await;
+async fn the_go_writer_passes_the_selftest() {
+    let writer = std::env::var("GO_WRITER").expect("GO_WRITER: run this test with `make writers`");
+    assert_passes(&[&writer]).await;
 }
 
 #[tokio::test]
-async fn writers_that_break_the_contract_are_told_what_is_wrong() {
+async fn the_selftest_explains_each_writer_error() {
     let database = outbox().await;
     let insert = |values: &str| {
         format!("insert into outbox (aggregate_id, topic, payload, headers) values (:'a', 't', {values})")
@@ -70,18 +70,18 @@ async fn writers_that_break_the_contract_are_told_what_is_wrong() {
     for (sql, expected) in cases {
         let script =
             "printf '%s' \"$0\" | psql \"$DATABASE_URL\" -X -q -o /dev/null -v ON_ERROR_STOP=1 -v a=\"$1\"";
-        let (code, said) = selftest(&database, &["sh", "-c", script, &sql]).await;
-        assert_eq!(code, Some(1), "{sql}: {said}");
-        assert!(said.contains(expected), "{sql}: {said}");
+        let (code, output) = selftest(&database, &["sh", "-c", script, &sql]).await;
+        assert_eq!(code, Some(1), "{sql}: {output}");
+        assert!(output.contains(expected), "{sql}: {output}");
     }
 }
 
 #[tokio::test]
-async fn an_outbox_that_is_not_as_it_should_be_is_said() {
+async fn the_selftest_reports_a_missing_or_altered_outbox() {
     let empty = testkit::database(Vec::new()).await;
-    let (code, said) = selftest(&empty, &[]).await;
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("outbox-publisher migrate"), "{said}");
+    let (code, output) = selftest(&empty, &[]).await;
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("outbox-publisher migrate"), "{output}");
 
     let cases = [
         ("alter sequence outbox_id_seq cache 50", "caches 50 ids"),
@@ -97,9 +97,9 @@ async fn an_outbox_that_is_not_as_it_should_be_is_said() {
     for (change, expected) in cases {
         let database = outbox().await;
         database.client().await.batch_execute(change).await.unwrap();
-        let (code, said) = selftest(&database, &["true"]).await;
-        assert_eq!(code, Some(1), "{change}: {said}");
-        assert!(said.contains(expected) && said.contains("the writer was not run"), "{change}: {said}");
+        let (code, output) = selftest(&database, &["true"]).await;
+        assert_eq!(code, Some(1), "{change}: {output}");
+        assert!(output.contains(expected) && output.contains("the writer was not run"), "{change}: {output}");
     }
 }
 
@@ -114,6 +114,7 @@ async fn python_reads_protobuf_byte_for_byte_and_a_tombstone_as_null() {
     let _publisher =
         testkit::Service::start(brew.with_file_name("outbox-publisher").to_str().unwrap(), &[], &settings);
     let python = std::env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    let read = testkit::run_to_end(&python, &["../../docs/outbox/writers/protobuf.py", &topic], &settings).await;
+    let read =
+        testkit::run_to_end(&python, &["../../docs/outbox/writers/protobuf.py", &topic], &settings).await;
     assert!(read.status.success(), "{read:?}");
 }

@@ -1,4 +1,4 @@
-//! The recovery commands.
+//! `brewctl outbox republish`, `brewctl reconcile` and `brewctl dlq release`.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ async fn republished_rows_are_sent_again_and_applied_once() {
 async fn an_aggregate_whose_dead_letter_expired_is_released() {
     let mut shop = Shop::open().await;
     shop.start(INVENTORY, &[("BREW__CONSUMER__DEAD_LETTER_AGGREGATES_WAIT", "true")]).await;
-    // What an expired dead letter leaves: a wait for an earlier offset, and nothing in Kafka.
+    // An expired dead letter leaves its aggregate blocked on an offset that Kafka no longer has.
     let partition = messaging::partition_of(b"order-1", 6);
     let wait = format!(
         "insert into dead_letter_waits values ('{INVENTORY}', 'brew.orders.v1', 'order-1', {partition}, -1)"

@@ -1,10 +1,10 @@
-//! What a person decides about an outbox, by its commands.
+//! The `brewctl outbox` commands with which an operator resolves parked rows and pauses an outbox.
 
 use serde_json::Value;
 
-use crate::Lab;
+use crate::harness::Lab;
 
-pub(crate) async fn a_parked_row_is_listed_explained_and_decided_about(lab: &Lab) {
+pub(crate) async fn a_parked_row_is_listed_explained_and_resolved(lab: &Lab) {
     for step in ["local up", "lab db-init", "lab topic-create"] {
         lab.brew(step).await;
     }
@@ -21,13 +21,17 @@ pub(crate) async fn a_parked_row_is_listed_explained_and_decided_about(lab: &Lab
     assert!(lab.brew("outbox explain 2").await.contains("row 1 of its aggregate"));
     assert!(lab.brew("outbox parked").await.contains("no topic"));
 
-    assert_ne!(lab.ends("outbox discard 1", None).await.0, Some(0), "without a reason");
+    assert_ne!(lab.try_brew("outbox discard 1", None).await.0, Some(0), "without a reason");
     assert!(lab.brew("outbox redrive --all --dry-run").await.contains("would"));
     assert_eq!(parked().await.len(), 2, "a dry run does nothing");
     lab.brew("outbox discard 1 --why mistyped").await;
     lab.brew("outbox skip-head 3 --why later").await;
     lab.brew("lab run-publisher").await;
-    assert_eq!(database.number("select count(published_at) from outbox").await, 1, "what waited");
+    assert_eq!(
+        database.number("select count(published_at) from outbox").await,
+        1,
+        "the blocked row must be published"
+    );
 
     lab.brew("outbox pause --why move").await;
     assert!(lab.brew("outbox status").await.contains("order-service, paused"));

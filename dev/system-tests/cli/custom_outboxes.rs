@@ -3,7 +3,7 @@
 use messaging::{DeadLetters, Received};
 use serde_json::Value;
 
-use crate::BREW;
+use crate::harness::BREW;
 
 async fn brew(arguments: &str, variables: &[(&str, &str)]) -> Result<String, String> {
     let run = testkit::run_to_end(BREW, &arguments.split(' ').collect::<Vec<_>>(), variables).await;
@@ -56,7 +56,7 @@ async fn commands_take_a_url_the_environment_or_the_publishers_settings() {
     DeadLetters::new(&kafka, &name).write(&mut vec![(&record, "unreadable".to_owned())]).await.unwrap();
     assert_eq!(json(&format!("dlq list --of {name}"), &single).await[0]["key"], "Dune");
 
-    // Once the consumer has applied an event, its inbox names it.
+    // Once a consumer has applied an event, the commands find the consumer's name in its inbox.
     let applied =
         format!("insert into processed_outbox_ids values (1, 'loans', gen_random_uuid(), '{name}')");
     shelf.client().await.batch_execute(&applied).await.unwrap();

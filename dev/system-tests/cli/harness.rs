@@ -1,0 +1,53 @@
+//! Runs `brewctl` for the tests of this binary.
+
+use std::path::PathBuf;
+
+use tokio::process::Command;
+
+pub(crate) const BREW: &str = env!("CARGO_BIN_EXE_brew");
+
+/// The servers and the state folder that a test passes to `brewctl`.
+pub(crate) struct Lab {
+    pub(crate) state: PathBuf,
+    pub(crate) database: String,
+    pub(crate) brokers: String,
+}
+
+impl Lab {
+    /// Uses the shared test servers, with a state folder of its own.
+    pub(crate) fn new(name: &str) -> Self {
+        let variable = |name| std::env::var(name).expect("run the tests with `make test`");
+        Self {
+            state: std::env::temp_dir().join(format!("brew-{name}-test-{}", std::process::id())),
+            database: variable("BREW_TEST_POSTGRES"),
+            brokers: variable("BREW_TEST_KAFKA"),
+        }
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    pub(crate) async fn brew(&self, arguments: &str) -> String {
+        let (code, stdout, stderr) = self.try_brew(arguments, None).await;
+        assert_eq!(code, Some(0), "brew {arguments}: {stdout}{stderr}");
+        stdout
+    }
+
+    /// Runs a command and returns its exit code, standard output and standard error. `bug` enables a seeded bug in
+    /// every service.
+    pub(crate) async fn try_brew(&self, arguments: &str, bug: Option<&str>) -> (Option<i32>, String, String) {
+        let mut command = self.command(arguments);
+        let output = command.envs(bug.map(|bug| ("BREW_SEEDED_BUG", bug))).output().await.unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (output.status.code(), text(output.stdout), text(output.stderr))
+    }
+
+    pub(crate) fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(BREW);
+        command
+            .args(arguments.split(' '))
+            .env("BREW_STATE", &self.state)
+            .env("DATABASE_URL", &self.database)
+            .env("KAFKA_BROKERS", &self.brokers)
+            .kill_on_drop(true);
+        command
+    }
+}

@@ -1,0 +1,34 @@
+//! The help text, shell completions and hints of `brewctl`.
+
+use tokio::process::Command;
+
+use crate::harness::BREW;
+
+#[tokio::test]
+async fn a_lab_command_without_servers_suggests_make_up() {
+    let nowhere = std::env::temp_dir().join(format!("brew-lab-none-{}", std::process::id()));
+    let output =
+        Command::new(BREW).args(["lab", "db-count"]).env("BREW_STATE", nowhere).output().await.unwrap();
+    assert!(!output.status.success());
+    assert!(String::from_utf8(output.stderr).unwrap().contains("make up"));
+}
+
+#[tokio::test]
+async fn completions_list_the_commands() {
+    let output = Command::new(BREW).args(["completions", "bash"]).output().await.unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(["dual-write", "end-offsets", "storm"].iter().all(|command| stdout.contains(command)));
+}
+
+#[tokio::test]
+async fn only_commands_that_start_servers_list_fast_and_jaeger() {
+    let cases = [("local up", true), ("local run", true), ("outbox status", false), ("dlq list", false)];
+    for (command, listed) in cases {
+        // An unknown flag before `--help` is an error, so success shows that both flags are accepted.
+        let arguments = command.split(' ').chain(["--fast", "--jaeger", "--help"]);
+        let output = Command::new(BREW).args(arguments).output().await.unwrap();
+        assert!(output.status.success(), "{command}");
+        let help = String::from_utf8(output.stdout).unwrap();
+        assert_eq!((help.contains("--fast"), help.contains("--jaeger")), (listed, listed), "{help}");
+    }
+}

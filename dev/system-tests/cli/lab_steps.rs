@@ -1,0 +1,84 @@
+//! The steps of `brewctl lab`, and the `dual-write` demonstration.
+
+use crate::harness::Lab;
+
+/// Counts the lines that start with `prefix`.
+fn count_lines(text: &str, prefix: &str) -> usize {
+    text.lines().filter(|line| line.starts_with(prefix)).count()
+}
+
+pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
+    for (count, batch) in [(20, 5), (100, 20)] {
+        lab.brew("local up").await;
+        lab.brew("lab db-init").await;
+        lab.brew("lab topic-create").await;
+        lab.brew(&format!("lab run-service --count {count}")).await;
+        for command in ["db-count", "outbox-count", "outbox-pending"] {
+            assert_eq!(lab.brew(&format!("lab {command}")).await, format!("{count}\n"), "{command}");
+        }
+        let chaos = lab.brew(&format!("lab chaos-kill-publisher --batch-size {batch}")).await;
+        assert_eq!((count_lines(&chaos, "PUB outbox_id="), count_lines(&chaos, "CRASH ")), (batch, 1));
+        assert_eq!(lab.brew("lab outbox-pending").await, format!("{count}\n"));
+
+        let run = lab.brew("lab run-publisher").await;
+        assert_eq!(count_lines(&run, "PUB outbox_id="), count);
+        assert_eq!(lab.brew("lab outbox-pending").await, "0\n");
+
+        let run = lab.brew("lab run-consumer").await;
+        let sums = format!("processed={} inserted={count} skipped={batch}", count + batch);
+        assert_eq!(run.lines().last(), Some(sums.as_str()));
+        assert_eq!((count_lines(&run, "INSERT "), count_lines(&run, "DUP ")), (count, batch));
+        assert_eq!(lab.brew("lab dup-count").await, format!("{count}\n"));
+        let outboxes: serde_json::Value =
+            serde_json::from_str(&lab.brew("outbox status --count --json").await).unwrap();
+        assert_eq!((&outboxes[0]["published"], &outboxes[0]["pending"]), (&count.into(), &0.into()));
+        // The lab does not publish inventory-service's replies.
+        assert_eq!(outboxes[1]["pending"], count);
+        assert!(outboxes[1]["oldest_pending_age_ms"].as_i64().unwrap() > 0);
+        let topics: serde_json::Value = serde_json::from_str(&lab.brew("end-offsets --json").await).unwrap();
+        let records: i64 =
+            topics[0]["end_offsets"].as_array().unwrap().iter().filter_map(serde_json::Value::as_i64).sum();
+        assert_eq!(records, count as i64 + batch as i64);
+        let ends = lab.brew("lab end-offsets").await;
+        assert_eq!(ends.lines().count(), 8);
+        for total in ends.lines().skip(6) {
+            assert!(total.ends_with(&format!(" {}", count + batch)), "{ends}");
+        }
+        lab.brew("local reset").await;
+    }
+}
+
+/// The publisher crashes between the Kafka commit and the mark. The next publisher must not send that batch again.
+pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
+    for step in ["local up", "lab db-init", "lab topic-create", "lab run-service"] {
+        lab.brew(step).await;
+    }
+    let chaos = lab.brew("lab chaos-kill-publisher --delivery exactly-once").await;
+    let sent = count_lines(&chaos, "PUB outbox_id=");
+    assert_eq!((sent > 0, count_lines(&chaos, "CRASH ")), (true, 1), "{chaos}");
+    assert_eq!(lab.brew("lab outbox-pending").await, "20\n");
+    let run = lab.brew("lab run-publisher --delivery exactly-once").await;
+    // Other lanes may have committed records that the publisher had not printed when it crashed.
+    assert!(count_lines(&run, "PUB outbox_id=") + sent <= 20, "{run}");
+    assert_eq!(lab.brew("lab outbox-pending").await, "0\n");
+    let run = lab.brew("lab run-consumer").await;
+    assert_eq!(run.lines().last(), Some("processed=20 inserted=20 skipped=0"));
+    let ends = lab.brew("lab end-offsets").await;
+    assert!(ends.lines().last().unwrap().ends_with(" 20"), "{ends}");
+    lab.brew("local reset").await;
+}
+
+/// `dual-write` itself checks that it observes the failure that it demonstrates.
+pub(crate) async fn dual_writes_lose_or_invent_events(lab: &Lab) {
+    let stdout = lab.brew("dual-write kafka-first").await;
+    assert!(
+        stdout.contains("verify, after kafka-first: ") && stdout.contains("has no matching outbox row"),
+        "{stdout}"
+    );
+    let stdout = lab.brew("dual-write db-first").await;
+    assert!(
+        stdout.contains("verify, after db-first: ")
+            && stdout.contains("is marked as published but is not in Kafka"),
+        "{stdout}"
+    );
+}

@@ -1,0 +1,50 @@
+//! `brewctl local` protects existing shops and stops the servers that it started.
+
+use std::process::Stdio;
+
+use nix::{
+    sys::signal::{self, Signal},
+    unistd::Pid,
+};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    net::TcpStream,
+};
+
+use crate::harness::Lab;
+
+/// These commands delete the shop's databases and topics when they clean up, so they must refuse a shop that another
+/// state folder created.
+pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
+    let other = Lab::new("other");
+    lab.brew("local up").await;
+    for (step, found) in [("lab topic-create", "has Brew topics"), ("lab db-init", "has Brew databases")] {
+        lab.brew(step).await;
+        for command in ["demo", "dual-write db-first", "local up", "local run -- true"] {
+            let (code, stdout, stderr) = other.try_brew(command, None).await;
+            assert!(code == Some(1) && stderr.contains(found), "{command}: {stdout}{stderr}");
+        }
+    }
+    assert_eq!(lab.brew("lab db-count").await, "0\n");
+    assert!(lab.brew("lab end-offsets").await.contains("brew.orders.v1"));
+    // The state folder that created the shop can still use it.
+    lab.brew("local up").await;
+    lab.brew("local reset").await;
+}
+
+pub(crate) async fn an_interrupted_run_stops_its_servers(lab: &Lab) {
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        let mut command = lab.command("local run -- sh -c");
+        command.arg("echo $BREW_TEST_KAFKA; exec sleep 600");
+        command.env_remove("KAFKA_BROKERS").env("BREW_KAFKA", "embedded");
+        let mut brew = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut stdout = BufReader::new(brew.stdout.take().unwrap()).lines();
+        let broker = stdout.next_line().await.unwrap().expect("the command runs");
+        assert!(TcpStream::connect(&broker).await.is_ok(), "{broker}");
+
+        signal::kill(Pid::from_raw(brew.id().unwrap().try_into().unwrap()), signal).unwrap();
+        assert_eq!(brew.wait().await.unwrap().code(), Some(1));
+        assert!(TcpStream::connect(&broker).await.is_err(), "{signal}: {broker} still answers");
+        assert!(!lab.state.join("lab").exists(), "{signal}");
+    }
+}
