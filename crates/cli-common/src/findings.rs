@@ -7,7 +7,7 @@ use operations::verify::{Finding, Verdict};
 
 use crate::output::{line, table, verdict};
 
-/// 0 all hold, 1 at least one is broken, 2 none is broken and not all could be looked at.
+/// Returns 0 if all invariants hold, 1 if any is broken, and 2 if none is broken but some could not be checked.
 pub fn exit_code(findings: &[Finding]) -> ExitCode {
     let any = |verdict| findings.iter().any(|finding| finding.verdict() == verdict);
     match (any(Verdict::Broken), any(Verdict::Unknown)) {
@@ -17,6 +17,7 @@ pub fn exit_code(findings: &[Finding]) -> ExitCode {
     }
 }
 
+/// Prints a table of the invariants and a summary line.
 pub fn show(findings: &[Finding]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);

@@ -1,32 +1,37 @@
-//! Being told to end, by Ctrl-C or SIGTERM.
+//! Handles Ctrl-C and SIGTERM.
 
 use anyhow::anyhow;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Both signals, heard from when this is made: who then starts servers can delete them before it ends.
+/// Catches SIGINT and SIGTERM from the moment it is created. A command creates it before it starts servers, so that it
+/// can still remove them after a signal.
 pub struct Interrupt {
     interrupt: Signal,
     term: Signal,
 }
 
 impl Interrupt {
+    /// Installs the signal handlers.
     pub fn listen() -> std::io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, term: signal(SignalKind::terminate())? })
     }
 
-    /// Waits until there was one.
-    pub async fn heard(mut self) {
+    /// Waits until either signal has arrived.
+    pub async fn wait(mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.term.recv() => {}
         }
     }
 
-    /// What comes of `work`, which is dropped, and an error, if there is a signal before.
-    pub async fn unless<T>(self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    /// Returns the result of `work`. If a signal arrives first, drops `work` and returns an error.
+    pub async fn run_until_signal<T>(
+        self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
         tokio::select! {
             done = work => done,
-            () = self.heard() => Err(anyhow!("interrupted")),
+            () = self.wait() => Err(anyhow!("interrupted")),
         }
     }
 }

@@ -1,9 +1,9 @@
-//! The options for a service that has authentication or TLS on.
+//! The options for a service that requires authentication or TLS.
 
 use std::path::PathBuf;
 
 use anyhow::Context;
-use operations::client::Server;
+use operations::shop::client::Server;
 
 #[derive(clap::Args)]
 pub struct Login {
@@ -16,6 +16,7 @@ pub struct Login {
 }
 
 impl Login {
+    /// The gRPC server at `url`, with this token and certificate authority.
     pub fn server(&self, url: &str) -> anyhow::Result<Server> {
         let ca = self.ca.as_ref().map(std::fs::read).transpose().context("cannot read --ca")?;
         let server =
@@ -26,6 +27,7 @@ impl Login {
         }
     }
 
+    /// Whether a bearer token was given.
     pub fn has_token(&self) -> bool {
         self.auth_token.is_some()
     }

@@ -1,4 +1,4 @@
-//! Standard output for results, standard error for everything else.
+//! Prints results to standard output, and everything else to standard error.
 
 use std::{
     fmt::Display,
@@ -7,31 +7,31 @@ use std::{
 
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 
-/// One line of result. A reader that has gone away (`brew ... | head`) is no error.
+/// Prints one line of the result to standard output. A closed pipe, as in `brewctl ... | head`, is ignored.
 pub fn line(text: impl Display) {
-    let _gone = writeln!(std::io::stdout().lock(), "{text}");
+    let _closed = writeln!(std::io::stdout().lock(), "{text}");
 }
 
-/// One line about what is going on.
+/// Prints a progress message, warning or error to standard error.
 pub fn note(text: impl Display) {
-    let _gone = writeln!(std::io::stderr().lock(), "{text}");
+    let _closed = writeln!(std::io::stderr().lock(), "{text}");
 }
 
-/// An empty table in the house's style.
+/// Creates an empty table in the style that all commands use.
 pub fn table() -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
     table
 }
 
-/// Sets all but the first column to the right, as numbers are read.
+/// Right-aligns every column except the first.
 pub fn align_numbers(table: &mut Table) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
 }
 
-/// `text` in green or red, on a terminal that wants colour.
+/// Colours `text` green or red, if standard output is a terminal and `NO_COLOR` is not set.
 pub fn verdict(text: &str, good: bool) -> String {
     if std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none() {
         format!("\u{1b}[{}m{text}\u{1b}[0m", if good { "32" } else { "31" })

@@ -25,6 +25,7 @@ pub struct Profile {
 }
 
 impl Profile {
+    /// The profile `name`, with default options.
     pub fn named(name: &str) -> Self {
         Self { profile: name.to_owned(), fast: false, jaeger: false, measured: false }
     }
@@ -41,7 +42,7 @@ impl Profile {
             return Ok(None);
         }
         let read = || anyhow::Ok(serde_json::from_slice(&std::fs::read(&file)?)?);
-        read().with_context(|| format!("failed to read {}", file.display()))
+        read().map(Some).with_context(|| format!("failed to read {}", file.display()))
     }
 }
 
@@ -50,7 +51,7 @@ pub fn state_root() -> PathBuf {
     std::env::var_os("BREW_STATE").map_or_else(|| PathBuf::from(".brew"), PathBuf::from)
 }
 
-/// The addresses of the shop's servers. A server that is not running has none.
+/// The addresses of the shop's servers. A field is `None` if that server has not been started.
 pub struct Addresses {
     pub postgres: Option<String>,
     pub brokers: Option<String>,
@@ -58,6 +59,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
+    /// The error message for a command that finds no servers.
     pub const NOT_RUNNING: &str =
         "Postgres and Kafka are not running; run `make up`, or set DATABASE_URL and KAFKA_BROKERS";
 
@@ -68,7 +70,7 @@ impl Addresses {
         Some(Self { postgres: Some(postgres), brokers: Some(brokers), from_environment: true })
     }
 
-    /// The environment wins over the state file, which may be left from an earlier experiment.
+    /// Reads the environment and the state file. The environment takes precedence, because the file may be stale.
     pub fn find(profile: &Profile) -> anyhow::Result<Option<Self>> {
         let local = profile.read_state::<serde_json::Value>()?.map(|state| Self {
             postgres: state["postgres"]["url"].as_str().map(str::to_owned),
@@ -96,7 +98,7 @@ pub fn shop_servers(profile: &Profile) -> anyhow::Result<Servers> {
     Addresses::find(profile)?.context(Addresses::NOT_RUNNING)?.into_servers()
 }
 
-/// The brokers, with the login from the `BREW__KAFKA__CLIENT__` variables.
+/// The options for `brokers`, with the credentials from the `BREW__KAFKA__CLIENT__` variables.
 pub fn kafka_options(brokers: &str) -> anyhow::Result<KafkaOptions> {
     let login = settings::variables(std::env::vars())?.into_iter().filter_map(|(name, value)| {
         Some((name.strip_prefix("BREW__KAFKA__CLIENT__")?.to_lowercase(), value.into()))

@@ -1,16 +1,16 @@
-//! The outbox itself, as the role that writes to it sees it. Everything is rolled back.
+//! Checks the outbox table, using the writer's role. Every statement is rolled back.
 
 use anyhow::Context;
 use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::Check;
 
-/// No relay sends it: it is never committed.
+/// This row is never committed, so no relay publishes it.
 const INSERT: &str =
     "insert into outbox (aggregate_id, topic, payload) values ('selftest', 'selftest', '{}')";
 
-/// What the outbox must refuse, by the column that is wrong.
-const REFUSED: [(&str, &str); 4] = [
+/// Statements that the outbox must reject, each with the name of its invalid column.
+const INVALID_INSERTS: [(&str, &str); 4] = [
     (
         "aggregate_id",
         "insert into outbox (aggregate_id, topic, payload) values (repeat('x', 2500), 'selftest', '{}')",
@@ -28,9 +28,9 @@ pub(super) async fn check(url: &str) -> anyhow::Result<Vec<Check>> {
     let (one, two) = (open(url).await?, open(url).await?);
     Ok(vec![
         Check::new("three columns are enough", three_columns(&one).await),
-        Check::new("the outbox has a name", name(&one).await),
+        Check::new("the outbox has a name", source_name(&one).await),
         Check::new("ids are drawn one by one", sequence(&one).await),
-        Check::new("what could not be sent is refused", refusals(&one).await),
+        Check::new("what could not be sent is refused", rejects_invalid_rows(&one).await),
         Check::new("outbox_append() keeps an aggregate's order", append_waits(&one, &two).await),
     ])
 }
@@ -42,15 +42,15 @@ pub(super) async fn open(url: &str) -> anyhow::Result<Client> {
     Ok(client)
 }
 
-/// What a statement came to, undone.
+/// Runs `sql` in a transaction, rolls it back, and returns whether it succeeded.
 async fn rolled_back(client: &Client, sql: &str) -> Result<(), Error> {
     client.batch_execute("begin").await?;
-    let end = client.batch_execute(sql).await;
+    let result = client.batch_execute(sql).await;
     client.batch_execute("rollback").await?;
-    end
+    result
 }
 
-fn say(error: &Error) -> String {
+fn message(error: &Error) -> String {
     error.as_db_error().map_or_else(|| error.to_string(), |database| database.message().to_owned())
 }
 
@@ -63,17 +63,17 @@ async fn three_columns(client: &Client) -> Result<String, String> {
         Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             let grant =
                 "grant this role insert and select (id) on outbox, and usage on sequence outbox_id_seq";
-            Err(format!("{}; {grant}", say(&error)))
+            Err(format!("{}; {grant}", message(&error)))
         }
-        Err(error) => Err(say(&error)),
+        Err(error) => Err(message(&error)),
     }
 }
 
-async fn name(client: &Client) -> Result<String, String> {
+async fn source_name(client: &Client) -> Result<String, String> {
     let default = "select coalesce(pg_get_expr(adbin, adrelid), '')
                      from pg_attribute left join pg_attrdef on adrelid = attrelid and adnum = attnum
                     where attrelid = to_regclass('outbox') and attname = 'source'";
-    let row = client.query_opt(default, &[]).await.map_err(|error| say(&error))?;
+    let row = client.query_opt(default, &[]).await.map_err(|error| message(&error))?;
     let text: String = row.map(|row| row.get(0)).unwrap_or_default();
     match text.split('\'').nth(1) {
         None | Some("" | "unnamed") => {
@@ -85,7 +85,7 @@ async fn name(client: &Client) -> Result<String, String> {
 
 async fn sequence(client: &Client) -> Result<String, String> {
     let cache = "select seqcache from pg_sequence where seqrelid = to_regclass('outbox_id_seq')";
-    let row = client.query_opt(cache, &[]).await.map_err(|error| say(&error))?;
+    let row = client.query_opt(cache, &[]).await.map_err(|error| message(&error))?;
     match row.map(|row| row.get::<_, i64>(0)) {
         Some(1) => Ok("outbox_id_seq has CACHE 1".to_owned()),
         Some(cached) => Err(format!(
@@ -95,12 +95,12 @@ async fn sequence(client: &Client) -> Result<String, String> {
     }
 }
 
-async fn refusals(client: &Client) -> Result<String, String> {
+async fn rejects_invalid_rows(client: &Client) -> Result<String, String> {
     let mut columns = Vec::new();
-    for (column, sql) in REFUSED {
+    for (column, sql) in INVALID_INSERTS {
         match rolled_back(client, sql).await {
             Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => columns.push(column),
-            Err(error) => return Err(format!("{column}: {}", say(&error))),
+            Err(error) => return Err(format!("{column}: {}", message(&error))),
             Ok(()) => {
                 return Err(format!("an invalid {column} value was accepted: a constraint is missing"));
             }
@@ -109,12 +109,12 @@ async fn refusals(client: &Client) -> Result<String, String> {
     Ok(columns.join(", "))
 }
 
-/// While one transaction has appended to an aggregate, another waits for it, and does not wait with another aggregate.
+/// Checks that an open `outbox_append()` blocks an append to the same aggregate, but not to another aggregate.
 async fn append_waits(one: &Client, two: &Client) -> Result<String, String> {
     let append = |aggregate: &str| {
         format!("set local lock_timeout = '300ms'; select outbox_append('{aggregate}', 'selftest', '{{}}')")
     };
-    let watched = async {
+    let appends = async {
         one.batch_execute("begin").await?;
         one.batch_execute(&append("selftest-a")).await?;
         let same = rolled_back(two, &append("selftest-a")).await;
@@ -122,13 +122,13 @@ async fn append_waits(one: &Client, two: &Client) -> Result<String, String> {
         one.batch_execute("rollback").await?;
         Ok::<_, Error>((same, other))
     };
-    match watched.await.map_err(|error| say(&error))? {
+    match appends.await.map_err(|error| message(&error))? {
         (Err(error), Ok(())) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
             Ok("only writers of the same aggregate wait for each other".to_owned())
         }
         (Ok(()), _) => {
             Err("a later writer does not wait: outbox_append() differs from the migrations".to_owned())
         }
-        (Err(error), Ok(())) | (_, Err(error)) => Err(say(&error)),
+        (Err(error), Ok(())) | (_, Err(error)) => Err(message(&error)),
     }
 }

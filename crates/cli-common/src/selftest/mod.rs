@@ -1,5 +1,6 @@
-//! Whether an outbox, and a program that writes to it, keep the contract. For whoever writes such a program, against a
-//! database of their own: rows are made in it and deleted again.
+//! Checks that an outbox, and a program that writes to it, follow the writer contract.
+//!
+//! The checks insert and delete rows, so they are meant for a development database.
 
 mod database;
 mod writer;
@@ -24,77 +25,71 @@ pub struct Args {
     writer: Vec<String>,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 struct Check {
-    what: &'static str,
-    /// Else: what is wrong, and what to do.
-    found: Result<String, String>,
+    name: &'static str,
+    /// A description of the finding. An `Err` describes the problem and how to fix it.
+    result: Result<String, String>,
 }
 
 impl Check {
-    fn new(what: &'static str, found: Result<String, String>) -> Self {
-        Self { what, found }
+    fn new(name: &'static str, result: Result<String, String>) -> Self {
+        Self { name, result }
     }
 
-    /// The text shown in the table. Scripts match on `what` in the JSON output, so that value is fixed.
+    fn passed(&self) -> bool {
+        self.result.is_ok()
+    }
+
+    fn text(&self) -> &str {
+        self.result.as_ref().unwrap_or_else(|problem| problem)
+    }
+
+    /// The title in the table. The JSON output has `name` instead, which scripts match on and which must not change.
     fn title(&self) -> &'static str {
-        match self.what {
+        match self.name {
             "three columns are enough" => "a three-column INSERT works",
             "the outbox has a name" => "the outbox has a source name",
             "ids are drawn one by one" => "the id sequence is not cached",
             "what could not be sent is refused" => "invalid rows are rejected",
             "its event can be read" => "the writer's event is well formed",
             "its ids commit in their order" => "the writer commits an aggregate's events in id order",
-            _ => self.what,
+            _ => self.name,
         }
     }
 }
 
-/// Exit codes: 0 all holds, 1 something does not.
+/// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
 pub async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut checks = database::check(&args.url).await?;
-    let sound = checks.iter().all(|check| check.found.is_ok());
+    let outbox_is_valid = checks.iter().all(Check::passed);
     match args.writer.split_first() {
-        Some((program, arguments)) if sound => {
+        Some((program, arguments)) if outbox_is_valid => {
             checks.extend(writer::check(&args.url, program, arguments).await?);
         }
         Some(_) => note("the writer was not run: fix the outbox first"),
         None => {}
     }
     show(&checks, args.json)?;
-    let holds = checks.iter().all(|check| check.found.is_ok());
-    Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if checks.iter().all(Check::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn show(checks: &[Check], as_json: bool) -> anyhow::Result<()> {
     if as_json {
-        let checks: Vec<_> = checks
-            .iter()
-            .map(|check| {
-                let (Ok(text) | Err(text)) = &check.found;
-                json!({ "check": check.what, "holds": check.found.is_ok(), "found": text })
-            })
-            .collect();
-        line(serde_json::to_string_pretty(&checks)?);
+        let to_json =
+            |check: &Check| json!({ "check": check.name, "holds": check.passed(), "found": check.text() });
+        line(serde_json::to_string_pretty(&checks.iter().map(to_json).collect::<Vec<_>>())?);
         return Ok(());
     }
     let mut table = table();
     table.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
     table.set_header(["", "check", "result"]);
     for check in checks {
-        let (mark, text) = match &check.found {
-            Ok(text) => ("✓", text),
-            Err(text) => ("✗", text),
-        };
-        table.add_row([mark, check.title(), text]);
+        table.add_row([if check.passed() { "✓" } else { "✗" }, check.title(), check.text()]);
     }
     line(table);
-    let broken = checks.iter().filter(|check| check.found.is_err()).count();
-    let text = if broken == 0 {
-        "selftest: all checks passed".to_owned()
-    } else {
-        format!("selftest: {broken} failed")
-    };
-    line(verdict(&text, broken == 0));
+    let failed = checks.iter().filter(|check| !check.passed()).count();
+    let summary = if failed == 0 { "all checks passed".to_owned() } else { format!("{failed} failed") };
+    line(verdict(&format!("selftest: {summary}"), failed == 0));
     Ok(())
 }

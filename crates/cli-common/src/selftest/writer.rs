@@ -1,8 +1,8 @@
-//! A writer in whatever language, run for real.
+//! Checks a writer program, in any language, by running it.
 //!
-//! That ids commit in their order per aggregate cannot be seen in the rows afterwards. So two writers of one aggregate
-//! are made to meet: a deferred trigger holds the first in its commit, after its id is drawn, and then the second may
-//! not get as far.
+//! The stored rows do not show whether an aggregate's ids were committed in order. The check therefore runs two writers
+//! of one aggregate concurrently. A deferred trigger, the **gate**, holds the first writer in its commit, after it has
+//! drawn its id. The second writer must then block before it reaches the gate.
 
 use std::{process::Output, time::Duration};
 
@@ -14,14 +14,14 @@ use uuid::Uuid;
 
 use super::{Check, database::open};
 
-/// For a writer to come as far as it comes.
-const PATIENCE: Duration = Duration::from_secs(20);
-const STEP: Duration = Duration::from_millis(20);
+/// How long a writer may take to exit or to block on a lock.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the trigger waits for; any number that nobody else takes.
+/// The advisory lock that the gate waits for. The number is arbitrary, and is repeated in `CREATE_GATE`.
 const GATE: i64 = 4_711_002;
 
-const CLOSE: &str = "
+const CREATE_GATE: &str = "
     create or replace function outbox_selftest_gate() returns trigger language plpgsql as
         $$ begin
             if new.aggregate_id like 'selftest-%' then perform pg_advisory_xact_lock_shared(4711002); end if;
@@ -30,7 +30,7 @@ const CLOSE: &str = "
     drop trigger if exists outbox_selftest_gate on outbox;
     create constraint trigger outbox_selftest_gate after insert on outbox
         deferrable initially deferred for each row execute function outbox_selftest_gate()";
-const OPEN: &str = "
+const DROP_GATE: &str = "
     drop trigger if exists outbox_selftest_gate on outbox;
     drop function if exists outbox_selftest_gate()";
 
@@ -44,7 +44,7 @@ pub(super) async fn check(url: &str, program: &str, arguments: &[String]) -> any
         tokio::spawn(async move { command.output().await })
     };
     client
-        .batch_execute(CLOSE)
+        .batch_execute(CREATE_GATE)
         .await
         .context("failed to create a trigger on outbox; the selftest needs a role that can create one")?;
     let checked = async {
@@ -58,24 +58,24 @@ pub(super) async fn check(url: &str, program: &str, arguments: &[String]) -> any
         ])
     }
     .await;
-    client.batch_execute(OPEN).await?;
+    client.batch_execute(DROP_GATE).await?;
     client.execute("delete from outbox where aggregate_id = $1", &[&aggregate]).await?;
     checked
 }
 
 type Running = JoinHandle<std::io::Result<Output>>;
 
-/// Why a writer did not end well, if it did not.
-async fn ended(writer: Running) -> anyhow::Result<Result<(), String>> {
-    let Ok(end) = tokio::time::timeout(PATIENCE, writer).await else {
-        return Ok(Err(format!("the writer did not exit within {PATIENCE:?}")));
+/// Waits for the writer to exit. The inner error describes a timeout or a failing exit status.
+async fn await_exit(writer: Running) -> anyhow::Result<Result<(), String>> {
+    let Ok(end) = tokio::time::timeout(WRITER_TIMEOUT, writer).await else {
+        return Ok(Err(format!("the writer did not exit within {WRITER_TIMEOUT:?}")));
     };
     let output = end?.context("failed to run the writer")?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     Ok(if output.status.success() {
         Ok(())
     } else {
-        Err(format!("the writer exited with {}: {}", output.status, said.trim()))
+        Err(format!("the writer exited with {}: {}", output.status, stderr.trim()))
     })
 }
 
@@ -89,7 +89,7 @@ async fn one_event(
     aggregate: &str,
     writer: Running,
 ) -> anyhow::Result<Result<String, String>> {
-    if let Err(why) = ended(writer).await? {
+    if let Err(why) = await_exit(writer).await? {
         return Ok(Err(why));
     }
     Ok(match count(client, aggregate).await? {
@@ -101,16 +101,16 @@ async fn one_event(
     })
 }
 
-/// Payload and headers as consumers want them.
+/// Checks that the payload is an object, that the event has a type, and that any `traceparent` is well formed.
 async fn readable(client: &Client, aggregate: &str) -> anyhow::Result<Result<String, String>> {
-    let row = "select jsonb_typeof(payload), coalesce(event_type, payload ->> 'type'),
-                      headers ->> 'traceparent', topic
+    let row = "select jsonb_typeof(payload) as payload_kind, coalesce(event_type, payload ->> 'type') as event_type,
+                      headers ->> 'traceparent' as traceparent, topic
                  from outbox where aggregate_id = $1 limit 1";
     let Some(row) = client.query_opt(row, &[&aggregate]).await? else {
         return Ok(Err("no row found".to_owned()));
     };
-    let (kind, event_type): (&str, Option<&str>) = (row.get(0), row.get(1));
-    let (traceparent, topic): (Option<&str>, &str) = (row.get(2), row.get(3));
+    let (kind, event_type): (&str, Option<&str>) = (row.get("payload_kind"), row.get("event_type"));
+    let (traceparent, topic): (Option<&str>, &str) = (row.get("traceparent"), row.get("topic"));
     if kind != "object" {
         return Ok(Err(format!("the payload is a JSON {kind}; make it an object so fields can be added")));
     }
@@ -127,29 +127,29 @@ async fn readable(client: &Client, aggregate: &str) -> anyhow::Result<Result<Str
     Ok(Ok(format!("`{event_type}` for {topic}; {trace}")))
 }
 
-/// How many of this database's sessions wait: for the gate, and for any lock.
-async fn waiting(client: &Client) -> anyhow::Result<(i64, i64)> {
-    let waiting = "select count(*) filter (where locktype = 'advisory' and objid::bigint = $1
-                                             and mode = 'ShareLock'), count(*)
+/// Counts this database's sessions that wait at the gate, and the sessions that wait for any lock.
+async fn lock_waits(client: &Client) -> anyhow::Result<(i64, i64)> {
+    let sql = "select count(*) filter (where locktype = 'advisory' and objid::bigint = $1
+                                             and mode = 'ShareLock') as at_gate, count(*) as total
                      from pg_locks
                     where not granted
                       and pid in (select pid from pg_stat_activity where datname = current_database())";
-    let row = client.query_one(waiting, &[&GATE]).await?;
-    Ok((row.get(0), row.get(1)))
+    let row = client.query_one(sql, &[&GATE]).await?;
+    Ok((row.get("at_gate"), row.get("total")))
 }
 
-/// Waits until `there` holds of [`waiting`], or the writer has ended; whether it held.
-async fn until(
+/// Polls [`lock_waits`] until `condition` holds. Returns false if the writer exits or times out first.
+async fn poll_until(
     client: &Client,
     writer: &Running,
-    there: impl Fn((i64, i64)) -> bool,
+    condition: impl Fn((i64, i64)) -> bool,
 ) -> anyhow::Result<bool> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WRITER_TIMEOUT;
     while !writer.is_finished() && Instant::now() < deadline {
-        if there(waiting(client).await?) {
+        if condition(lock_waits(client).await?) {
             return Ok(true);
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(false)
 }
@@ -161,21 +161,21 @@ async fn in_order(
 ) -> anyhow::Result<Result<String, String>> {
     client.execute("select pg_advisory_lock($1)", &[&GATE]).await?;
     let first = run();
-    if !until(client, &first, |(gate, _)| gate == 1).await? {
+    if !poll_until(client, &first, |(gate, _)| gate == 1).await? {
         client.execute("select pg_advisory_unlock($1)", &[&GATE]).await?;
         return Ok(Err("the writer did not reach its commit on the second run".to_owned()));
     }
     let second = run();
-    // The second waits too: for the first, or, if it got as far as that, at the gate.
-    let met = until(client, &second, |(_, all)| all == 2).await?;
-    let (gate, _) = waiting(client).await?;
+    // The second writer blocks too. A correct one waits for the first writer, and an incorrect one reaches the gate.
+    let both_wait = poll_until(client, &second, |(_, all)| all == 2).await?;
+    let (gate, _) = lock_waits(client).await?;
     client.execute("select pg_advisory_unlock($1)", &[&GATE]).await?;
     for writer in [first, second] {
-        if let Err(why) = ended(writer).await? {
+        if let Err(why) = await_exit(writer).await? {
             return Ok(Err(why));
         }
     }
-    Ok(match (met, gate) {
+    Ok(match (both_wait, gate) {
         _ if count(client, aggregate).await? != 3 => {
             Err("three runs did not write exactly three rows".to_owned())
         }

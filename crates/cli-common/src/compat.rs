@@ -1,0 +1,17 @@
+//! Released names that have been replaced.
+
+use crate::interrupt::Interrupt;
+
+impl Interrupt {
+    #[doc(hidden)]
+    #[deprecated(note = "use `wait`")]
+    pub async fn heard(self) {
+        self.wait().await;
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `run_until_signal`")]
+    pub async fn unless<T>(self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        self.run_until_signal(work).await
+    }
+}
