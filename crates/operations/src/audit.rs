@@ -1,4 +1,4 @@
-//! The audit trail: what operators did to outboxes, dead letters, orders and stock.
+//! Reads the audit trail of operators' actions on outboxes, dead letters, orders and stock.
 
 use serde::Serialize;
 use tokio_postgres::{error::SqlState, types::Type};
@@ -19,11 +19,11 @@ const API: &str =
 /// One operator action.
 #[derive(Serialize)]
 pub struct Entry {
-    /// In RFC 3339, UTC.
+    /// The time of the action, in RFC 3339 and UTC.
     pub at: String,
     /// The database that recorded it.
     pub database: String,
-    /// For example `redrive`.
+    /// The kind of action, for example `redrive`.
     pub action: String,
     /// The row, dead letter, order or stock, if the action had one.
     pub subject: String,

@@ -9,12 +9,12 @@ use crate::{Error, Result, error::Context, shop};
 pub struct Database {
     /// The name that is shown to the operator.
     pub name: String,
-    /// May contain a password.
+    /// The connection string, which may contain a password.
     pub url: String,
 }
 
 impl Database {
-    /// Takes its name from the URL.
+    /// The database at `url`, named after the URL's `dbname`.
     pub fn at(url: &str) -> Result<Self> {
         let name = url.parse::<database::ConnectionString>()?.get("dbname").unwrap_or("default").to_owned();
         Ok(Self { name, url: url.to_owned() })
@@ -30,9 +30,9 @@ impl Database {
 
 /// The databases of one system.
 pub enum Databases {
-    /// The coffee shop's, each named after its service.
+    /// The coffee shop's databases, each named after its service.
     Shop(Vec<Database>),
-    /// A user's own.
+    /// The databases of a user's own application.
     Own(Vec<Database>),
 }
 
@@ -43,7 +43,7 @@ impl Databases {
         all
     }
 
-    /// Whether these are the coffee shop's.
+    /// Whether these are the coffee shop's databases.
     pub fn is_shop(&self) -> bool {
         matches!(self, Self::Shop(_))
     }
@@ -58,7 +58,7 @@ impl Databases {
     }
 }
 
-/// `url` with another database.
+/// Returns `url` with its database name replaced by `database`.
 pub fn database_url(url: &str, database: &str) -> Result<String> {
     let url = url.trim();
     let parsed: ::database::ConnectionString = url.parse()?;
@@ -83,7 +83,7 @@ pub async fn connect(url: &str) -> Result<Client> {
         config.connect_timeout(std::time::Duration::from_secs(5)).application_name("brew");
     })
     .await?;
-    // Its error reaches whoever uses the client.
+    // If the connection fails, the client's next call returns an error.
     tokio::spawn(connection);
     Ok(client)
 }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_database_is_changed() {
+    fn database_url_changes_only_the_database() {
         let url = |text| database_url(text, "orders").unwrap();
         assert_eq!(url("postgres://u:p@h:1/postgres"), "postgres://u:p@h:1/orders");
         assert_eq!(url("host=h dbname=x"), "host=h dbname=x dbname=orders");

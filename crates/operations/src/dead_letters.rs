@@ -6,14 +6,16 @@ use std::{
 };
 
 use events::{Envelope, EventId, Place, topic};
-use inbox::{Action, LetterAt};
-use messaging::{KafkaOptions, Letter};
+use inbox::Action;
+use messaging::{DeadLetter, KafkaOptions};
 use outbox::Decider;
 use tokio_postgres::{Client, error::SqlState};
 
 use crate::{Database, Databases, Error, Result, error::Context, shop};
 
-/// For reading a whole dead letter topic.
+pub use inbox::is_blocked_reason;
+
+/// The timeout for reading a whole dead letter topic.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The most dead letters to pass to one [`Queue::redrive`]. A crash during the call sends them again.
 pub const REDRIVE_BATCH: usize = 500;
@@ -39,7 +41,7 @@ pub struct Filter<'a> {
 /// A consumer, and one topic that it reads.
 #[derive(Clone)]
 pub struct Subscription {
-    /// Holds the consumer's inbox.
+    /// The database that holds the consumer's inbox.
     pub database: Database,
     /// The event topic.
     pub topic: String,
@@ -48,7 +50,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The topic that holds its dead letters.
+    /// The name of this subscription's dead letter topic.
     pub fn dead_letter_topic(&self) -> String {
         topic::dead_letter(&self.topic, &self.consumer)
     }
@@ -58,6 +60,11 @@ impl Subscription {
 pub async fn topics(kafka: &KafkaOptions) -> Result<Vec<String>> {
     let all = messaging::admin::topics(kafka, Duration::from_secs(10)).await?;
     Ok(all.into_keys().filter(|topic| topic.ends_with(".dlq")).collect())
+}
+
+/// Every subscription in `databases` that has a dead letter topic.
+pub async fn all_subscriptions(databases: &Databases, kafka: &KafkaOptions) -> Result<Vec<Subscription>> {
+    subscriptions(databases, &topics(kafka).await?, Filter::default()).await
 }
 
 /// Matches the dead letter [`topics`] with the consumers in `databases`.
@@ -90,20 +97,17 @@ pub async fn subscriptions(
     Ok(found)
 }
 
-/// A consumer that has applied nothing yet is missing from its inbox. The filter can name it, if the database is the
-/// only one.
+/// Lists the consumers in a database's inbox. A consumer that has applied nothing yet has no rows there, so a consumer
+/// that `filter` names is added, provided that there is no other database.
 async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Result<Vec<String>> {
     let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(Vec::new()),
         found => found.context(format!("cannot read the inbox in {}", database.name))?.try_get(0)?,
     };
     let in_topic = || filter.topic?.strip_suffix(".dlq")?.rsplit('.').next().filter(|_| known.is_empty());
-    let named = filter
-        .consumer
-        .or_else(in_topic)
-        .map(str::to_owned)
-        .filter(|named| is_only && !known.contains(named));
-    known.extend(named);
+    let named = filter.consumer.or_else(in_topic).map(str::to_owned);
+    let unlisted = named.filter(|named| is_only && !known.contains(named));
+    known.extend(unlisted);
     Ok(known)
 }
 
@@ -111,10 +115,10 @@ async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Re
 pub struct Queue {
     /// The dead letter topic.
     pub topic: String,
-    /// The consumer that gave the records up.
+    /// The consumer that failed to apply the records.
     pub consumer: String,
-    /// In the order of their original records.
-    pub letters: Vec<Letter>,
+    /// The dead letters, in the order of their original records.
+    pub letters: Vec<DeadLetter>,
     /// The blocked aggregates, with the number of their dead letters.
     pub waiting: BTreeMap<String, i64>,
     event_topic: String,
@@ -127,10 +131,11 @@ impl Queue {
     pub async fn read(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
         let (client, topic) = (subscription.database.open().await?, subscription.dead_letter_topic());
         let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
-        let settled = inbox::decided(&client, &topic).await.context("failed to read decisions")?;
+        let settled =
+            inbox::decided_dead_letters(&client, &topic).await.context("failed to read decisions")?;
         Ok(Self {
             letters: messaging::dead_letters(kafka, &topic, &settled, TIMEOUT).await?,
-            waiting: inbox::waiting(&client, &consumer, &event_topic).await?.into_iter().collect(),
+            waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
             kafka: kafka.clone(),
             event_topic,
             consumer,
@@ -152,20 +157,16 @@ impl Queue {
     }
 
     /// Takes dead letters out of the list, to redrive or discard them.
-    pub fn take(&mut self, is_selected: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+    pub fn take(&mut self, is_selected: impl Fn(&DeadLetter) -> bool) -> Vec<DeadLetter> {
         self.letters.extract_if(.., |letter| is_selected(letter)).collect()
     }
 
-    /// Sends the original records again, and records those that Kafka has acknowledged.
-    pub async fn redrive(&mut self, letters: &[Letter], decider: Decider<'_>) -> Result<()> {
-        let all: Vec<&Letter> = letters.iter().collect();
+    /// Sends the original records again, and stores a decision for each record that Kafka acknowledges.
+    pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        let all: Vec<&DeadLetter> = letters.iter().collect();
         let outcome = messaging::redrive(&self.kafka, &all, TIMEOUT).await?;
-        let sent: Vec<_> = letters
-            .iter()
-            .zip(&outcome.acks)
-            .filter(|(_, ack)| ack.is_some())
-            .map(|(letter, _)| letter)
-            .collect();
+        let with_acks = letters.iter().zip(&outcome.acks);
+        let sent: Vec<_> = with_acks.filter_map(|(letter, ack)| ack.is_some().then_some(letter)).collect();
         self.record(Action::Redrive, &sent, decider).await?;
         if sent.len() < letters.len() {
             let (sent, all, why) = (sent.len(), letters.len(), outcome.why().unwrap_or_default());
@@ -176,16 +177,17 @@ impl Queue {
         Ok(())
     }
 
-    /// Gives the events up permanently, and unblocks their aggregates.
-    pub async fn discard(&mut self, letters: &[Letter], decider: Decider<'_>) -> Result<()> {
+    /// Discards the events permanently, and unblocks their aggregates.
+    pub async fn discard(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
         self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await
     }
 
     /// The original positions of the dead letters that block `aggregate` and that Kafka has deleted.
     pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
         let mut expired =
-            inbox::waited_for(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
-        // Read after the waits, and with the redriven dead letters, so that none in flight is taken for expired.
+            inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
+        // Read the topic after the inbox, and include redriven dead letters. Otherwise a dead letter that is being
+        // redriven could be mistaken for an expired one.
         let stored = messaging::dead_letters(&self.kafka, &self.topic, &BTreeSet::new(), TIMEOUT).await?;
         expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
         Ok(expired)
@@ -196,8 +198,8 @@ impl Queue {
         Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
     }
 
-    async fn record(&mut self, action: Action, letters: &[&Letter], decider: Decider<'_>) -> Result<()> {
-        let envelope = |letter: &Letter| Envelope::from_headers(letter.received.header_pairs()).ok();
+    async fn record(&mut self, action: Action, letters: &[&DeadLetter], decider: Decider<'_>) -> Result<()> {
+        let envelope = |letter: &DeadLetter| Envelope::from_headers(letter.received.header_pairs()).ok();
         let remaining: BTreeSet<EventId> =
             self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
         for letter in letters {
@@ -205,8 +207,8 @@ impl Queue {
             let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
             let (place, origin, first_place) =
                 (&letter.received.place(), &letter.origin, &letter.first_place);
-            let letter = LetterAt { place, origin, first_place, event: event.as_ref() };
-            inbox::decide(&mut self.client, &self.consumer, action, letter, decider)
+            let letter = inbox::DeadLetter { place, origin, first_place, event: event.as_ref() };
+            inbox::record_decision(&mut self.client, &self.consumer, action, letter, decider)
                 .await
                 .context("failed to record the decision")?;
         }
@@ -214,7 +216,7 @@ impl Queue {
     }
 }
 
-/// `partition:offset`, as operators write a position.
+/// Formats a position as `partition:offset`, the form that the commands accept.
 pub fn position(place: &Place) -> String {
     format!("{}:{}", place.partition, place.offset)
 }

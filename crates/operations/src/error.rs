@@ -22,13 +22,13 @@ pub enum Error {
     /// A statement failed.
     #[error(transparent)]
     Postgres(#[from] tokio_postgres::Error),
-    /// An outbox is unreachable or refuses.
+    /// An outbox is unreachable or rejected the operation.
     #[error(transparent)]
     Outbox(#[from] outbox::Error),
-    /// An inbox is unreachable or refuses.
+    /// An inbox is unreachable or rejected the operation.
     #[error(transparent)]
     Inbox(#[from] inbox::Error),
-    /// Kafka is unreachable or refuses.
+    /// Kafka is unreachable or rejected the request.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
     /// A gRPC server is unreachable.

@@ -1,17 +1,19 @@
-//! What an operator can read and do, as functions that return data. The CLI and the console both call them.
+//! The operator's queries and actions, as functions that return data. The CLI and the console both call them.
+//!
+//! [`shop`] holds the parts that apply only to the coffee shop.
 
 pub mod audit;
-pub mod client;
+mod compat;
 mod connection;
 pub mod dead_letters;
 mod error;
 pub mod find;
-pub mod money;
-pub mod reconcile;
 pub mod shop;
+mod spool;
 pub mod status;
 pub mod topics;
 pub mod verify;
 
 pub use connection::{Database, Databases, connect, database_url};
 pub use error::{Error, Result};
+pub use shop::{client, money, reconcile};

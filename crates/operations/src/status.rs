@@ -8,7 +8,7 @@ use crate::{Result, error::Context};
 pub struct OutboxStatus {
     /// The outbox's name.
     pub service: String,
-    /// Figures whose cost does not grow with the published rows.
+    /// Figures that are cheap to read, however many published rows the table has.
     pub gauges: outbox::Gauges,
     /// Exact counts, if they were requested.
     pub counted: Option<outbox::Status>,

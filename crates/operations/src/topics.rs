@@ -10,7 +10,7 @@ use messaging::{
 
 use crate::shop::{CONSUMERS, SERVICES};
 
-/// As in every service's default settings.
+/// The default number of partitions per topic. It matches every service's default settings.
 pub const PARTITIONS: usize = 6;
 
 const WEEK_MS: i64 = 7 * 24 * 3600 * 1000;
@@ -22,7 +22,7 @@ pub struct TopicNames<'a> {
     pub events: &'a [&'a str],
     /// Each pair of a topic and its consumer has a dead letter topic.
     pub consumers: &'a [(&'a str, &'a str)],
-    /// Each has a progress topic for exactly-once delivery.
+    /// The names of the outboxes that need a progress topic for exactly-once delivery.
     pub outboxes: &'a [&'a str],
 }
 

@@ -18,69 +18,70 @@ use crate::{Databases, Error, Result};
 
 /// How many of the newest ids of each outbox are searched by default.
 pub const DEFAULT_DEPTH: u32 = 100_000;
-/// For each of the three steps.
+/// The timeout for each step: reading the rows, the records and the inboxes.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of [`find`].
 #[derive(Default, Serialize)]
 pub struct Search {
-    /// Oldest first.
+    /// The matching events, oldest first.
     pub events: Vec<Event>,
-    /// Each range that was read.
+    /// A description of each range of ids or offsets that was read.
     pub searched: Vec<String>,
-    /// What could not be read.
+    /// An error message for each source that could not be read.
     pub problems: Vec<String>,
 }
 
-/// An outbox row, and what became of it.
+/// An outbox row, with its Kafka records and its outcome at each consumer.
 #[derive(Serialize)]
 pub struct Event {
     /// The outbox that holds the row.
     pub outbox: String,
     /// The row's id.
     pub outbox_id: i64,
-    /// The same in every copy of the event.
+    /// The event id, which is the same in every copy of the event.
     pub event_id: Uuid,
     /// The Kafka key.
     pub aggregate_id: String,
-    /// The destination.
+    /// The destination topic.
     pub topic: String,
-    /// For example `order.created`.
+    /// The event type, for example `order.created`.
     pub event_type: String,
-    /// In RFC 3339, UTC.
+    /// The creation time, in RFC 3339 and UTC.
     pub created_at: String,
     /// `pending`, `retrying`, `published`, `parked` or `discarded`.
     pub state: &'static str,
     /// Why the row is not published yet.
     pub waits_because: Option<String>,
-    /// As JSON, cut after 10,000 characters.
+    /// The payload as JSON, truncated to 10,000 characters.
     pub payload: String,
-    /// As JSON, cut after 10,000 characters.
+    /// The headers as JSON, truncated to 10,000 characters.
     pub headers: String,
-    /// If the event's trace is sampled.
+    /// The trace id, if the event's trace is sampled.
     pub trace_id: Option<String>,
-    /// Each as `topic/partition/offset`. All but the first are duplicates.
+    /// The position of each record, as `topic/partition/offset`. All but the first are duplicates.
     pub records: Vec<String>,
-    /// One for each consumer of the topic.
+    /// The outcome at each consumer of the topic.
     pub verdicts: Vec<Verdict>,
-    /// When the row was published, or else created.
+    /// When the row was published, or when it was created if it is unpublished.
     #[serde(skip)]
     unix_ms: i64,
 }
 
-/// What a consumer did with an event.
+/// The outcome of an event at one consumer.
 #[derive(Serialize)]
 pub struct Verdict {
     /// The consumer's name.
     pub consumer: String,
-    /// `applied`, `discarded`, `dead-lettered` or `not applied`. Without a record, the first two look alike.
+    /// `applied`, `discarded`, `dead-lettered` or `not applied`. If no Kafka record was found, the first two
+    /// cannot be distinguished, and the value is `applied or discarded`.
     pub outcome: &'static str,
     /// The cause of a dead letter.
     pub reason: Option<String>,
 }
 
-/// Finds the events whose aggregate id, outbox id or event id is `query`. A source that is down becomes a problem in
-/// the result.
+/// Finds the events whose aggregate id, outbox id or event id is `query`. An unreachable source is listed in
+/// [`Search::problems`] and does not fail the search.
 pub async fn find(databases: &Databases, kafka: &KafkaOptions, query: &str, depth: u32) -> Result<Search> {
     if query.is_empty() || query.len() > 2500 || query.contains('\0') {
         return Err(Error::Invalid("the id to find must have 1 to 2500 bytes, and no U+0000".to_owned()));

@@ -8,8 +8,8 @@ use messaging::{Group, KafkaOptions, Offsets, RangeReader, partition_of};
 use super::{Event, Search};
 use crate::Result;
 
-/// The offsets that are read on each side of the time of publishing.
-const REACH: i64 = 10_000;
+/// How many offsets are read before and after the offset at the time of publishing.
+const SEARCH_RADIUS: i64 = 10_000;
 
 struct Window {
     topic: String,
@@ -36,11 +36,8 @@ pub(super) async fn add(kafka: &KafkaOptions, search: &mut Search) -> Result<()>
                 }
             }
         }
-        search.searched.push(format!(
-            "{topic}: partition {partition}, offsets {} to {}",
-            offsets.start,
-            offsets.end - 1
-        ));
+        let (first, last) = (offsets.start, offsets.end - 1);
+        search.searched.push(format!("{topic}: partition {partition}, offsets {first} to {last}"));
     }
     Ok(())
 }
@@ -60,16 +57,16 @@ async fn windows(kafka: &KafkaOptions, events: &[Event]) -> Result<Vec<Window>> 
         windows.push(Window {
             topic: topic.clone(),
             partition,
-            offsets: start.max(middle - REACH)..end.min(middle + REACH),
+            offsets: start.max(middle - SEARCH_RADIUS)..end.min(middle + SEARCH_RADIUS),
         });
     }
     windows.retain(|window| !window.offsets.is_empty());
     windows.sort_by_key(|window| (window.topic.clone(), window.partition, window.offsets.start));
-    windows.dedup_by(|next, kept| {
-        let overlaps = (&next.topic, next.partition) == (&kept.topic, kept.partition)
-            && next.offsets.start <= kept.offsets.end;
+    windows.dedup_by(|next, previous| {
+        let overlaps = (&next.topic, next.partition) == (&previous.topic, previous.partition)
+            && next.offsets.start <= previous.offsets.end;
         if overlaps {
-            kept.offsets.end = kept.offsets.end.max(next.offsets.end);
+            previous.offsets.end = previous.offsets.end.max(next.offsets.end);
         }
         overlaps
     });

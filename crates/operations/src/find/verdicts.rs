@@ -1,4 +1,4 @@
-//! Finds what each consumer did with an event.
+//! Finds an event's outcome at each consumer.
 
 use events::header;
 use messaging::KafkaOptions;
@@ -7,7 +7,7 @@ use tokio_postgres::types::Type;
 use super::{Event, Verdict};
 use crate::{
     Databases, Result,
-    dead_letters::{self, Filter, Queue},
+    dead_letters::{self, Queue},
 };
 
 /// Discarding a dead letter also adds its event to the inbox.
@@ -17,8 +17,7 @@ const IN_INBOX: &str = "
       from processed_outbox_ids where outbox_id = $1 and event_id = $2 and consumer = $3 limit 1";
 
 pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mut [Event]) -> Result<()> {
-    let topics = dead_letters::topics(kafka).await?;
-    for subscription in dead_letters::subscriptions(databases, &topics, Filter::default()).await? {
+    for subscription in dead_letters::all_subscriptions(databases, kafka).await? {
         if events.iter().all(|event| event.topic != subscription.topic) {
             continue;
         }
@@ -55,12 +54,6 @@ pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mu
 
 fn failure(queue: &Queue, event: &Event) -> Option<String> {
     let id = event.event_id.to_string();
-    Some(
-        queue
-            .letters
-            .iter()
-            .find(|letter| letter.received.header(header::EVENT_ID) == Some(&id))?
-            .reason
-            .clone(),
-    )
+    let found = queue.letters.iter().find(|letter| letter.received.header(header::EVENT_ID) == Some(&id))?;
+    Some(found.reason.clone())
 }

@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{
     Result,
-    verify::{
-        invariants::MAX_EXAMPLES,
-        spool::{Spool, hash},
-    },
+    spool::{Spool, hash},
 };
 
-/// The rows and records of some events.
+/// The most missing rows, and the most inversions, that a report lists.
+const MAX_EXAMPLES: usize = 10_000;
+
+/// The rows and records of the events in one spool bucket.
 #[derive(Default)]
 struct Bucket {
     rows: Vec<Row>,
@@ -87,7 +87,7 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 2. Judge the rows without a record, now that each partition's oldest record is known.
+    // 2. Classify the rows without a record, now that each partition's oldest record is known.
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];
@@ -103,7 +103,7 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 3. Check the order. If Kafka may have removed a copy, the first one that remains proves nothing.
+    // 3. Check the order. Skip events whose first copy Kafka may have removed, because duplicates can be out of order.
     first_copies.for_each_bucket(|mut copies: Vec<FirstCopy>| {
         copies.retain(|copy| {
             let partition = topics[copy.topic].get(copy.partition as usize);

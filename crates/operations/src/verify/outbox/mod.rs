@@ -1,8 +1,8 @@
 //! Checks that every marked row of an outbox is in Kafka, with the same key and value.
 //!
 //! A row is marked only after Kafka has its record. The rows are therefore read first and the topics afterwards, and
-//! publishers can keep running. [`sources`] reads both, [`retention`] decides which records Kafka may have removed, and
-//! [`compare`] writes the report.
+//! publishers can keep running. `sources` reads both, `retention` decides which records Kafka may have removed, and
+//! `compare` writes the report.
 
 mod compare;
 mod retention;
@@ -14,8 +14,10 @@ use messaging::KafkaOptions;
 use serde::Serialize;
 use tokio_postgres::Client;
 
-use super::spool::{self, Spool};
-use crate::Result;
+use crate::{
+    Result,
+    spool::{self, Spool},
+};
 use sources::Fact;
 
 /// The rows to check. A row must match every field that is set.
@@ -30,7 +32,7 @@ pub struct Window {
     pub until: Option<SystemTime>,
 }
 
-/// What became of the marked rows. Each is verified, missing or not checked.
+/// The result of [`verify`]. Each marked row is verified, missing or not checked.
 #[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Report {
@@ -38,11 +40,11 @@ pub struct Report {
     pub verified: u64,
     /// Rows without a record, or whose records have another key or value.
     pub missing: u64,
-    /// Rows without a record that may have none for a good reason. The sum of the next two fields.
+    /// Rows whose missing record does not prove a loss. This is the sum of the next two fields.
     pub not_checked: u64,
-    /// Kafka may have expired or compacted their records.
+    /// Rows whose records Kafka may have removed by retention or compaction.
     pub removed_by_kafka: u64,
-    /// The table's previous relay marked them.
+    /// Rows that another relay had marked before Brew adopted the table.
     pub marked_before_adoption: u64,
     /// Events that first appear after an event of their aggregate with a higher id.
     pub inversions: u64,
@@ -77,10 +79,12 @@ pub struct MissingRow {
 pub struct InvertedRow {
     /// The row's id.
     pub outbox_id: i64,
-    /// The id of the later row whose record comes first.
+    /// The higher outbox id whose record precedes this row's record.
     pub after: i64,
 }
 
+/// Compares the rows in `window` with Kafka.
+///
 /// Runs in bounded memory, and shows a progress bar if standard error is a terminal.
 pub async fn verify(client: &mut Client, kafka: &KafkaOptions, window: &Window) -> Result<Report> {
     let (rows, records) = sources::estimate(client, kafka, window).await?;

@@ -2,13 +2,13 @@
 
 use std::time::SystemTime;
 
-/// What is known about the records that one partition has lost.
+/// The evidence of retention and compaction in one partition.
 pub(super) struct Partition {
     /// The topic has deleted records, and this partition retains none from before the rows were created.
     may_have_expired: bool,
     /// The topic is compacted, and some of the partition's offsets have no record.
     may_be_compacted: bool,
-    /// The earliest mark of a row whose record the partition still has.
+    /// The earliest `published_at` of a row whose record the partition still has.
     first_mark: Option<SystemTime>,
 }
 
@@ -17,7 +17,7 @@ impl Partition {
         Self { may_have_expired, may_be_compacted, first_mark: None }
     }
 
-    /// Notes that the partition has the record of a row that was marked at `published_at`.
+    /// Records that the partition still has the record of a row that was marked at `published_at`.
     pub(super) fn retains(&mut self, published_at: SystemTime) {
         self.first_mark = Some(self.first_mark.map_or(published_at, |first| first.min(published_at)));
     }

@@ -19,7 +19,7 @@ use super::{Window, retention::Partition};
 use crate::{
     Result,
     error::Context,
-    verify::spool::{hash, send},
+    spool::{hash, send},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,8 +36,8 @@ const TOPICS: &str = "
 /// `applied_at` is rounded to seconds.
 const INSTALLED_AT: &str = "select to_timestamp(min(applied_at) + 0.5) from outbox_migrations";
 
-/// A row and its records have the same `event-id` and `outbox-id`. A writer can repeat the first, and another outbox
-/// the second.
+/// A row and its records have the same `event-id` and `outbox-id`. Both are needed: a writer can reuse an event
+/// id, and another outbox can have the same outbox id.
 pub(super) type Event = (Uuid, i64);
 
 #[derive(Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub(super) struct Row {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) event: Event,
-    /// As in [`Row`].
+    /// The same hash as [`Row::content`].
     pub(super) content: u64,
     pub(super) partition: i32,
     pub(super) offset: i64,
@@ -74,7 +74,7 @@ impl Fact {
     }
 }
 
-/// The numbers of rows and of records that [`read`] will send, roughly.
+/// Estimates how many rows and how many records [`read`] will send.
 pub(super) async fn estimate(
     client: &mut Client,
     kafka: &KafkaOptions,
@@ -189,7 +189,7 @@ struct ReadRange {
 }
 
 impl ReadRange {
-    /// `None` if the topic does not exist.
+    /// Returns `None` if the topic does not exist.
     async fn of(kafka: &KafkaOptions, topic: &str, first_created: SystemTime) -> Result<Option<Self>> {
         let retained = match admin::offsets(kafka, topic, TIMEOUT).await {
             Err(messaging::Error::NoTopic(_)) => return Ok(None),

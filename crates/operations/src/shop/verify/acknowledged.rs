@@ -1,4 +1,4 @@
-//! Compares a client's own record with the order database. Nothing else shows an order that was lost with its events.
+//! Compares a client's journal with the order database. No other check detects an order that was lost with its events.
 
 use serde::{Deserialize, Serialize};
 

@@ -8,14 +8,12 @@ use messaging::{KafkaOptions, Received};
 use tokio::sync::mpsc::Sender;
 use tokio_postgres::Client;
 
-use super::{
-    evidence::{CONSUMERS, Fact, Order, Record, Row, Stock},
-    spool::{self, hash},
-};
+use super::evidence::{Fact, Order, Record, Row, Stock};
 use crate::{
     Result,
     error::Context,
-    shop::{self, Servers},
+    shop::{self, SERVICES, Servers},
+    spool::{self, hash},
     topics,
 };
 
@@ -61,12 +59,12 @@ impl Sources {
         })
     }
 
-    /// In the order of [`CONSUMERS`].
+    /// The services' databases, in the order of [`SERVICES`].
     fn services(&self) -> [&Client; 3] {
         [&self.orders, &self.inventory, &self.payments]
     }
 
-    /// About how many facts [`Self::read`] will send.
+    /// Estimates how many facts [`Self::read`] will send.
     pub(super) async fn estimate(&self) -> Result<u64> {
         // An order has a reservation, a payment and two ledger entries.
         let mut facts: i64 =
@@ -102,11 +100,8 @@ impl Sources {
         };
         for client in self.services() {
             stream(client, OUTBOX, facts, fact).await?;
-            if client
-                .query_one("select to_regclass('recovered_events') is not null", &[])
-                .await?
-                .try_get(0)?
-            {
+            let has_recovered_events = "select to_regclass('recovered_events') is not null";
+            if client.query_one(has_recovered_events, &[]).await?.try_get(0)? {
                 stream(client, RECOVERED, facts, fact).await?;
             }
         }
@@ -117,7 +112,7 @@ impl Sources {
         let specs = topics::topic_specs();
         let dead_letters = specs.iter().filter(|spec| spec.extra_bytes > 0).map(|spec| spec.name.as_str());
         let send = |facts: &mut Sender<Fact>, record| {
-            // If the spool has failed, it reports why.
+            // A send fails only if the spool has failed, and `spool::fill` returns that error.
             let _closed = fact_of(&record).map(|fact| facts.blocking_send(fact).is_err());
         };
         let topics = topic::ALL.into_iter().chain(dead_letters);
@@ -128,10 +123,8 @@ impl Sources {
 
     async fn read_effects(&self, facts: &Sender<Fact>) -> Result<()> {
         for (consumer, client) in self.services().into_iter().enumerate() {
-            let sql = format!(
-                "select event_id from processed_outbox_ids where consumer = '{}'",
-                CONSUMERS[consumer]
-            );
+            let name = SERVICES[consumer];
+            let sql = format!("select event_id from processed_outbox_ids where consumer = '{name}'");
             stream(client, &sql, facts, |row| Fact::Processed { consumer, event_id: row.get("event_id") })
                 .await?;
         }

@@ -1,4 +1,4 @@
-//! One pass over the whole shop: read every fact, then check the buckets.
+//! Audits the whole shop once: reads every row and record, then checks them bucket by bucket.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,14 @@ use super::{
     evidence::{Evidence, Fact, Grouping},
     invariants::{self, Finding},
     sources::Sources,
+};
+use crate::{
+    Result,
+    shop::Servers,
     spool::{self, Spool},
 };
-use crate::{Result, shop::Servers};
 
-/// What a pass has counted.
+/// The counts from one audit.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct Totals {
     /// The number of orders in each status.
@@ -35,7 +38,7 @@ impl Totals {
     }
 }
 
-/// The facts, grouped in both ways.
+/// The facts, grouped once by event and once by aggregate.
 struct Spools {
     by_event: Spool<Fact>,
     by_aggregate: Spool<Fact>,
@@ -50,7 +53,7 @@ impl Spools {
     }
 }
 
-/// Shows a progress bar if standard error is a terminal.
+/// Checks every invariant once. Shows a progress bar if standard error is a terminal.
 pub async fn audit(servers: &Servers) -> Result<(Totals, Vec<Finding>)> {
     let sources = Sources::open(servers).await?;
     let expected = sources.estimate().await?;

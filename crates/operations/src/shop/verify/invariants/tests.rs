@@ -1,10 +1,10 @@
-//! The checker is checked: a sound history passes, and one wound for each invariant is found by that invariant.
+//! A valid history passes every invariant, and each invariant detects the faults that are injected for it.
 
 use super::super::evidence::{Order, Row, Stock};
 use super::*;
 
-/// One completed order and one cancelled one, everything in its place.
-fn sound() -> Evidence {
+/// A consistent history with one completed order and one cancelled order.
+fn valid_history() -> Evidence {
     let row = |source: &str, id, order: &str, topic: &str, event_type: &str, event| Row {
         source: source.to_owned(),
         id,
@@ -45,7 +45,7 @@ fn sound() -> Evidence {
     let pairs = |pairs: [(&str, &str); 2]| {
         pairs.into_iter().map(|(order, status)| (order.to_owned(), status.to_owned())).collect()
     };
-    let booked = |captures, net_minor| Booked {
+    let totals = |captures, net_minor| LedgerTotals {
         authorizations: 1,
         held: 0,
         captures,
@@ -65,9 +65,9 @@ fn sound() -> Evidence {
         reservations: pairs([("order-1", "committed"), ("order-2", "released")]),
         payments: pairs([("order-1", "captured"), ("order-2", "voided")]),
         stock: vec![Stock { sku: "latte".to_owned(), opening: 10, available: 9, restocked: 1, taken: 2 }],
-        booked: BTreeMap::from([
-            ("order-1".to_owned(), booked(1, 500)),
-            ("order-2".to_owned(), booked(0, 0)),
+        ledger: BTreeMap::from([
+            ("order-1".to_owned(), totals(1, 500)),
+            ("order-2".to_owned(), totals(0, 0)),
         ]),
         open_calls: Vec::new(),
     }
@@ -81,32 +81,31 @@ fn check(evidence: &Evidence) -> Vec<Finding> {
     findings
 }
 
-/// The invariants that `wound` breaks.
-fn broken_by(wound: impl FnOnce(&mut Evidence)) -> Vec<&'static str> {
-    let mut evidence = sound();
-    wound(&mut evidence);
+/// The invariants that `fault` breaks.
+fn broken_by(fault: impl FnOnce(&mut Evidence)) -> Vec<&'static str> {
+    let mut evidence = valid_history();
+    fault(&mut evidence);
     let findings = check(&evidence);
     findings.iter().filter(|finding| !finding.holds()).map(|finding| finding.invariant).collect()
 }
 
 #[test]
-fn a_sound_history_passes_and_each_invariant_has_something_to_look_at() {
+fn valid_history_passes_and_gives_every_invariant_data() {
     assert!(broken_by(|_| {}).is_empty());
-    assert!(check(&sound()).iter().all(|finding| finding.looked_at > 0));
+    assert!(check(&valid_history()).iter().all(|finding| finding.looked_at > 0));
 }
 
-/// What could not be held against anything is not shown to hold.
 #[test]
-fn nothing_to_look_at_is_no_pass() {
+fn invariant_without_data_is_unknown() {
     let broken = broken_by(|evidence| evidence.stock.clear());
     assert_eq!(broken, ["stock adds up: opening + restocked = available + taken"]);
-    let mut evidence = sound();
+    let mut evidence = valid_history();
     evidence.stock.clear();
     assert!(check(&evidence).iter().any(|finding| finding.verdict() == Verdict::Unknown));
 }
 
 #[test]
-fn a_repeat_is_no_wound() {
+fn duplicate_record_breaks_no_invariant() {
     let repeated = broken_by(|evidence| {
         let first = &evidence.records[0];
         let repeat = Record {
@@ -122,31 +121,31 @@ fn a_repeat_is_no_wound() {
     assert!(repeated.is_empty(), "{repeated:?}");
 }
 
-type Wound = fn(&mut Evidence);
+type Fault = fn(&mut Evidence);
 
-/// What would break each invariant, by the fault of the product that would cause it.
-const WOUNDS: [(&str, &str, Wound); 17] = [
+/// Each entry has an invariant, a bug that would break it, and the effect of that bug on the evidence.
+const FAULTS: [(&str, &str, Fault); 17] = [
     ("no lost event", "mark before ack", |evidence| {
         evidence.records.remove(4);
     }),
-    ("no lost event", "store an order and tell nobody", |evidence| {
+    ("no lost event", "store an order without an event", |evidence| {
         evidence.orders.push(Order { id: "order-3".to_owned(), ..evidence.orders[1].clone() });
     }),
-    ("no phantom", "publish what was rolled back", |evidence| {
+    ("no phantom", "publish a rolled-back row", |evidence| {
         evidence.rows.remove(4);
     }),
     ("no phantom", "publish under another key", |evidence| evidence.records[4].key = "order-2".to_owned()),
-    ("copies agree", "another content in the repeat", |evidence| {
+    ("copies agree", "send a duplicate with another payload", |evidence| {
         evidence.records[1].event_id = evidence.records[0].event_id;
     }),
     ("order per aggregate", "lock rows instead of shards", |evidence| evidence.records.swap(0, 1)),
     ("effect once", "commit the offset before the effect", |evidence| {
         evidence.processed.insert("inventory-service", BTreeSet::new());
     }),
-    ("effect once", "apply what was never told", |evidence| {
+    ("effect once", "apply an event that was never published", |evidence| {
         evidence.processed.insert("order-service", (0..9).map(Uuid::from_u128).collect());
     }),
-    ("effect once", "answer twice", |evidence| {
+    ("effect once", "write an event twice", |evidence| {
         evidence.rows[1].event_type = "order.created".to_owned();
     }),
     ("stock adds up", "release twice", |evidence| evidence.stock[0].available += 1),
@@ -154,33 +153,35 @@ const WOUNDS: [(&str, &str, Wound); 17] = [
         evidence.stock[0].available = -1;
         evidence.stock[0].taken = 12;
     }),
-    ("money adds up", "refund twice", |evidence| book(evidence, "order-1").net_minor = 0),
-    ("money adds up", "forget to let go", |evidence| book(evidence, "order-2").held = 1),
-    ("money adds up", "charge for no order", |evidence| {
-        evidence.booked.insert("order-9".to_owned(), Booked::default());
+    ("money adds up", "refund twice", |evidence| ledger_of(evidence, "order-1").net_minor = 0),
+    ("money adds up", "leave an authorization open", |evidence| ledger_of(evidence, "order-2").held = 1),
+    ("money adds up", "charge for an unknown order", |evidence| {
+        evidence.ledger.insert("order-9".to_owned(), LedgerTotals::default());
     }),
-    ("no double capture", "a new key for each try", |evidence| book(evidence, "order-1").captures = 2),
-    ("none stuck", "swallow an answer", |evidence| evidence.orders[0].status = "confirmed".to_owned()),
-    ("drained", "give up after some tries", |evidence| evidence.rows[0].published = false),
+    ("no double capture", "use a new idempotency key for each retry", |evidence| {
+        ledger_of(evidence, "order-1").captures = 2
+    }),
+    ("none stuck", "drop a reply", |evidence| evidence.orders[0].status = "confirmed".to_owned()),
+    ("drained", "stop retrying a row", |evidence| evidence.rows[0].published = false),
 ];
 
-fn book<'e>(evidence: &'e mut Evidence, order: &str) -> &'e mut Booked {
-    evidence.booked.entry(order.to_owned()).or_default()
+fn ledger_of<'e>(evidence: &'e mut Evidence, order: &str) -> &'e mut LedgerTotals {
+    evidence.ledger.entry(order.to_owned()).or_default()
 }
 
 #[test]
-fn each_wound_is_found_by_its_invariant() {
-    for (invariant, fault, wound) in WOUNDS {
-        let broken = broken_by(wound);
-        assert!(broken.iter().any(|found| found.starts_with(invariant)), "{fault}: only {broken:?}");
+fn each_fault_is_detected_by_its_invariant() {
+    for (invariant, bug, fault) in FAULTS {
+        let broken = broken_by(fault);
+        assert!(broken.iter().any(|found| found.starts_with(invariant)), "{bug}: only {broken:?}");
     }
-    let wounded: BTreeSet<&str> = WOUNDS.iter().map(|(invariant, _, _)| *invariant).collect();
-    assert_eq!(wounded.len(), check(&sound()).len(), "an invariant has no wound");
+    let covered: BTreeSet<&str> = FAULTS.iter().map(|(invariant, _, _)| *invariant).collect();
+    assert_eq!(covered.len(), check(&valid_history()).len(), "an invariant has no fault");
 }
 
 #[test]
 fn every_invariant_has_a_title() {
-    for finding in check(&sound()) {
+    for finding in check(&valid_history()) {
         assert_ne!(finding.title(), finding.invariant);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub(super) const CONSUMERS: [&str; 3] = ["order-service", "inventory-service", "payment-service"];
+use crate::shop::SERVICES;
 
 /// A row of an outbox.
 #[derive(Serialize, Deserialize)]
@@ -41,20 +41,20 @@ pub(crate) struct Order {
     pub(crate) currency: String,
 }
 
-/// Stock of one sku.
+/// The stock of one SKU.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Stock {
     pub(crate) sku: String,
     pub(crate) opening: i64,
     pub(crate) available: i64,
     pub(crate) restocked: i64,
-    /// Reserved and committed.
+    /// The units in reserved or committed reservations.
     pub(crate) taken: i64,
 }
 
-/// What the provider has booked for one order.
+/// The payment provider's ledger totals for one order.
 #[derive(Default, Clone)]
-pub(crate) struct Booked {
+pub(crate) struct LedgerTotals {
     pub(crate) authorizations: i64,
     /// Authorizations that still hold money.
     pub(crate) held: i64,
@@ -68,7 +68,7 @@ pub(crate) struct Booked {
 pub(crate) struct Evidence {
     pub(crate) rows: Vec<Row>,
     pub(crate) records: Vec<Record>,
-    /// Event ids by consumer, as each has noted them.
+    /// The event ids in each consumer's inbox.
     pub(crate) processed: BTreeMap<&'static str, BTreeSet<Uuid>>,
     /// Event ids in dead letter topics.
     pub(crate) dead: BTreeSet<Uuid>,
@@ -76,8 +76,8 @@ pub(crate) struct Evidence {
     pub(crate) reservations: BTreeMap<String, String>,
     pub(crate) payments: BTreeMap<String, String>,
     pub(crate) stock: Vec<Stock>,
-    pub(crate) booked: BTreeMap<String, Booked>,
-    /// Calls to the provider that are not done.
+    pub(crate) ledger: BTreeMap<String, LedgerTotals>,
+    /// Unfinished calls to the payment provider.
     pub(crate) open_calls: Vec<String>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct Evidence {
 pub(super) enum Fact {
     Row(Row),
     Record(Record),
-    /// `consumer` is a position in [`CONSUMERS`].
+    /// `consumer` is an index into [`SERVICES`].
     Processed {
         consumer: usize,
         event_id: Uuid,
@@ -147,7 +147,7 @@ impl Fact {
     }
 }
 
-/// Which facts are sure to be in the same bucket.
+/// The key that assigns facts to buckets. Facts with the same key share a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grouping {
     ByEvent,
@@ -166,27 +166,27 @@ impl Evidence {
             Fact::Row(row) => self.rows.push(row),
             Fact::Record(record) => self.records.push(record),
             Fact::Processed { consumer, event_id } => {
-                self.processed.entry(CONSUMERS[consumer]).or_default().extend([event_id])
+                self.processed.entry(SERVICES[consumer]).or_default().extend([event_id])
             }
             Fact::DeadLetter(event_id) => self.dead.extend([event_id]),
             Fact::Order(order) => self.orders.push(order),
             Fact::Reservation { order, status } => self.reservations.extend([(order, status)]),
             Fact::Payment { order, status } => self.payments.extend([(order, status)]),
             Fact::OpenCall { order, text } => self.open_calls.push(format!("{order} {text}")),
-            Fact::OpenAuthorization { order } => self.booked.entry(order).or_default().held += 1,
+            Fact::OpenAuthorization { order } => self.ledger.entry(order).or_default().held += 1,
             Fact::Stock(stock) => self.stock.push(stock),
             Fact::LedgerEntry { order, operation, amount_minor, currency } => {
-                let booked = self.booked.entry(order).or_default();
+                let totals = self.ledger.entry(order).or_default();
                 match operation.as_str() {
-                    "authorize" => booked.authorizations += 1,
+                    "authorize" => totals.authorizations += 1,
                     "capture" => {
-                        booked.captures += 1;
-                        booked.net_minor += amount_minor;
+                        totals.captures += 1;
+                        totals.net_minor += amount_minor;
                     }
-                    "refund" => booked.net_minor -= amount_minor,
+                    "refund" => totals.net_minor -= amount_minor,
                     _ => {}
                 }
-                booked.currencies.insert(currency);
+                totals.currencies.insert(currency);
             }
         }
     }

@@ -31,7 +31,7 @@ impl Interceptor for Bearer {
     }
 }
 
-/// How to reach a gRPC server.
+/// The address, TLS settings and bearer token for a gRPC server.
 #[derive(Clone)]
 pub struct Server {
     endpoint: Endpoint,
@@ -87,17 +87,17 @@ impl std::fmt::Display for Server {
     }
 }
 
-/// The trace that an answer names, if it is sampled.
-pub fn trace_id<T>(answer: &tonic::Response<T>) -> Option<String> {
-    answer.metadata().get(TRACE_ID).and_then(|id| id.to_str().ok()).map(str::to_owned)
+/// The trace id in a response's metadata. It is present only if the trace is sampled.
+pub fn trace_id<T>(response: &tonic::Response<T>) -> Option<String> {
+    response.metadata().get(TRACE_ID).and_then(|id| id.to_str().ok()).map(str::to_owned)
 }
 
-/// For example `completed`.
+/// The status in lower case, for example `completed`.
 pub fn status_name(status: OrderStatus) -> String {
     status.as_str_name().trim_start_matches("ORDER_STATUS_").to_lowercase()
 }
 
-/// `completed`, or `cancelled (out_of_stock)`.
+/// The status with its reason, if there is one. For example `cancelled (out_of_stock)`.
 pub fn status_text(status: OrderStatus, reason: &str) -> String {
     let name = status_name(status);
     if reason.is_empty() { name } else { format!("{name} ({reason})") }

@@ -1,5 +1,6 @@
 //! Divides facts into buckets that each fit into memory, as a hash join does.
 //!
+//! A **fact** is one database row or Kafka record that a `verify` command has read.
 //! Every check compares only facts about one event or one aggregate, so the buckets can be checked one at a time.
 //! They share one temporary file. A small input fits into the write buffers and needs no file.
 
@@ -18,17 +19,17 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 use crate::{Error, Result, error::Context};
 
 const FACTS_PER_BUCKET: u64 = 40_000;
-/// The size of a spool's write buffers together.
+/// The total size of one spool's write buffers.
 const BUFFER_BYTES: usize = 4 << 20;
 const QUEUED_FACTS: usize = 4096;
 
-pub(super) fn hash(key: impl Hash) -> u64 {
+pub(crate) fn hash(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
 /// A bucket is a chain of chunks. Each chunk begins with the file range of the one before it, which is empty for the
 /// first. Only the newest chunk of each bucket is in memory.
-pub(super) struct Spool<F> {
+pub(crate) struct Spool<F> {
     file: SpooledTempFile,
     buckets: Vec<Vec<u8>>,
     chunk_bytes: usize,
@@ -36,7 +37,7 @@ pub(super) struct Spool<F> {
 }
 
 impl<F: Serialize + DeserializeOwned> Spool<F> {
-    pub(super) fn new(expected_facts: u64) -> Result<Self> {
+    pub(crate) fn new(expected_facts: u64) -> Result<Self> {
         let buckets = vec![
             postcard::to_stdvec(&Range::<u64>::default())?;
             (expected_facts / FACTS_PER_BUCKET + 1) as usize
@@ -46,7 +47,7 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
     }
 
     /// Facts with equal keys go to the same bucket.
-    pub(super) fn add(&mut self, key: impl Hash, fact: &F) -> Result<()> {
+    pub(crate) fn add(&mut self, key: impl Hash, fact: &F) -> Result<()> {
         let bucket = hash(key) % self.buckets.len() as u64;
         let chunk = &mut self.buckets[bucket as usize];
         postcard::to_io(fact, &mut *chunk)?;
@@ -62,8 +63,8 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
         Ok(())
     }
 
-    /// Loads each bucket in turn, under a progress bar. Its facts keep the order in which they were added.
-    pub(super) fn for_each_bucket<B: Default + Extend<F>>(
+    /// Loads one bucket at a time, and shows a progress bar. The facts keep the order in which they were added.
+    pub(crate) fn for_each_bucket<B: Default + Extend<F>>(
         mut self,
         mut visit: impl FnMut(B) -> Result<()>,
     ) -> Result<()> {
@@ -78,7 +79,7 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
 
 /// Runs `read`, and passes the facts that it sends to `add`, on a thread that may block. Returns the filled `spools`,
 /// and the result of `read`.
-pub(super) async fn fill<F: Send + 'static, S: Send + 'static, T>(
+pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
     mut spools: S,
     add: fn(&mut S, &F) -> Result<()>,
     expected_facts: u64,
@@ -94,12 +95,12 @@ pub(super) async fn fill<F: Send + 'static, S: Send + 'static, T>(
         Result::<_>::Ok(spools)
     });
     let read = read(sender).await;
-    // A failed spool also makes the reading fail, so its error comes first.
+    // If the spool fails, `read` fails too. Return the spool's error, because it is the cause.
     Ok((spooling.await??, read?))
 }
 
 /// Sends a fact to [`fill`].
-pub(super) async fn send<F>(facts: &mpsc::Sender<F>, fact: F) -> Result<()> {
+pub(crate) async fn send<F>(facts: &mpsc::Sender<F>, fact: F) -> Result<()> {
     facts.send(fact).await.map_err(|_| Error::Unfinished("the temporary file was closed".to_owned()))
 }
 
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn related_facts_come_back_from_the_file_together_and_in_order() {
+    fn facts_with_equal_keys_share_a_bucket_and_keep_their_order() {
         let mut spool = Spool { chunk_bytes: 200, ..Spool::new(6 * FACTS_PER_BUCKET).unwrap() };
         for id in 0..1000 {
             let aggregate = format!("order-{}", id % 100);

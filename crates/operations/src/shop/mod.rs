@@ -1,4 +1,9 @@
-//! The coffee shop's databases and consumers.
+//! The coffee shop: its databases, consumers, gRPC clients and consistency checks.
+
+pub mod client;
+pub mod money;
+pub mod reconcile;
+pub mod verify;
 
 use std::{
     collections::BTreeMap,
@@ -33,13 +38,13 @@ pub const CONSUMERS: [(&str, &str); 4] = [
     (topic::PAYMENTS, "order-service"),
 ];
 
-/// Where a shop keeps its data.
+/// The addresses of a shop's Postgres and Kafka.
 pub struct Servers {
-    /// Any database on the Postgres server.
+    /// The URL of any database on the Postgres server.
     pub postgres: String,
-    /// The URLs of those [`DATABASES`] that need another server or login.
+    /// URLs for individual [`DATABASES`] that are on another server or need other credentials.
     pub overrides: BTreeMap<&'static str, String>,
-    /// The brokers and the login.
+    /// The Kafka brokers and credentials.
     pub kafka: KafkaOptions,
 }
 
@@ -56,13 +61,13 @@ impl Servers {
     }
 }
 
-/// Which of the [`DATABASES`] exist on the server at `url`.
+/// Lists the [`DATABASES`] that exist on the server at `url`.
 pub async fn existing_databases(url: &str) -> Result<Vec<String>> {
     let find = "select array(select datname::text from pg_database where datname = any($1) order by datname)";
     Ok(connect(url).await?.query_one(find, &[&DATABASES.as_slice()]).await?.try_get(0)?)
 }
 
-/// Waits until the service of this database has compared it with Kafka.
+/// Waits up to `limit` for the restore check, in which a service compares its database with Kafka.
 pub async fn await_restore_check(client: &Client, limit: Duration) -> Result<()> {
     let deadline = Instant::now() + limit;
     while client.query_opt("select from restore_check where restore_check_passed()", &[]).await?.is_none() {

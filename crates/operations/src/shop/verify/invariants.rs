@@ -1,4 +1,4 @@
-//! The invariants, each over the evidence alone.
+//! The shop's invariants, as pure functions of the [`Evidence`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,19 +7,19 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::evidence::{
-    Booked, Evidence,
+    Evidence,
     Grouping::{self, ByAggregate, ByEvent},
-    Record,
+    LedgerTotals, Record,
 };
 
 pub(super) const MAX_EXAMPLES: usize = 10_000;
 
-/// What became of one invariant.
+/// The result of checking one invariant.
 #[derive(Debug, Serialize)]
 pub struct Finding {
-    /// Its fixed name.
+    /// The invariant's name, which never changes.
     pub invariant: &'static str,
-    /// How many things it was held against. An invariant over nothing is not shown to hold.
+    /// The number of items that were checked. With none, the verdict is [`Verdict::Unknown`].
     pub looked_at: usize,
     /// Up to 10,000 of the violations.
     pub broken: Vec<String>,
@@ -27,14 +27,14 @@ pub struct Finding {
     pub violations: usize,
 }
 
-/// What is known of an invariant.
+/// Whether an invariant holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// No violation was found.
     Holds,
     /// At least one violation was found.
     Broken,
-    /// There was nothing to hold it against.
+    /// There was no data to check.
     Unknown,
 }
 
@@ -65,18 +65,18 @@ impl Finding {
         }
     }
 
-    /// Whether it was checked and has no violation.
+    /// Whether the invariant had data to check and no violation.
     pub fn holds(&self) -> bool {
         self.verdict() == Verdict::Holds
     }
 }
 
-/// What order, reservation and payment may be together at rest.
-const TRIPLES: [(&str, &str, &[&str]); 4] = [
+/// The valid combinations of final order, reservation and payment status. An empty status means that there is no row.
+const FINAL_STATES: [(&str, &str, &[&str]); 4] = [
     ("completed", "committed", &["captured"]),
     ("cancelled", "released", &["voided", "declined", "refunded", "cancelled"]),
     ("cancelled", "rejected", &["voided", "declined", "refunded", "cancelled"]),
-    // A timeout before anything was heard of the order.
+    // The order timed out before inventory-service had processed it.
     ("cancelled", "", &["", "cancelled", "voided", "declined", "refunded"]),
 ];
 
@@ -104,7 +104,7 @@ const INVARIANTS: [(&str, &[Check]); 10] = [
     ("order per aggregate: first occurrences by outbox id", &[(ByAggregate, order_per_aggregate)]),
     (
         "effect once: each event applied, each answer given once",
-        &[(ByEvent, effect_once), (ByAggregate, no_repeated_answer)],
+        &[(ByEvent, effect_once), (ByAggregate, no_repeated_event)],
     ),
     ("stock adds up: opening + restocked = available + taken", &[(ByAggregate, stock_adds_up)]),
     ("money adds up: taken is due, nothing is held", &[(ByAggregate, money_adds_up)]),
@@ -113,7 +113,7 @@ const INVARIANTS: [(&str, &[Check]); 10] = [
     ("drained: no row pending, no call open", &[(ByAggregate, drained)]),
 ];
 
-/// A finding for each invariant, for [`check_bucket`] to add to.
+/// Creates an empty finding for each invariant. [`check_bucket`] adds to them.
 pub(super) fn unchecked() -> Vec<Finding> {
     INVARIANTS
         .map(|(invariant, _)| Finding { invariant, looked_at: 0, broken: Vec::new(), violations: 0 })
@@ -131,12 +131,8 @@ pub(super) fn check_bucket(findings: &mut [Finding], grouping: Grouping, bucket:
     }
 }
 
-fn seen(evidence: &Evidence) -> BTreeSet<Uuid> {
-    evidence.records.iter().filter_map(|record| record.event_id).collect()
-}
-
 fn published_rows_are_in_kafka(evidence: &Evidence) -> Checked {
-    let seen = seen(evidence);
+    let seen: BTreeSet<Uuid> = evidence.records.iter().filter_map(|record| record.event_id).collect();
     let lost = evidence.rows.iter().filter(|row| row.published && !seen.contains(&row.event_id)).map(|row| {
         format!("{} outbox row {} is marked as published but is not in Kafka", row.source, row.id)
     });
@@ -144,18 +140,18 @@ fn published_rows_are_in_kafka(evidence: &Evidence) -> Checked {
 }
 
 fn orders_have_an_event(evidence: &Evidence) -> Checked {
-    let told: BTreeSet<&str> = evidence
+    let with_event: BTreeSet<&str> = evidence
         .rows
         .iter()
         .filter(|row| row.event_type == "order.created")
         .map(|row| row.aggregate.as_str())
         .collect();
-    let untold = evidence
+    let without_event = evidence
         .orders
         .iter()
-        .filter(|order| !told.contains(order.id.as_str()))
+        .filter(|order| !with_event.contains(order.id.as_str()))
         .map(|order| format!("{} has no order.created outbox row", order.id));
-    Checked::new(0, untold.collect())
+    Checked::new(0, without_event.collect())
 }
 
 fn no_phantom(evidence: &Evidence) -> Checked {
@@ -200,14 +196,8 @@ fn order_per_aggregate(evidence: &Evidence) -> Checked {
             continue;
         }
         let aggregate = (record.topic.as_str(), record.source.as_str(), record.key.as_str());
-        let before = last.insert(aggregate, record.id);
-        if before.is_some_and(|before| before > record.id) {
-            broken.push(format!(
-                "{}: outbox id {} after {}",
-                record.place,
-                record.id,
-                before.unwrap_or_default()
-            ));
+        if let Some(before) = last.insert(aggregate, record.id).filter(|before| *before > record.id) {
+            broken.push(format!("{}: outbox id {} after {before}", record.place, record.id));
         }
     }
     Checked::new(last.len(), broken)
@@ -221,7 +211,7 @@ fn effect_once(evidence: &Evidence) -> Checked {
     ];
     let (mut looked_at, mut broken) = (0, Vec::new());
     for (consumer, topics) in reads {
-        let told: BTreeSet<Uuid> = evidence
+        let published: BTreeSet<Uuid> = evidence
             .records
             .iter()
             .filter(|record| topics.contains(&record.topic.as_str()))
@@ -229,22 +219,22 @@ fn effect_once(evidence: &Evidence) -> Checked {
             .collect();
         let empty = BTreeSet::new();
         let processed = evidence.processed.get(consumer).unwrap_or(&empty);
-        // A dead letter may be waited for, or redriven and applied.
-        let expected: BTreeSet<&Uuid> = told.iter().filter(|id| !evidence.dead.contains(id)).collect();
+        // A dead-lettered event need not be in the inbox, but it may be there after a redrive.
+        let expected: BTreeSet<&Uuid> = published.iter().filter(|id| !evidence.dead.contains(id)).collect();
         looked_at += expected.len();
         let missing = expected.iter().filter(|id| !processed.contains(id));
         broken.extend(missing.map(|id| format!("{consumer} has not applied {id}")));
         broken.extend(
-            processed.difference(&told).map(|id| format!("{consumer} applied {id}, not found in Kafka")),
+            processed.difference(&published).map(|id| format!("{consumer} applied {id}, not found in Kafka")),
         );
     }
 
     Checked::new(looked_at, broken)
 }
 
-/// Each event of an order is the one effect of one handler, and no order has two of a type: a second is work done
-/// twice, also where the business tables' keys have hidden it.
-fn no_repeated_answer(evidence: &Evidence) -> Checked {
+/// Each event type is written once per order, by one handler. A second event of a type shows that the handler ran
+/// twice, even if the unique keys of the business tables hid the repetition.
+fn no_repeated_event(evidence: &Evidence) -> Checked {
     let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for row in evidence.rows.iter().filter(|row| row.event_type != "unknown") {
         *counts.entry((&row.aggregate, &row.event_type)).or_default() += 1;
@@ -258,11 +248,11 @@ fn no_repeated_answer(evidence: &Evidence) -> Checked {
 
 fn stock_adds_up(evidence: &Evidence) -> Checked {
     let broken = evidence.stock.iter().filter_map(|stock| {
-        let there = stock.available + stock.taken;
-        let wanted = stock.opening + stock.restocked;
-        (there != wanted || stock.available < 0).then(|| {
+        let actual = stock.available + stock.taken;
+        let expected = stock.opening + stock.restocked;
+        (actual != expected || stock.available < 0).then(|| {
             format!(
-                "{}: {} available + {} reserved or sold, expected {wanted}",
+                "{}: {} available + {} reserved or sold, expected {expected}",
                 stock.sku, stock.available, stock.taken
             )
         })
@@ -271,42 +261,42 @@ fn stock_adds_up(evidence: &Evidence) -> Checked {
 }
 
 fn money_adds_up(evidence: &Evidence) -> Checked {
-    let none = Booked::default();
+    let none = LedgerTotals::default();
     let mut broken: Vec<String> = evidence
         .orders
         .iter()
         .filter_map(|order| {
-            let booked = evidence.booked.get(&order.id).unwrap_or(&none);
-            let wanted = if order.status == "completed" { order.total_minor } else { 0 };
-            let currency_is_good = booked.currencies.iter().all(|currency| *currency == order.currency);
-            (booked.net_minor != wanted || booked.held != 0 || !currency_is_good).then(|| {
+            let totals = evidence.ledger.get(&order.id).unwrap_or(&none);
+            let expected = if order.status == "completed" { order.total_minor } else { 0 };
+            let currency_is_good = totals.currencies.iter().all(|currency| *currency == order.currency);
+            (totals.net_minor != expected || totals.held != 0 || !currency_is_good).then(|| {
                 format!(
-                    "{} is {}: {} charged, {wanted} due, {} open authorization(s)",
-                    order.id, order.status, booked.net_minor, booked.held
+                    "{} is {}: {} charged, {expected} due, {} open authorization(s)",
+                    order.id, order.status, totals.net_minor, totals.held
                 )
             })
         })
         .collect();
     let known: BTreeSet<&str> = evidence.orders.iter().map(|order| order.id.as_str()).collect();
-    let strangers = evidence.booked.keys().filter(|id| !known.contains(id.as_str()));
-    broken.extend(strangers.map(|id| format!("the payment ledger has entries for unknown order {id}")));
+    let unknown = evidence.ledger.keys().filter(|id| !known.contains(id.as_str()));
+    broken.extend(unknown.map(|id| format!("the payment ledger has entries for unknown order {id}")));
     Checked::new(evidence.orders.len(), broken)
 }
 
 fn no_double_capture(evidence: &Evidence) -> Checked {
     let broken =
-        evidence.booked.iter().filter(|(_, booked)| booked.captures > 1 || booked.authorizations > 1);
-    let broken = broken.map(|(id, booked)| {
-        format!("{id}: {} authorizations, {} captures", booked.authorizations, booked.captures)
+        evidence.ledger.iter().filter(|(_, totals)| totals.captures > 1 || totals.authorizations > 1);
+    let broken = broken.map(|(id, totals)| {
+        format!("{id}: {} authorizations, {} captures", totals.authorizations, totals.captures)
     });
-    Checked::new(evidence.booked.len(), broken.collect())
+    Checked::new(evidence.ledger.len(), broken.collect())
 }
 
 fn none_stuck(evidence: &Evidence) -> Checked {
     let broken = evidence.orders.iter().filter_map(|order| {
         let reservation = evidence.reservations.get(&order.id).map_or("", String::as_str);
         let payment = evidence.payments.get(&order.id).map_or("", String::as_str);
-        let allowed = TRIPLES.iter().any(|(status, stock, payments)| {
+        let allowed = FINAL_STATES.iter().any(|(status, stock, payments)| {
             *status == order.status && *stock == reservation && payments.contains(&payment)
         });
         (!allowed)

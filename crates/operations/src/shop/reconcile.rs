@@ -8,7 +8,7 @@ use std::{
 use futures::TryStreamExt;
 use outbox::Decider;
 use serde::Serialize;
-use tokio_postgres::Client;
+use tokio_postgres::{Client, Row};
 
 use crate::{
     Result,
@@ -23,9 +23,9 @@ pub struct Report {
     pub database: &'static str,
     /// Events that were restored from Kafka since the last acknowledgement.
     recovered: Vec<Item>,
-    /// What the restore check could not recover.
+    /// Losses that the restore check could not repair.
     unrecoverable: Vec<Item>,
-    /// What another database has and this one lacks.
+    /// Orders that another database refers to, but that this one lacks.
     pub missing: Vec<Item>,
 }
 
@@ -34,27 +34,28 @@ pub struct Report {
 pub struct Item {
     /// Usually an order id.
     pub subject: String,
-    /// What is known about it.
+    /// A description of the finding.
     pub detail: String,
 }
 
-/// A database, and a query for the orders that it knows another database must have.
-struct Witness {
+/// Another database, with a query for the orders that the checked database must also contain.
+struct Peer {
     database: &'static str,
     query: &'static str,
 }
 
-const PROVIDER: Witness = Witness {
+const PROVIDER: Peer = Peer {
     database: GATEWAY,
-    query: "select reference, format('%s, %s minor units of %s', status, amount_minor, currency) from authorizations",
+    query: "select reference as order_id, format('%s, %s minor units of %s', status, amount_minor, currency) as detail
+              from authorizations",
 };
 
-/// A service's database, with the witnesses of what it must contain.
+/// A service's database, and the other databases to compare it with.
 struct Target {
     database: &'static str,
-    /// Returns those of the order ids $1, with their details $2, that the database lacks.
+    /// A query that takes order ids ($1) and their details ($2), and returns the ones that the database lacks.
     lacks: &'static str,
-    witnesses: &'static [Witness],
+    peers: &'static [Peer],
 }
 
 const TARGETS: [Target; 3] = [
@@ -62,9 +63,9 @@ const TARGETS: [Target; 3] = [
         database: ORDERS,
         lacks: "select * from unnest($1::text[], $2::text[]) as known(name, detail)
                  where not exists (select from orders where id = substring(name from '^order-([0-9]{1,18})$')::bigint)",
-        witnesses: &[
-            Witness { database: INVENTORY, query: "select order_id, status from reservations" },
-            Witness { database: PAYMENTS, query: "select order_id, status from payments" },
+        peers: &[
+            Peer { database: INVENTORY, query: "select order_id, status as detail from reservations" },
+            Peer { database: PAYMENTS, query: "select order_id, status as detail from payments" },
             PROVIDER,
         ],
     },
@@ -72,31 +73,34 @@ const TARGETS: [Target; 3] = [
         database: INVENTORY,
         lacks: "select * from unnest($1::text[], $2::text[]) as known(name, detail)
                  where not exists (select from reservations where order_id = name)",
-        witnesses: &[Witness {
+        peers: &[Peer {
             database: ORDERS,
-            query: "select 'order-' || id, stock from orders where stock <> 'none'",
+            query: "select 'order-' || id as order_id, stock as detail from orders where stock <> 'none'",
         }],
     },
     Target {
         database: PAYMENTS,
         lacks: "select * from unnest($1::text[], $2::text[]) as known(name, detail)
                  where not exists (select from payments where order_id = name)",
-        witnesses: &[
-            Witness { database: ORDERS, query: "select 'order-' || id, payment from orders where payment <> 'none'" },
+        peers: &[
+            Peer {
+                database: ORDERS,
+                query: "select 'order-' || id as order_id, payment as detail from orders where payment <> 'none'",
+            },
             PROVIDER,
         ],
     },
 ];
 
 const RECOVERED: &str = "
-    select aggregate_id, string_agg(event_type, ', ' order by outbox_id)
+    select aggregate_id as subject, string_agg(event_type, ', ' order by outbox_id) as detail
       from recovered_events
      where recovered_at > (select coalesce(max(at), '-infinity') from outbox_decisions where action = 'reconcile')
      group by aggregate_id
      order by min(outbox_id)";
 
-const FINDINGS: &str =
-    "select subject, finding from restore_findings where acknowledged_at is null order by found_at, subject";
+const FINDINGS: &str = "
+    select subject, finding as detail from restore_findings where acknowledged_at is null order by found_at, subject";
 
 const ACKNOWLEDGE: &str = "
     with acknowledged as (
@@ -116,8 +120,8 @@ pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duratio
         let client = servers.open(target.database).await?;
         await_check(&client, since, wait).await.context(format!("database {}", target.database))?;
         let mut missing = Vec::new();
-        for witness in target.witnesses.iter().filter(|one| has_provider || one.database != GATEWAY) {
-            missing.extend(find_missing(servers, witness, &client, target).await?);
+        for peer in target.peers.iter().filter(|one| has_provider || one.database != GATEWAY) {
+            missing.extend(find_missing(servers, peer, &client, target).await?);
         }
         let (recovered, unrecoverable) = (items(&client, RECOVERED).await?, items(&client, FINDINGS).await?);
         reports.push(Report { database: target.database, recovered, unrecoverable, missing });
@@ -125,16 +129,12 @@ pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duratio
     Ok(reports)
 }
 
-/// Waits for the service's own check, and then for the one that `since` requests.
+/// Waits for the service's restore check. With `since`, requests another check from that time and waits for it too.
 async fn await_check(client: &Client, since: Option<SystemTime>, wait: Duration) -> Result<()> {
     shop::await_restore_check(client, wait).await?;
     if let Some(since) = since {
-        client
-            .execute(
-                "update restore_check set incarnation = null, checkpoint = null, read_since = $1",
-                &[&since],
-            )
-            .await?;
+        let restart = "update restore_check set incarnation = null, checkpoint = null, read_since = $1";
+        client.execute(restart, &[&since]).await?;
         shop::await_restore_check(client, wait).await?;
     }
     Ok(())
@@ -142,25 +142,20 @@ async fn await_check(client: &Client, since: Option<SystemTime>, wait: Duration)
 
 async fn items(client: &Client, sql: &str) -> Result<Vec<Item>> {
     let rows = client.query(sql, &[]).await?;
-    rows.iter().map(|row| Ok(Item { subject: row.try_get(0)?, detail: row.try_get(1)? })).collect()
+    let item = |row: &Row| Ok(Item { subject: row.try_get("subject")?, detail: row.try_get("detail")? });
+    rows.iter().map(item).collect()
 }
 
-/// The witness is read first, so an order in flight is never reported as missing.
-async fn find_missing(
-    servers: &Servers,
-    witness: &Witness,
-    client: &Client,
-    target: &Target,
-) -> Result<Vec<Item>> {
-    let other = servers.open(witness.database).await?;
-    let mut chunks = pin!(other.query_raw(witness.query, [0; 0]).await?.try_chunks(10_000));
+/// The other database is read first, so an order in flight is never reported as missing.
+async fn find_missing(servers: &Servers, peer: &Peer, client: &Client, target: &Target) -> Result<Vec<Item>> {
+    let other = servers.open(peer.database).await?;
+    let mut chunks = pin!(other.query_raw(peer.query, [0; 0]).await?.try_chunks(10_000));
     let mut missing = Vec::new();
     while let Some(rows) = chunks.try_next().await.map_err(|failed| failed.1)? {
-        let column =
-            |index: usize| rows.iter().map(|row| row.try_get(index)).collect::<Result<Vec<&str>, _>>();
-        for row in client.query(target.lacks, &[&column(0)?, &column(1)?]).await? {
-            let detail = format!("{} has it as {}", witness.database, row.try_get::<_, &str>(1)?);
-            missing.push(Item { subject: row.try_get(0)?, detail });
+        let column = |name: &str| rows.iter().map(|row| row.try_get(name)).collect::<Result<Vec<&str>, _>>();
+        for row in client.query(target.lacks, &[&column("order_id")?, &column("detail")?]).await? {
+            let detail = format!("{} has it as {}", peer.database, row.try_get::<_, &str>("detail")?);
+            missing.push(Item { subject: row.try_get("name")?, detail });
         }
     }
     Ok(missing)

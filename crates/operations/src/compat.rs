@@ -1,0 +1,8 @@
+//! Released names that have been replaced. The `verify` module exports them.
+
+#[doc(hidden)]
+#[deprecated(note = "use `WaitLimits`")]
+pub use crate::shop::verify::WaitLimits as Patience;
+#[doc(hidden)]
+#[deprecated(note = "use `audit_until_settled`")]
+pub use crate::shop::verify::audit_until_settled as at_rest;
