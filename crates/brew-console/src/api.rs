@@ -1,24 +1,15 @@
-//! HTTP/JSON under `/api/v1`. The OpenAPI document is generated from these handlers and their comments.
+//! HTTP/JSON under `/api/v1`. The OpenAPI document is generated from the handlers and their doc comments.
 
-use axum::{
-    Extension, Json,
-    extract::{Path, Query},
-    http::{HeaderMap, StatusCode},
-    response::IntoResponse,
-};
+use axum::{Json, response::IntoResponse};
 use serde::Serialize;
 use utoipa::{
     OpenApi, ToSchema,
     openapi::security::{Http, HttpAuthScheme, SecurityScheme},
 };
 
-use crate::{
-    App,
-    access::{Visitor, header},
-    monitor::Backlog,
-    orders::{NewOrder, Order, OrderPage, Orders, Selection},
-    problem::{Problem, Result},
-};
+// The glob imports the types that utoipa generates for the shop's handlers. Naming a handler by its module path in
+// `paths` would add that path to the document as a tag.
+use crate::{monitor::Backlog, problem::Problem, shop::api::*, state::App};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -35,65 +26,6 @@ pub(crate) async fn document() -> impl IntoResponse {
     Json(document)
 }
 
-/// Place an order.
-#[utoipa::path(
-    post, path = "/api/v1/orders", request_body = NewOrder,
-    params(("Idempotency-Key" = String, Header, description = "16 to 255 visible ASCII characters, reused on retries")),
-    responses(
-        (status = 201, description = "The new order", body = Order),
-        (status = 200, description = "The order that this key placed earlier", body = Order),
-        (status = 409, description = "The key was used for a different order", body = Problem),
-        (status = "default", description = "An error", body = Problem)))]
-pub(crate) async fn place_order(
-    console: App,
-    visitor: Extension<Visitor>,
-    headers: HeaderMap,
-    Json(new): Json<NewOrder>,
-) -> Result<impl IntoResponse> {
-    let key = header(&headers, "idempotency-key")
-        .ok_or_else(|| Problem::invalid("the Idempotency-Key header is required"))?;
-    let placed = Orders::connect(&console, &visitor).await?.place(new, key.to_owned()).await?;
-    let status = if placed.replayed { StatusCode::OK } else { StatusCode::CREATED };
-    Ok((status, [("location", format!("/api/v1/orders/{}", placed.order.order_id))], Json(placed.order)))
-}
-
-/// List orders, newest first.
-#[utoipa::path(get, path = "/api/v1/orders", params(Selection), responses(
-    (status = 200, description = "One page", body = OrderPage),
-    (status = "default", description = "An error", body = Problem)))]
-pub(crate) async fn list_orders(
-    console: App,
-    visitor: Extension<Visitor>,
-    Query(selection): Query<Selection>,
-) -> Result<Json<OrderPage>> {
-    Orders::connect(&console, &visitor).await?.list(selection).await.map(Json)
-}
-
-/// Read an order.
-#[utoipa::path(get, path = "/api/v1/orders/{id}", params(("id" = String, Path)), responses(
-    (status = 200, description = "The order", body = Order),
-    (status = "default", description = "An error", body = Problem)))]
-pub(crate) async fn get_order(
-    console: App,
-    visitor: Extension<Visitor>,
-    Path(id): Path<String>,
-) -> Result<Json<Order>> {
-    Orders::connect(&console, &visitor).await?.get(id).await.map(Json)
-}
-
-/// Cancel an order.
-#[utoipa::path(post, path = "/api/v1/orders/{id}/cancel", params(("id" = String, Path)), responses(
-    (status = 200, description = "The cancelled order", body = Order),
-    (status = 409, description = "The order is completed", body = Problem),
-    (status = "default", description = "An error", body = Problem)))]
-pub(crate) async fn cancel_order(
-    console: App,
-    visitor: Extension<Visitor>,
-    Path(id): Path<String>,
-) -> Result<Json<Order>> {
-    Orders::connect(&console, &visitor).await?.cancel(id).await.map(Json)
-}
-
 /// An outbox has either a status or an error.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Outbox {
@@ -108,13 +40,9 @@ pub(crate) struct Outbox {
     (status = "default", description = "An error", body = Problem)))]
 pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
     let outboxes = console.monitor.outboxes(&console.options).await.into_iter();
-    Json(
-        outboxes
-            .map(|(name, read)| Outbox {
-                name,
-                error: read.as_ref().err().map(Problem::to_string),
-                status: read.ok(),
-            })
-            .collect(),
-    )
+    let describe = |(name, backlog): (String, Result<Backlog, Problem>)| {
+        let error = backlog.as_ref().err().map(Problem::to_string);
+        Outbox { name, error, status: backlog.ok() }
+    };
+    Json(outboxes.map(describe).collect())
 }

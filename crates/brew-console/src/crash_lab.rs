@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio_postgres::{Client, error::SqlState};
 
 use crate::{
-    Options,
+    options::Options,
     problem::{Problem, Result},
 };
 
@@ -47,13 +47,13 @@ struct OrderPlaced {
     number: i32,
 }
 
-/// What the database and the topic contain now.
+/// The current contents of the lab's database and topic.
 #[derive(Default)]
 pub(crate) struct Progress {
     pub(crate) steps_done: i32,
     /// Each outbox id, and whether its row is marked as published.
     pub(crate) rows: Vec<(i64, bool)>,
-    /// Each record's outbox id, and whether an earlier record has the same.
+    /// Each record's outbox id, and whether the record is a duplicate.
     pub(crate) records: Vec<(i64, bool)>,
     pub(crate) receipts: Vec<i32>,
 }
@@ -92,22 +92,19 @@ impl CrashLab {
         let receipts =
             client.query_one("select array(select order_number from receipts order by 1)", &[]).await?;
         let (records, mut seen) = (messaging::read_all(&self.kafka, &topic, TIMEOUT).await?, BTreeSet::new());
+        let record_ids = records.iter().filter_map(|record| record.outbox_id());
         Ok(Progress {
             steps_done,
             rows: rows
                 .iter()
                 .map(|row| Ok((row.try_get("id")?, row.try_get("marked")?)))
                 .collect::<Result<_>>()?,
-            records: records
-                .iter()
-                .filter_map(|record| record.outbox_id())
-                .map(|id| (id, !seen.insert(id)))
-                .collect(),
+            records: record_ids.map(|id| (id, !seen.insert(id))).collect(),
             receipts: receipts.try_get(0)?,
         })
     }
 
-    /// The first step starts the lab again at any time. The others must come in order.
+    /// Runs a step. The first step resets the lab and is always allowed. The other steps must run in order.
     pub(crate) async fn run(&self, step: Step) -> Result<()> {
         let current = self.current_run().await?;
         let mut run = match current {
@@ -142,12 +139,8 @@ impl CrashLab {
 
     async fn reset(&self, previous: Option<Run>) -> Result<Run> {
         if let Some(Run { topic, .. }) = previous {
-            messaging::admin::delete(
-                &self.kafka,
-                &[&topic, &events::topic::dead_letter(&topic, NAME)],
-                TIMEOUT,
-            )
-            .await?;
+            let dead_letters = events::topic::dead_letter(&topic, NAME);
+            messaging::admin::delete(&self.kafka, &[&topic, &dead_letters], TIMEOUT).await?;
         }
         let server = connect(&self.server_url).await?;
         server.batch_execute(&format!("drop database if exists {DATABASE} with (force)")).await?;
@@ -200,11 +193,8 @@ impl CrashLab {
             output.status.success()
         };
         if !as_planned {
-            return Err(failed(format!(
-                "ended with {}: {}",
-                output.status,
-                String::from_utf8_lossy(&output.stderr)
-            )));
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(failed(format!("ended with {}: {stderr}", output.status)));
         }
         Ok(())
     }
@@ -223,11 +213,8 @@ async fn place_orders(run: &mut Run) -> Result<()> {
     for number in 1..=ORDERS {
         let tx = run.client.transaction().await?;
         tx.execute("insert into orders values ($1)", &[&number]).await?;
-        brew_outbox::append(
-            &tx,
-            Event::json(&run.topic, &format!("order-{number}"), &OrderPlaced { number })?,
-        )
-        .await?;
+        let aggregate = format!("order-{number}");
+        brew_outbox::append(&tx, Event::json(&run.topic, &aggregate, &OrderPlaced { number })?).await?;
         tx.commit().await?;
     }
     Ok(())

@@ -1,78 +1,42 @@
 //! The web console and the HTTP API.
 //!
-//! `routes` lists every route with who may use it, and `access` enforces that. Pages are askama templates, which escape
-//! every value. A live page receives its changing part again as a server-sent event.
+//! `routes` lists every route with its audience, and `middleware` enforces that. Pages are askama templates, which
+//! escape every value. A live page receives each new version of its changing part as a server-sent event.
+//!
+//! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `shop`, `pages`, `crash_lab`,
+//! `state`, `monitor`, `options`, `access`, `problem`, `error`.
 
 mod access;
 mod api;
+#[cfg(feature = "lab")]
 mod crash_lab;
+mod error;
+mod middleware;
 mod monitor;
-mod orders;
+mod options;
 mod pages;
 mod problem;
 mod routes;
+mod shop;
+mod state;
 
 use std::{sync::Arc, time::Duration};
 
 use axum_server::{Handle, tls_rustls::RustlsConfig};
-use messaging::KafkaOptions;
-use operations::{Databases, client::Server};
-use tokio::{
-    net::TcpListener,
-    sync::{Mutex, Semaphore},
-};
+use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
 
 pub use access::Access;
+pub use error::Error;
+pub use options::Options;
 pub use routes::route_names;
 
-/// Most requests open database connections.
+/// The limit is low because most requests open database connections.
 const MAX_REQUESTS: usize = 16;
 const MAX_STREAMS: usize = 64;
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why the console cannot run.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// The access options are incomplete.
-    #[error("{0}")]
-    Access(&'static str),
-    /// The listener failed.
-    #[error("failed to serve the console")]
-    Serve(#[from] std::io::Error),
-}
-
-/// What the console shows, and to whom.
-pub struct Options {
-    /// Who may use it.
-    pub access: Access,
-    /// The outboxes and inboxes.
-    pub databases: Databases,
-    /// The brokers and the login.
-    pub kafka: KafkaOptions,
-    /// Used only with the shop's databases.
-    pub order_service: Server,
-    /// The base URL of links to Jaeger.
-    pub jaeger: String,
-    /// The consumers' admin ports.
-    pub metrics: Vec<url::Url>,
-}
-
-/// The state that all requests share.
-struct Console {
-    options: Options,
-    monitor: monitor::Monitor,
-    /// Operator actions run one at a time, so that a double click does not redrive twice.
-    action: Mutex<()>,
-    requests: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
-    shutdown: CancellationToken,
-}
-
-type App = axum::extract::State<Arc<Console>>;
-
-/// Serves until `shutdown`.
+/// Serves the console on `listener` until `shutdown` is cancelled.
 pub async fn serve(
     options: Options,
     listener: TcpListener,
@@ -83,10 +47,10 @@ pub async fn serve(
         Some(certificate) => Some(RustlsConfig::from_pem(certificate.chain, certificate.key).await?),
         None => None,
     };
-    let console = Console {
+    let console = state::Console {
         monitor: monitor::Monitor::default(),
         options,
-        action: Mutex::default(),
+        action: Default::default(),
         requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         shutdown: shutdown.clone(),
@@ -101,7 +65,7 @@ pub async fn serve(
     };
     let stop = async {
         shutdown.cancelled().await;
-        handle.graceful_shutdown(Some(DRAIN));
+        handle.graceful_shutdown(Some(DRAIN_TIMEOUT));
         Ok(())
     };
     tokio::try_join!(serve, stop)?;

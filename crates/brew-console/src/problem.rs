@@ -1,22 +1,13 @@
-//! Failed requests. The API reports them as JSON, and the pages as HTML.
+//! The error of a request, or of one panel of a page.
 
 use std::time::Duration;
 
-use askama::Template;
 use axum::{
-    Json,
-    extract::Request,
-    http::{HeaderValue, StatusCode, header},
-    middleware::Next,
+    http::StatusCode,
     response::{IntoResponse, Response},
 };
 use serde::Serialize;
 use tonic::Code;
-
-use crate::{
-    App,
-    pages::{Frame, html, login},
-};
 
 const PANEL_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -84,7 +75,9 @@ macro_rules! unavailable_from {
         }
     )*};
 }
-unavailable_from!(askama::Error, brew_outbox::Error, messaging::Error, outbox::Error, tokio_postgres::Error);
+unavailable_from!(askama::Error, messaging::Error, outbox::Error, tokio_postgres::Error);
+#[cfg(feature = "lab")]
+unavailable_from!(brew_outbox::Error);
 
 impl From<auth::Denied> for Problem {
     fn from(denied: auth::Denied) -> Self {
@@ -107,44 +100,9 @@ impl From<tonic::Status> for Problem {
     }
 }
 
-/// Plain text, as axum's own rejections are. [`render`] converts both.
+/// The body is plain text, like axum's own rejections. `middleware::render_errors` converts both to JSON or HTML.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         (self.status, self.error).into_response()
-    }
-}
-
-#[derive(Template)]
-#[template(path = "problem.html")]
-struct Page {
-    frame: Frame,
-    problem: Problem,
-}
-
-pub(crate) async fn render(console: App, request: Request, next: Next) -> Response {
-    let (is_api, is_read) = (request.uri().path().starts_with("/api/"), request.method().is_safe());
-    let path = request.uri().path().to_owned();
-    let response = next.run(request).await;
-    if response.status() < StatusCode::BAD_REQUEST {
-        return response;
-    }
-    tracing::info!(path, status = response.status().as_u16(), "a request failed");
-    let (mut parts, body) = response.into_parts();
-    let title = parts.status.canonical_reason().unwrap_or("Error");
-    let text = axum::body::to_bytes(body, 1 << 20).await.ok().filter(|text| !text.is_empty());
-    let problem = Problem::new(parts.status, text.as_deref().map_or(title.into(), String::from_utf8_lossy));
-    parts.headers.remove(header::CONTENT_TYPE);
-    parts.headers.remove(header::CONTENT_LENGTH);
-    parts.headers.extend(match parts.status {
-        StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
-        StatusCode::TOO_MANY_REQUESTS => Some((header::RETRY_AFTER, HeaderValue::from_static("1"))),
-        _ => None,
-    });
-    match parts.status {
-        _ if is_api => (parts, Json(problem)).into_response(),
-        StatusCode::UNAUTHORIZED => {
-            (parts, login::form(&console, (!is_read).then_some(problem))).into_response()
-        }
-        _ => (parts, html(Page { frame: Frame::new(&console, title), problem })).into_response(),
     }
 }

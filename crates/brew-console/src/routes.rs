@@ -1,4 +1,4 @@
-//! Every route, and who may use it.
+//! Lists every route with the audience that may use it.
 
 use std::sync::Arc;
 
@@ -11,14 +11,15 @@ use axum::{
 };
 
 use crate::{
-    Console,
-    access::{
+    api,
+    middleware::{
         self,
         Audience::{self, Anyone, Customers, Operators},
     },
-    api,
-    pages::{self, actions, audit, failures, find, lab, login, pipeline, shop},
-    problem::{self, Problem},
+    pages::{self, actions, audit, failures, find, login, pipeline},
+    problem::Problem,
+    shop,
+    state::Console,
 };
 
 const MAX_BODY_BYTES: usize = 64 * 1024;
@@ -27,23 +28,25 @@ fn routes() -> Vec<Route> {
     vec![
         get("/", Operators, pipeline::page),
         get("/events", Operators, pipeline::events),
-        get("/shop", Operators, shop::page),
-        post("/shop", Operators, shop::place),
-        get("/shop/{id}", Operators, shop::order),
-        get("/shop/{id}/events", Operators, shop::events),
+        get("/shop", Operators, shop::pages::page),
+        post("/shop", Operators, shop::pages::place),
+        get("/shop/{id}", Operators, shop::pages::order),
+        get("/shop/{id}/events", Operators, shop::pages::events),
         get("/find", Operators, find::page),
         get("/failures", Operators, failures::page),
         post("/failures/rows", Operators, actions::on_rows),
         post("/failures/dead-letters", Operators, actions::on_dead_letters),
         post("/failures/outbox", Operators, actions::on_outbox),
         get("/audit", Operators, audit::page),
-        get("/lab", Operators, lab::page),
-        post("/lab/{step}", Operators, lab::run),
+        #[cfg(feature = "lab")]
+        get("/lab", Operators, pages::lab::page),
+        #[cfg(feature = "lab")]
+        post("/lab/{step}", Operators, pages::lab::run),
         get("/api/v1/outboxes", Operators, api::list_outboxes),
-        get("/api/v1/orders", Customers, api::list_orders),
-        post("/api/v1/orders", Customers, api::place_order),
-        get("/api/v1/orders/{id}", Customers, api::get_order),
-        post("/api/v1/orders/{id}/cancel", Customers, api::cancel_order),
+        get("/api/v1/orders", Customers, shop::api::list_orders),
+        post("/api/v1/orders", Customers, shop::api::place_order),
+        get("/api/v1/orders/{id}", Customers, shop::api::get_order),
+        post("/api/v1/orders/{id}/cancel", Customers, shop::api::cancel_order),
         get("/api/v1/openapi.json", Anyone, api::document),
         get("/login", Anyone, login::page),
         post("/login", Anyone, login::sign_in),
@@ -77,13 +80,13 @@ pub fn route_names() -> Vec<String> {
 pub(crate) fn router(console: Arc<Console>) -> Router {
     let mut router = Router::new();
     for Route { path, audience, handler, .. } in routes() {
-        router = router
-            .route(path, handler.route_layer(from_fn_with_state((console.clone(), audience), access::admit)));
+        let admit = from_fn_with_state((console.clone(), audience), middleware::admit);
+        router = router.route(path, handler.route_layer(admit));
     }
     router
         .fallback(|| async { Problem::not_found("there is no such page") })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(from_fn_with_state(console.clone(), problem::render))
-        .layer(axum::middleware::map_response(access::add_security_headers))
+        .layer(from_fn_with_state(console.clone(), middleware::render_errors))
+        .layer(axum::middleware::map_response(middleware::add_security_headers))
         .with_state(console)
 }

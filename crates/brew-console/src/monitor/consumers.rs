@@ -7,17 +7,17 @@ use std::{
 
 use futures::future::join_all;
 use messaging::Group;
-use operations::dead_letters::{self, Filter};
+use operations::dead_letters::all_subscriptions;
 use telemetry::catalogue::CONSUMER_EVENTS;
 use url::Url;
 
 use crate::{
-    Options,
+    options::Options,
     problem::{Problem, Result, panel},
 };
 
-/// How often new consumers are searched for.
-const DISCOVERY: Duration = Duration::from_secs(60);
+/// How often the list of consumers is refreshed.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
 pub(crate) struct Consumers {
@@ -63,7 +63,7 @@ impl Reader {
     }
 
     async fn lags(&mut self, options: &Options) -> Result<Vec<Consumer>> {
-        if self.discovered_at.is_none_or(|at| at.elapsed() > DISCOVERY) {
+        if self.discovered_at.is_none_or(|at| at.elapsed() > DISCOVERY_INTERVAL) {
             *self = Self::discover(options).await?;
         }
         let mut all = Vec::new();
@@ -80,11 +80,8 @@ impl Reader {
     }
 
     async fn discover(options: &Options) -> Result<Self> {
-        let dead_letter_topics = dead_letters::topics(&options.kafka).await?;
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
-        for one in
-            dead_letters::subscriptions(&options.databases, &dead_letter_topics, Filter::default()).await?
-        {
+        for one in all_subscriptions(&options.databases, &options.kafka).await? {
             by_name.entry(one.consumer).or_default().push(one.topic);
         }
         let mut reader = Self { discovered_at: Some(Instant::now()), ..Self::default() };
@@ -94,13 +91,11 @@ impl Reader {
         }
         for url in &options.metrics {
             let builder = telemetry::proxy::client_for(url.as_str());
-            // Building a client reads the system's certificates.
+            // Building a client blocks while it reads the system's certificates.
             let client =
                 tokio::task::spawn_blocking(|| builder.build()).await.map_err(Problem::unavailable)?;
-            reader.admin_ports.push((
-                url.join("metrics").map_err(Problem::unavailable)?,
-                client.map_err(Problem::unavailable)?,
-            ));
+            let url = url.join("metrics").map_err(Problem::unavailable)?;
+            reader.admin_ports.push((url, client.map_err(Problem::unavailable)?));
         }
         Ok(reader)
     }
@@ -112,7 +107,7 @@ async fn scrape((url, client): &(Url, reqwest::Client)) -> Result<String> {
     panel(&source, async { get.await.map_err(|error| Problem::unavailable(error.without_url())) }).await
 }
 
-/// Sums one outcome of a group in Prometheus's text format.
+/// Sums a consumer group's event counters for one outcome. `metrics` is in the Prometheus text format.
 fn events(metrics: &str, group: &str, outcome: &str) -> Option<i64> {
     let labels = [format!("group=\"{group}\""), format!("outcome=\"{outcome}\"")];
     let samples = metrics.lines().filter(|line| {

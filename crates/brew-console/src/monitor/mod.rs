@@ -1,4 +1,4 @@
-//! The live figures. All viewers share one reading, and nothing is read while no page is open.
+//! Reads and caches the live figures. All viewers share one reading, and nothing is read while no page is open.
 
 mod consumers;
 mod outboxes;
@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use tokio::sync::Mutex;
 
-use crate::{Options, problem::Result};
+use crate::{options::Options, problem::Result};
 pub(crate) use consumers::Consumers;
 pub(crate) use outboxes::Backlog;
 
-/// How long a reading is reused at least.
+/// The shortest time for which a reading is cached.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-const REST_FACTOR: u32 = 25;
+/// A reading is cached for this multiple of the time that it took, up to `MAX_INTERVAL`.
+const CACHE_FACTOR: u32 = 25;
 
-/// Each outbox by name.
+/// The name and the backlog of each outbox.
 pub(crate) type Outboxes = Vec<(String, Result<Backlog>)>;
 
 #[derive(Default)]
@@ -38,11 +39,11 @@ impl<R, T> Cache<R, T> {
         self.fresh_until.is_none_or(|until| Instant::now() >= until)
     }
 
-    /// A slow reading is reused for longer, so that the console leaves a busy server alone.
+    /// A slow reading is reused for longer, so that the console adds little load to a busy server.
     fn store(&mut self, value: T, began: Instant) {
         self.value = value;
         self.fresh_until =
-            Some(Instant::now() + (began.elapsed() * REST_FACTOR).clamp(INTERVAL, MAX_INTERVAL));
+            Some(Instant::now() + (began.elapsed() * CACHE_FACTOR).clamp(INTERVAL, MAX_INTERVAL));
     }
 }
 
@@ -52,10 +53,8 @@ impl Monitor {
         if cache.is_stale() {
             let began = Instant::now();
             cache.reader.resize_with(databases.len(), Default::default);
-            let read = join_all(
-                cache.reader.iter_mut().zip(databases).map(|(reader, database)| reader.read(database)),
-            )
-            .await;
+            let readers = cache.reader.iter_mut().zip(databases);
+            let read = join_all(readers.map(|(reader, database)| reader.read(database))).await;
             let value = databases.iter().map(|database| database.name.clone()).zip(read).collect();
             cache.store(value, began);
         }
@@ -72,7 +71,7 @@ impl Monitor {
         cache.value.clone()
     }
 
-    /// Makes the next page show the effect of an operator action.
+    /// Invalidates the cached backlogs, so that the next page shows the effect of an operator action.
     pub(crate) async fn expire(&self) {
         self.outboxes.lock().await.fresh_until = None;
     }

@@ -44,7 +44,7 @@ pub(crate) struct Replica {
 
 #[derive(Default)]
 pub(super) struct Reader {
-    /// Dropped after an error.
+    /// The connection is reused between readings, and closed after an error.
     client: Option<Client>,
     replicas: Vec<outbox::Replica>,
     history: History,

@@ -1,15 +1,14 @@
 //! The forms of the Failures page. Each names the failures that the operator saw, so newer ones are never affected.
 
 use axum::{Extension, Form, response::Redirect};
-use operations::dead_letters::{Queue, position};
+use operations::dead_letters::{Queue, all_subscriptions, position};
 use outbox::Decider;
 use serde::Deserialize;
 
-use super::failures::subscriptions;
 use crate::{
-    App,
     access::Visitor,
     problem::{Problem, Result},
+    state::App,
 };
 
 const MAX_REASON_CHARS: usize = 500;
@@ -25,7 +24,7 @@ enum Action {
 #[derive(Deserialize)]
 pub(crate) struct Decision {
     source: String,
-    /// In the order of the page, separated by spaces.
+    /// Outbox ids or dead letter positions, in page order and separated by spaces.
     ids: String,
     action: Action,
     reason: String,
@@ -46,8 +45,8 @@ impl Decision {
     }
 
     fn done(&self, count: usize) -> Redirect {
-        let what = if self.action == Action::Discard { "discarded" } else { "redriven" };
-        Redirect::to(&format!("/failures?{what}={count}"))
+        let outcome = if self.action == Action::Discard { "discarded" } else { "redriven" };
+        Redirect::to(&format!("/failures?{outcome}={count}"))
     }
 }
 
@@ -90,10 +89,10 @@ pub(crate) async fn on_dead_letters(
     form: Form<Decision>,
 ) -> Result<Redirect> {
     let (decider, ids) = (decider(&visitor, &form.reason)?, form.ids()?);
-    let subscription =
-        subscriptions(&console.options).await?.into_iter().find(|one| one.dead_letter_topic() == form.source);
+    let subscriptions = all_subscriptions(&console.options.databases, &console.options.kafka).await?;
+    let subscription = subscriptions.into_iter().find(|one| one.dead_letter_topic() == form.source);
     let subscription = subscription.ok_or_else(|| Problem::invalid("source: must be a dead letter topic"))?;
-    let _alone = console.action.lock().await;
+    let _exclusive = console.action.lock().await;
     let mut queue = Queue::read_bounded(&subscription, &console.options.kafka).await?;
     let letters = queue.take(|letter| ids.contains(&position(&letter.received.place()).as_str()));
     match form.action {

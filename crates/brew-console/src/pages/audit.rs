@@ -1,4 +1,4 @@
-//! Audit: the latest operator actions.
+//! The Audit page, which lists the latest operator actions.
 
 use askama::Template;
 use futures::future::join_all;
@@ -6,8 +6,8 @@ use operations::audit::{self, Entry};
 
 use super::{Frame, Rendered, clock, html};
 use crate::{
-    App,
     problem::{Problem, panel},
+    state::App,
 };
 
 const SHOWN: u16 = 100;
@@ -22,11 +22,8 @@ struct Page {
 
 pub(crate) async fn page(console: App) -> Rendered {
     let (mut entries, mut problems) = (Vec::new(), Vec::new());
-    for read in join_all(
-        console.options.databases.all().iter().map(|one| panel(&one.name, audit::entries(one, SHOWN))),
-    )
-    .await
-    {
+    let databases = console.options.databases.all().iter();
+    for read in join_all(databases.map(|one| panel(&one.name, audit::entries(one, SHOWN)))).await {
         match read {
             Ok(found) => entries.extend(found),
             Err(problem) => problems.push(problem),

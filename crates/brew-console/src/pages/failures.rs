@@ -1,4 +1,4 @@
-//! Failures: parked rows and dead letters, grouped by cause.
+//! The Failures page, which shows parked rows and dead letters, grouped by cause.
 
 use askama::Template;
 use axum::extract::Query;
@@ -6,15 +6,16 @@ use events::header;
 use futures::future::join_all;
 use operations::{
     Database,
-    dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, position},
+    dead_letters::{Queue, REDRIVE_BATCH, Subscription, all_subscriptions, is_blocked_reason, position},
 };
 use serde::Deserialize;
 
 use super::{Frame, Rendered, encoded, html};
 use crate::{
-    App, Options,
     monitor::Outboxes,
+    options::Options,
     problem::{Result, panel},
+    state::App,
 };
 
 /// How many failures of each outbox and topic the page offers to act on.
@@ -30,7 +31,7 @@ struct Page {
     outboxes: Outboxes,
 }
 
-/// The result of the action that led here.
+/// The result of the action that redirected to this page.
 #[derive(Deserialize)]
 pub(crate) struct Done {
     redriven: Option<usize>,
@@ -52,7 +53,7 @@ impl Section {
 /// An outbox or a dead letter topic.
 struct Source {
     name: String,
-    /// Each list has one cause, and starts with the one to redrive first.
+    /// The failures, grouped by cause. Each group starts with the failure to redrive first.
     causes: Vec<Vec<Failure>>,
     has_more: bool,
 }
@@ -73,10 +74,9 @@ impl Source {
         let has_more = failures.len() > OFFERED;
         let mut groups: Vec<(String, Vec<Failure>)> = Vec::new();
         for (cause, failure) in failures.take(OFFERED).map(|failure| (cause(&failure), failure)) {
-            // A dead letter that only waits for another is redriven with it.
-            let is_head = |other: &Failure| {
-                failure.reason.starts_with("waits behind") && other.aggregate == failure.aggregate
-            };
+            // A dead letter that is blocked by another one joins its group, so that both are redriven together.
+            let is_head =
+                |other: &Failure| is_blocked_reason(&failure.reason) && other.aggregate == failure.aggregate;
             match groups.iter_mut().find(|(known, group)| *known == cause || group.iter().any(is_head)) {
                 Some((_, group)) => group.push(failure),
                 None => groups.push((cause, vec![failure])),
@@ -90,7 +90,8 @@ pub(crate) async fn page(console: App, Query(done): Query<Done>) -> Rendered {
     let options = &console.options;
     let rows = join_all(options.databases.all().iter().map(|one| panel(&one.name, parked_rows(one))));
     let letters = async {
-        match panel("the dead letter topics in Kafka", subscriptions(options)).await {
+        let subscriptions = all_subscriptions(&options.databases, &options.kafka);
+        match panel("the dead letter topics in Kafka", subscriptions).await {
             Ok(all) => {
                 join_all(all.iter().map(|one| panel(&one.consumer, dead_letters_of(one, options)))).await
             }
@@ -103,11 +104,6 @@ pub(crate) async fn page(console: App, Query(done): Query<Done>) -> Rendered {
         Section { title: "Dead letters", path: "dead-letters", sources: letters },
     ];
     html(Page { frame: Frame::new(&console, "Failures"), done, sections, outboxes })
-}
-
-pub(super) async fn subscriptions(options: &Options) -> Result<Vec<Subscription>> {
-    let topics = dead_letters::topics(&options.kafka).await?;
-    Ok(dead_letters::subscriptions(&options.databases, &topics, Filter::default()).await?)
 }
 
 async fn parked_rows(database: &Database) -> Result<Source> {
@@ -128,7 +124,7 @@ async fn parked_rows(database: &Database) -> Result<Source> {
 async fn dead_letters_of(subscription: &Subscription, options: &Options) -> Result<Source> {
     let queue = Queue::read_bounded(subscription, &options.kafka).await?;
     let preview = |bytes: &[u8]| String::from_utf8_lossy(bytes).chars().take(PREVIEW_CHARS).collect();
-    let failure = |letter: messaging::Letter| Failure {
+    let failure = |letter: messaging::DeadLetter| Failure {
         id: position(&letter.received.place()),
         aggregate: preview(&letter.received.key),
         event_type: letter.received.header(header::EVENT_TYPE).unwrap_or_default().to_owned(),

@@ -1,4 +1,4 @@
-//! Find: follow an event from its row to each consumer.
+//! The Find page, which follows an event from its row to each consumer.
 
 use askama::Template;
 use axum::extract::Query;
@@ -6,7 +6,7 @@ use operations::find::{DEFAULT_DEPTH, Search, find};
 use serde::Deserialize;
 
 use super::{Frame, Rendered, clock, encoded, html};
-use crate::{App, Options};
+use crate::{options::Options, state::App};
 
 #[derive(Template)]
 #[template(path = "find.html")]

@@ -5,9 +5,9 @@ use axum::{extract::Path, response::Redirect};
 
 use super::{Frame, Rendered, html};
 use crate::{
-    App,
     crash_lab::{CrashLab, Progress, Step},
     problem::{Problem, Result, panel},
+    state::App,
 };
 
 #[derive(Template)]
@@ -28,7 +28,7 @@ pub(crate) async fn page(console: App) -> Rendered {
 }
 
 pub(crate) async fn run(console: App, Path(step): Path<Step>) -> Result<Redirect> {
-    let _alone = console.action.lock().await;
+    let _exclusive = console.action.lock().await;
     CrashLab::new(&console.options)?.run(step).await?;
     Ok(Redirect::to("/lab"))
 }

@@ -10,9 +10,9 @@ use serde::Deserialize;
 
 use super::{Frame, Rendered, html};
 use crate::{
-    App, Console,
     access::{COOKIE, header},
     problem::{Problem, Result},
+    state::{App, Console},
 };
 
 #[derive(Template)]
@@ -23,10 +23,8 @@ struct Page {
 }
 
 pub(crate) fn form(console: &Console, problem: Option<Problem>) -> Rendered {
-    html(Page {
-        frame: Frame { links: Vec::new(), signed_in: false, ..Frame::new(console, "Sign in") },
-        problem,
-    })
+    let frame = Frame { links: Vec::new(), signed_in: false, ..Frame::new(console, "Sign in") };
+    html(Page { frame, problem })
 }
 
 pub(crate) async fn page(console: App) -> Rendered {
@@ -48,16 +46,11 @@ pub(crate) async fn sign_in(
         return Err(Problem::invalid("this console needs no token"));
     }
     access.identify(Some(token)).await?.caller.require_operator()?;
-    // The origin also shows TLS that ends at a reverse proxy.
-    let secure = if header(&headers, "origin").is_some_and(|origin| origin.starts_with("https:")) {
-        "; Secure"
-    } else {
-        ""
-    };
-    Ok((
-        [("set-cookie", format!("{COOKIE}={token}; Path=/; HttpOnly; SameSite=Strict{secure}"))],
-        Redirect::to("/"),
-    ))
+    // The `Origin` header shows HTTPS even if a reverse proxy terminates TLS.
+    let is_https = header(&headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
+    let secure = if is_https { "; Secure" } else { "" };
+    let cookie = format!("{COOKIE}={token}; Path=/; HttpOnly; SameSite=Strict{secure}");
+    Ok(([("set-cookie", cookie)], Redirect::to("/")))
 }
 
 pub(crate) async fn sign_out() -> impl IntoResponse {

@@ -1,13 +1,13 @@
-//! The pages, and what they share. Each has a template of the same name in `templates/`.
+//! The operator pages and their shared helpers. Each page has a template of the same name in `templates/`.
 
 pub(crate) mod actions;
 pub(crate) mod audit;
 pub(crate) mod failures;
 pub(crate) mod find;
+#[cfg(feature = "lab")]
 pub(crate) mod lab;
 pub(crate) mod login;
 pub(crate) mod pipeline;
-pub(crate) mod shop;
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use axum::{
 use futures::{Stream, StreamExt};
 
 use crate::{
-    Console,
     problem::{Problem, Result},
+    state::Console,
 };
 
-/// The browser then reconnects, and its token is checked again.
+/// A stream ends after this time. The browser then reconnects, and its token is checked again.
 const STREAM_LIFETIME: Duration = Duration::from_secs(300);
 
 pub(crate) type Rendered = Result<Html<String>>;
@@ -34,7 +34,7 @@ pub(crate) type Rendered = Result<Html<String>>;
 /// The data of `frame.html`, which surrounds every page.
 pub(crate) struct Frame {
     pub(crate) title: &'static str,
-    /// Each path with its title.
+    /// The path and title of each navigation link.
     pub(crate) links: Vec<(&'static str, &'static str)>,
     pub(crate) read_only: bool,
     pub(crate) signed_in: bool,
@@ -46,6 +46,7 @@ impl Frame {
         let mut links = vec![("/", "Pipeline")];
         links.extend(console.options.databases.is_shop().then_some(("/shop", "Shop")));
         links.extend([("/find", "Find"), ("/failures", "Failures"), ("/audit", "Audit")]);
+        #[cfg(feature = "lab")]
         links.extend(access.development.then_some(("/lab", "Crash lab")));
         Self { title, links, read_only: access.read_only, signed_in: access.needs_token() }
     }
@@ -56,7 +57,7 @@ pub(crate) fn html(page: impl Template) -> Rendered {
 }
 
 /// Sends each fragment to `console.js`, which puts it into the page.
-fn live<T: Template>(
+pub(crate) fn live<T: Template>(
     console: &Console,
     fragments: impl Stream<Item = Result<T>> + Send + 'static,
 ) -> Result<Response> {
@@ -80,11 +81,11 @@ pub(crate) async fn asset(Path(name): Path<String>) -> Result<impl IntoResponse>
 }
 
 /// Encodes a value for a query string.
-fn encoded(value: &str) -> String {
+pub(crate) fn encoded(value: &str) -> String {
     url::form_urlencoded::byte_serialize(value.as_bytes()).collect()
 }
 
-/// Shows a UTC time in RFC 3339 to the second.
+/// Formats an RFC 3339 time in UTC for display, without fractions of a second.
 fn clock(time: &str) -> String {
     format!("{} UTC", time.get(..19).unwrap_or(time).replace('T', " "))
 }

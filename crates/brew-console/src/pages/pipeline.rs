@@ -1,4 +1,4 @@
-//! Pipeline: the live backlog, publishers and consumers.
+//! The Pipeline page, which shows the live backlog, publishers and consumers.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use axum::response::Response;
 
 use super::{Frame, Rendered, html, live};
 use crate::{
-    App,
     monitor::{Backlog, Consumers, INTERVAL, Outboxes},
     problem::Result,
+    state::App,
 };
 
 #[derive(Template)]
@@ -77,7 +77,7 @@ fn chart(backlog: &Backlog) -> String {
         .collect()
 }
 
-/// For example `1,250,000`.
+/// Adds thousands separators, as in `1,250,000`.
 fn grouped(number: impl ToString) -> String {
     number.to_string().as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect::<Vec<_>>().join(",")
 }

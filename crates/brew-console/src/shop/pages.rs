@@ -1,4 +1,4 @@
-//! Shop: place an order, and watch it change state.
+//! The Shop pages, on which an operator places an order and watches its status.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use futures::TryStreamExt;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::{Frame, Rendered, encoded, html, live};
+use super::orders::{Line, NewOrder, Order, OrderPage, Orders, Selection};
 use crate::{
-    App,
     access::Visitor,
-    orders::{Line, NewOrder, Order, OrderPage, Orders, Selection},
+    pages::{Frame, Rendered, encoded, html, live},
     problem::{Problem, Result, panel},
+    state::App,
 };
 
 #[derive(Template)]
@@ -26,7 +26,7 @@ struct Page {
     frame: Frame,
     menu: Result<Vec<MenuItem>>,
     recent: Result<OrderPage>,
-    /// Submitting the form twice places one order.
+    /// A hidden form field, so that submitting the form twice places one order.
     idempotency_key: Uuid,
 }
 
@@ -50,7 +50,7 @@ async fn menu(console: &App) -> Result<Vec<MenuItem>> {
         .query_typed("select sku, name, price_minor, currency from menu order by price_minor limit 100", &[])
         .await?;
     let item = |row: &tokio_postgres::Row| {
-        let price = operations::money::format(row.try_get("price_minor")?, row.try_get("currency")?);
+        let price = operations::shop::money::format(row.try_get("price_minor")?, row.try_get("currency")?);
         Ok(MenuItem { sku: row.try_get("sku")?, name: row.try_get("name")?, price })
     };
     rows.iter().map(item).collect()
@@ -61,7 +61,7 @@ pub(crate) struct OrderForm {
     customer: String,
     payment_token: String,
     idempotency_key: String,
-    /// By SKU.
+    /// The remaining form fields, which map each SKU to its quantity.
     #[serde(flatten)]
     quantities: BTreeMap<String, String>,
 }

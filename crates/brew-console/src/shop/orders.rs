@@ -1,16 +1,16 @@
 //! Calls order-service for a visitor. Ownership is checked here too, because that service may have authentication off.
 
 use futures::{Stream, StreamExt};
-use operations::client;
+use operations::shop::{client, money};
 use proto::order::v1 as pb;
 use secrecy::ExposeSecret;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::{
-    Console,
     access::Visitor,
     problem::{Problem, Result, panel},
+    state::Console,
 };
 
 #[derive(Deserialize, ToSchema)]
@@ -50,18 +50,15 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    fn read(order: Option<pb::Order>) -> Result<Self> {
+    fn from_proto(order: Option<pb::Order>) -> Result<Self> {
         let order = order.ok_or_else(|| tonic::Status::internal("the response has no order"))?;
+        let line = |line: pb::PricedLine| Line { sku: line.sku, quantity: line.quantity };
         Ok(Self {
             status: client::status_name(order.status()),
             order_id: order.order_id,
             customer: order.customer,
             cancel_reason: Some(order.cancel_reason).filter(|reason| !reason.is_empty()),
-            lines: order
-                .lines
-                .into_iter()
-                .map(|line| Line { sku: line.sku, quantity: line.quantity })
-                .collect(),
+            lines: order.lines.into_iter().map(line).collect(),
             total_minor: order.total_minor,
             currency: order.currency,
             version: order.version,
@@ -69,7 +66,7 @@ impl Order {
     }
 
     pub(crate) fn total(&self) -> String {
-        operations::money::format(self.total_minor, &self.currency)
+        money::format(self.total_minor, &self.currency)
     }
 
     pub(crate) fn is_final(&self) -> bool {
@@ -120,50 +117,47 @@ impl Orders {
     }
 
     pub(crate) async fn place(&mut self, new: NewOrder, idempotency_key: String) -> Result<Placed> {
+        let lines = new.lines.into_iter().map(|Line { sku, quantity }| pb::OrderLine { sku, quantity });
         let request = pb::PlaceOrderRequest {
             customer: self.caller.customer(new.customer)?,
-            lines: new
-                .lines
-                .into_iter()
-                .map(|Line { sku, quantity }| pb::OrderLine { sku, quantity })
-                .collect(),
+            lines: lines.collect(),
             payment_token: new.payment_token,
             idempotency_key,
         };
         let response = self.client.place_order(request).await?;
         let (trace_id, placed) = (client::trace_id(&response), response.into_inner());
-        Ok(Placed { order: Order::read(placed.order)?, replayed: placed.replayed, trace_id })
+        Ok(Placed { order: Order::from_proto(placed.order)?, replayed: placed.replayed, trace_id })
     }
 
     pub(crate) async fn get(&mut self, order_id: String) -> Result<Order> {
         let found = match self.client.get_order(pb::GetOrderRequest { order_id }).await {
             Err(status) if status.code() == tonic::Code::NotFound => None,
-            response => Some(Order::read(response?.into_inner().order)?),
+            response => Some(Order::from_proto(response?.into_inner().order)?),
         };
         found
             .filter(|order| self.caller.acts_for(&order.customer))
             .ok_or_else(|| Problem::not_found("there is no such order"))
     }
 
-    pub(crate) async fn list(
-        &mut self,
-        Selection { customer, page_size, page_token }: Selection,
-    ) -> Result<OrderPage> {
+    pub(crate) async fn list(&mut self, selection: Selection) -> Result<OrderPage> {
+        let Selection { customer, page_size, page_token } = selection;
         let request =
             pb::ListOrdersRequest { customer: self.caller.customer(customer)?, page_size, page_token };
         let page = self.client.list_orders(request).await?.into_inner();
-        let orders = page.orders.into_iter().map(Some).map(Order::read).collect::<Result<_>>()?;
+        let orders = page.orders.into_iter().map(Some).map(Order::from_proto).collect::<Result<_>>()?;
         Ok(OrderPage { orders, next_page_token: page.next_page_token })
     }
 
     pub(crate) async fn cancel(&mut self, order_id: String) -> Result<Order> {
         let order_id = self.get(order_id).await?.order_id;
-        Order::read(self.client.cancel_order(pb::CancelOrderRequest { order_id }).await?.into_inner().order)
+        Order::from_proto(
+            self.client.cancel_order(pb::CancelOrderRequest { order_id }).await?.into_inner().order,
+        )
     }
 
     pub(crate) async fn watch(mut self, order_id: String) -> Result<impl Stream<Item = Result<Order>>> {
         let order_id = self.get(order_id).await?.order_id;
         let changes = self.client.watch_order(pb::WatchOrderRequest { order_id }).await?.into_inner();
-        Ok(changes.map(|change| Order::read(change?.order)))
+        Ok(changes.map(|change| Order::from_proto(change?.order)))
     }
 }

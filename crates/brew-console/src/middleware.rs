@@ -1,0 +1,138 @@
+//! The layers around every handler: admission, error rendering and security headers.
+
+use std::{sync::Arc, time::Duration};
+
+use askama::Template;
+use axum::{
+    Json,
+    extract::{Request, State},
+    http::{HeaderMap, HeaderValue, StatusCode, header, uri::Authority},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+
+use crate::{
+    access,
+    pages::{Frame, html, login},
+    problem::Problem,
+    state::{App, Console},
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                              connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The callers that may use a route.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Audience {
+    Anyone,
+    /// Customers and operators.
+    Customers,
+    Operators,
+}
+
+/// Checks a request's host, origin and token, and read-only mode. Then runs the handler with a timeout.
+pub(crate) async fn admit(
+    State((console, audience)): State<(Arc<Console>, Audience)>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let (access, headers, is_write) =
+        (&console.options.access, request.headers(), !request.method().is_safe());
+    let forbidden = |why| Problem::new(StatusCode::FORBIDDEN, why);
+    // Probes use the pod's address as the host.
+    if request.uri().path() == "/readyz" {
+        return Ok(next.run(request).await);
+    }
+    let authority =
+        request.uri().authority().cloned().or_else(|| access::header(headers, "host")?.parse().ok());
+    let authority = authority
+        .filter(|authority| access.allows(authority))
+        .ok_or_else(|| forbidden("this host name is not in --allowed-host"))?;
+    if is_write && is_cross_site(headers, &authority) {
+        return Err(forbidden("another site cannot send changes to the console"));
+    }
+
+    let mut permit = None;
+    if audience != Audience::Anyone {
+        let visitor = access.identify(access::token(headers)).await?;
+        if audience == Audience::Operators {
+            visitor.caller.require_operator()?;
+        }
+        if is_write && access.read_only {
+            return Err(forbidden("the console is read-only"));
+        }
+        request.extensions_mut().insert(visitor);
+        let acquire = tokio::time::timeout(QUEUE_TIMEOUT, console.requests.clone().acquire_owned());
+        permit = Some(acquire.await.map_err(|_| Problem::busy())?);
+    }
+    let handle = async move {
+        let _held = permit;
+        tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await
+    };
+    // A closed tab drops this future. A change must still finish, and reach the audit trail.
+    let response =
+        if is_write { tokio::spawn(handle).await.map_err(Problem::unavailable)? } else { handle.await };
+    response.map_err(|_| {
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out, and may be partly done")
+    })
+}
+
+/// Browsers send at least one of these headers with a write. Other clients cannot be tricked into sending a request.
+fn is_cross_site(headers: &HeaderMap, own: &Authority) -> bool {
+    match (access::header(headers, "sec-fetch-site"), access::header(headers, "origin")) {
+        (Some(site), _) => !matches!(site, "same-origin" | "none"),
+        (None, Some(origin)) => origin.split_once("://").is_none_or(|(_, authority)| own != authority),
+        (None, None) => false,
+    }
+}
+
+#[derive(Template)]
+#[template(path = "problem.html")]
+struct ErrorPage {
+    frame: Frame,
+    problem: Problem,
+}
+
+/// Converts every error response: to JSON for the API, and to an HTML page otherwise.
+pub(crate) async fn render_errors(console: App, request: Request, next: Next) -> Response {
+    let (is_api, is_read) = (request.uri().path().starts_with("/api/"), request.method().is_safe());
+    let path = request.uri().path().to_owned();
+    let response = next.run(request).await;
+    if response.status() < StatusCode::BAD_REQUEST {
+        return response;
+    }
+    tracing::info!(path, status = response.status().as_u16(), "a request failed");
+    let (mut parts, body) = response.into_parts();
+    let title = parts.status.canonical_reason().unwrap_or("Error");
+    let text = axum::body::to_bytes(body, 1 << 20).await.ok().filter(|text| !text.is_empty());
+    let problem = Problem::new(parts.status, text.as_deref().map_or(title.into(), String::from_utf8_lossy));
+    parts.headers.remove(header::CONTENT_TYPE);
+    parts.headers.remove(header::CONTENT_LENGTH);
+    parts.headers.extend(match parts.status {
+        StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
+        StatusCode::TOO_MANY_REQUESTS => Some((header::RETRY_AFTER, HeaderValue::from_static("1"))),
+        _ => None,
+    });
+    match parts.status {
+        _ if is_api => (parts, Json(problem)).into_response(),
+        StatusCode::UNAUTHORIZED => {
+            (parts, login::form(&console, (!is_read).then_some(problem))).into_response()
+        }
+        _ => (parts, html(ErrorPage { frame: Frame::new(&console, title), problem })).into_response(),
+    }
+}
+
+pub(crate) async fn add_security_headers(mut response: Response) -> Response {
+    for (name, value) in [
+        ("content-security-policy", CONTENT_POLICY),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "same-origin"),
+        ("cache-control", "no-store"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}

@@ -1,0 +1,23 @@
+//! The state that all requests share.
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, Semaphore};
+use tokio_util::sync::CancellationToken;
+
+use crate::{monitor::Monitor, options::Options};
+
+pub(crate) struct Console {
+    pub(crate) options: Options,
+    pub(crate) monitor: Monitor,
+    /// Operator actions run one at a time, so that a double click does not redrive twice.
+    pub(crate) action: Mutex<()>,
+    /// Limits the concurrent requests.
+    pub(crate) requests: Arc<Semaphore>,
+    /// Limits the open server-sent event streams.
+    pub(crate) streams: Arc<Semaphore>,
+    pub(crate) shutdown: CancellationToken,
+}
+
+/// The extractor that gives a handler the [`Console`].
+pub(crate) type App = axum::extract::State<Arc<Console>>;
