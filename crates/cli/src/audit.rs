@@ -2,16 +2,16 @@
 
 use std::process::ExitCode;
 
+use cli_common::output::{line, note, printable, table};
 use comfy_table::ContentArrangement;
-use lab::output::{line, note, printable, table};
 use operations::audit::{self, Entry};
 
-use crate::outbox::Which;
+use crate::outbox::OutboxSelector;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    selector: OutboxSelector,
     /// Number of entries to show.
     #[arg(long, default_value_t = 50)]
     count: u16,
@@ -22,7 +22,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut entries = Vec::new();
-    for database in args.which.all().await?.all() {
+    for database in args.selector.all().await?.all() {
         entries.extend(audit::entries(database, args.count).await?);
     }
     let entries = audit::newest(entries, args.count);

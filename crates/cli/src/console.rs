@@ -4,17 +4,19 @@ use std::{net::SocketAddr, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use brew_console::{Access, Options};
-use lab::{login::Login, output::note};
+use cli_common::{login::Login, output::note};
 
-use crate::outbox::Which;
+use crate::outbox::OutboxSelector;
 
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
-#[command(after_help = "The BREW__AUTH__ and BREW__TLS__ variables turn on JWT and TLS (docs/operations/security.md).")]
+#[command(
+    after_help = "The BREW__AUTH__ and BREW__TLS__ variables turn on JWT and TLS (docs/operations/security.md)."
+)]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    selector: OutboxSelector,
     /// The address to listen on.
     #[arg(long, env = "BREW_CONSOLE_LISTEN", default_value = "127.0.0.1:8088")]
     listen: SocketAddr,
@@ -65,17 +67,17 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if !args.listen.ip().is_loopback() && (access.development || scheme == "http") {
         note("warning: this address is not loopback, and the console is in development mode or has no TLS");
     }
-    let databases = args.which.all().await?;
+    let databases = args.selector.all().await?;
     if databases.is_shop()
         && let Ok(url) = std::env::var("DATABASE_URL")
     {
-        // While that database is down, a user's own outbox would be taken for the shop.
+        // If that database is down, `Target::databases` mistakes a user's own outbox for the shop. Fail instead.
         operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
     }
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());
     let options = Options {
         access,
-        kafka: args.which.target.kafka(databases.is_shop())?,
+        kafka: args.selector.target.kafka(databases.is_shop())?,
         databases,
         order_service: args.login.server(&args.order_service)?,
         jaeger: jaeger.as_deref().unwrap_or("http://127.0.0.1:16686").trim_end_matches('/').to_owned(),

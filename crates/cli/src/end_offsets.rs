@@ -1,8 +1,8 @@
-//! How far the topics have come.
+//! `brewctl end-offsets`.
 
 use std::{process::ExitCode, time::Duration};
 
-use lab::output::{align_numbers, line, table};
+use cli_common::output::{align_numbers, line, table};
 use serde_json::json;
 
 use crate::target::Target;

@@ -1,19 +1,18 @@
 //! The `brew` command, which is also installed as `brewctl`.
 
+mod attribution;
 mod audit;
-mod because;
 mod commands;
 mod console;
 mod dlq;
 mod end_offsets;
-mod moment;
-mod order;
+#[cfg(feature = "lab")]
+mod lab_commands;
 mod outbox;
-mod reconcile;
-mod stock;
+mod shop;
 mod target;
+mod timestamp;
 mod topics;
-mod verify;
 
 use std::process::ExitCode;
 
@@ -25,7 +24,7 @@ pub async fn main() -> ExitCode {
     match commands::run(commands::Args::parse()).await {
         Ok(code) => code,
         Err(error) => {
-            lab::output::note(format_args!("error: {error:#}"));
+            cli_common::output::note(format_args!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }

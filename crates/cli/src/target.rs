@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{Context, anyhow};
+use cli_common::profile::{Addresses, Profile, shop_servers};
 use config::{Config, Environment, File, FileFormat};
-use lab::local::{Profile, State};
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
@@ -47,8 +47,8 @@ struct Source {
 }
 
 impl Target {
-    /// The sources of `--config`. Otherwise the database at `DATABASE_URL` if it has Brew's tables and is not the
-    /// shop's. Otherwise the shop.
+    /// Returns the sources of `--config`. Without that option, returns the database at `DATABASE_URL` if it has Brew's
+    /// tables and is not the shop's, and otherwise the shop's databases.
     pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
         if self.config.is_some() {
             let sources = self.settings()?.sources.into_iter().filter(|(name, _)| name != "_");
@@ -72,23 +72,23 @@ impl Target {
                 Ok(client) if client.query_typed_one(is_own, &[]).await?.try_get(0)? => {
                     return Ok(Databases::Own(vec![Database::at(&url)?]));
                 }
-                Err(error) if State::found(&self.profile)?.is_none() => {
+                Err(error) if Addresses::find(&self.profile)?.is_none() => {
                     return Err(error).context("cannot connect to DATABASE_URL");
                 }
                 _ => {}
             }
         }
-        let servers = State::running(&self.profile)?.servers()?;
+        let servers = shop_servers(&self.profile)?;
         let database = |(name, database): (&str, _)| {
             Ok(Database { name: name.to_owned(), url: servers.database_url(database)? })
         };
         Ok(Databases::Shop(SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<_>>()?))
     }
 
-    /// The brokers of `--config`, or of the shop if `for_shop`, or of `KAFKA_BROKERS`.
+    /// Takes the brokers from `--config`, from the shop if `for_shop` is set, or else from `KAFKA_BROKERS`.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
-        let shop = State::found(&self.profile)?.and_then(|state| Some(state.brokers().ok()?.to_owned()));
+        let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);
         let given = std::env::var("KAFKA_BROKERS").ok();
         let brokers = match (&self.config, for_shop) {
             (Some(_), _) => brokers.or(given),
@@ -110,14 +110,9 @@ impl Target {
     fn settings(&self) -> anyhow::Result<PublisherSettings> {
         let files: Vec<_> =
             self.config.iter().map(|path| File::from(path.as_path()).format(FileFormat::Toml)).collect();
-        let merged = Config::builder()
-            .add_source(files)
-            .add_source(
-                Environment::with_prefix("BREW")
-                    .separator("__")
-                    .source(Some(settings::variables(std::env::vars())?.into_iter().collect())),
-            )
-            .build();
+        let variables = settings::variables(std::env::vars())?.into_iter().collect();
+        let environment = Environment::with_prefix("BREW").separator("__").source(Some(variables));
+        let merged = Config::builder().add_source(files).add_source(environment).build();
         // The parser's error would quote the line, which may hold a password.
         merged
             .and_then(Config::try_deserialize)

@@ -1,10 +1,10 @@
-//! The topics of a deployed stack, made by a job before the services begin.
+//! `brewctl topics`. A deployment runs it as a job before the services start.
 
 use std::{process::ExitCode, time::Duration};
 
-use lab::{
-    local::kafka_options,
+use cli_common::{
     output::{line, note},
+    profile::kafka_options,
 };
 use messaging::Error;
 use operations::topics::TopicNames;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::target::Target;
 
-/// Between two tries while the broker is away.
+/// The pause between attempts while no broker is reachable.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
@@ -51,8 +51,8 @@ fn topic_name(name: &str) -> Result<String, &'static str> {
         .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
 }
 
-/// Exit codes: 0 all are there as they should be; else 1: the broker is away or refuses, or a topic has another number
-/// of partitions, which is not changed (docs/operations/runbook.md says how).
+/// Fails if Kafka stays unreachable or rejects a request, or if an existing topic has another number of partitions.
+/// The command never changes that number. docs/operations/runbook.md describes how to do so.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let kafka =
         if args.target.config.is_some() { args.target.kafka(false)? } else { kafka_options(&args.brokers)? };
@@ -66,21 +66,15 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         TopicNames { events: &events, consumers: &pairs, outboxes: &outboxes }
     };
     let deadline = Instant::now() + args.wait;
+    let partitions = args.partitions.map_or(kafka.partitions, usize::from);
     loop {
-        match operations::topics::create(
-            &kafka,
-            &names,
-            args.partitions.map_or(kafka.partitions, usize::from),
-            args.replication,
-        )
-        .await
-        {
+        match operations::topics::create(&kafka, &names, partitions, args.replication).await {
             Ok(lines) => {
                 lines.into_iter().for_each(line);
                 return Ok(ExitCode::SUCCESS);
             }
-            Err(Error::BrokerAway(place)) if Instant::now() + PAUSE < deadline => {
-                note(format_args!("waiting for a broker at {place} ..."));
+            Err(Error::BrokerAway(address)) if Instant::now() + PAUSE < deadline => {
+                note(format_args!("waiting for a broker at {address} ..."));
             }
             Err(error) => return Err(error.into()),
         }

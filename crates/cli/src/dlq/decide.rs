@@ -1,21 +1,21 @@
-//! Decisions about dead letters.
+//! `brewctl dlq redrive` and `brewctl dlq discard`.
 
 use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use lab::output::{line, note};
-use messaging::Letter;
+use cli_common::output::{line, note};
+use messaging::DeadLetter;
 use operations::dead_letters::{Queue, REDRIVE_BATCH, position};
 
-use crate::because::Because;
+use crate::attribution::Attribution;
 
-use super::Which;
+use super::QueueSelector;
 
 #[derive(Args)]
 pub(crate) struct Decision {
     #[command(flatten)]
-    which: Which,
+    selector: QueueSelector,
     /// Select the dead letters of this aggregate, for example order-42. Can be repeated.
     #[arg(long, conflicts_with = "all")]
     key: Vec<String>,
@@ -29,20 +29,20 @@ pub(crate) struct Decision {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    because: Because,
+    attribution: Attribution,
 }
 
 impl Decision {
-    fn takes(&self, letter: &Letter) -> bool {
-        let is = |key: &String| letter.received.key == key.as_bytes();
-        self.all || self.key.iter().any(is) || self.at.contains(&position(&letter.received.place()))
+    fn selects(&self, letter: &DeadLetter) -> bool {
+        let is_key = |key: &String| letter.received.key == key.as_bytes();
+        self.all || self.key.iter().any(is_key) || self.at.contains(&position(&letter.received.place()))
     }
 
-    /// Each queue, with the selected dead letters taken out of it.
-    async fn open(&self) -> anyhow::Result<Vec<(Vec<Letter>, Queue)>> {
-        let queues = self.which.open().await?.into_iter();
+    /// Reads each queue, and moves the selected dead letters out of it.
+    async fn open(&self) -> anyhow::Result<Vec<(Vec<DeadLetter>, Queue)>> {
+        let queues = self.selector.open().await?.into_iter();
         let selected: Vec<_> =
-            queues.map(|mut queue| (queue.take(|letter| self.takes(letter)), queue)).collect();
+            queues.map(|mut queue| (queue.take(|letter| self.selects(letter)), queue)).collect();
         let letters = || selected.iter().flat_map(|(letters, _)| letters);
         for at in &self.at {
             if !letters().any(|letter| position(&letter.received.place()) == *at) {
@@ -60,7 +60,7 @@ pub(super) async fn redrive(decision: Decision) -> anyhow::Result<ExitCode> {
     for (letters, mut queue) in decision.open().await? {
         for batch in letters.chunks(REDRIVE_BATCH) {
             if !decision.dry_run {
-                queue.redrive(batch, decision.because.decider()).await?;
+                queue.redrive(batch, decision.attribution.decider()).await?;
             }
             print(&decision, "redrive", &queue.topic, batch);
         }
@@ -69,22 +69,20 @@ pub(super) async fn redrive(decision: Decision) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) async fn discard(decision: Decision) -> anyhow::Result<ExitCode> {
-    if !decision.dry_run {
-        decision.because.must_be_told()?;
-    }
+    decision.attribution.require_reason(decision.dry_run)?;
     for (letters, mut queue) in decision.open().await? {
         if !decision.dry_run {
-            queue.discard(&letters, decision.because.decider()).await?;
+            queue.discard(&letters, decision.attribution.decider()).await?;
         }
         print(&decision, "discard", &queue.topic, &letters);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(decision: &Decision, what: &str, topic: &str, letters: &[Letter]) {
+fn print(decision: &Decision, action: &str, topic: &str, letters: &[DeadLetter]) {
     let would = if decision.dry_run { "would " } else { "" };
     for letter in letters {
         let (at, key) = (position(&letter.received.place()), String::from_utf8_lossy(&letter.received.key));
-        line(format_args!("{would}{what} {topic} {at}, key {key}, from {}", letter.origin));
+        line(format_args!("{would}{action} {topic} {at}, key {key}, from {}", letter.origin));
     }
 }

@@ -1,7 +1,7 @@
-//! Records that consumers could not read or apply, and what a person can do about them.
+//! `brewctl dlq`: the commands for records that consumers could not parse or apply.
 
 mod decide;
-mod look;
+mod inspect;
 mod release;
 
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ pub(crate) enum Command {
     /// List the dead letters that have not been redriven or discarded.
     List {
         #[command(flatten)]
-        which: Which,
+        selector: QueueSelector,
         /// Print JSON, for scripts.
         #[arg(long)]
         json: bool,
@@ -47,9 +47,9 @@ pub(crate) enum Command {
     Release(release::Args),
 }
 
-/// Whose dead letters.
+/// Selects dead letter topics.
 #[derive(Args)]
-pub(crate) struct Which {
+pub(crate) struct QueueSelector {
     #[command(flatten)]
     target: Target,
     /// Select only this consumer, for example inventory-service.
@@ -66,8 +66,8 @@ pub(crate) struct Which {
     source: Option<String>,
 }
 
-impl Which {
-    /// Reads the selected dead letter topics whole.
+impl QueueSelector {
+    /// Reads the unresolved dead letters of the selected topics.
     async fn open(&self) -> anyhow::Result<Vec<Queue>> {
         let databases = match (&self.url, &self.source) {
             (Some(url), _) => Databases::Own(vec![Database::at(url).context("--url")?]),
@@ -96,8 +96,8 @@ impl Which {
 
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { which, json } => look::list(&which, json).await,
-        Command::Show { target, topic, at, json } => look::show(&target, &topic, &at, json).await,
+        Command::List { selector, json } => inspect::list(&selector, json).await,
+        Command::Show { target, topic, at, json } => inspect::show(&target, &topic, &at, json).await,
         Command::Redrive(decision) => decide::redrive(decision).await,
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,

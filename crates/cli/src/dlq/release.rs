@@ -2,15 +2,15 @@
 
 use std::process::ExitCode;
 
-use lab::output::{line, note};
+use cli_common::output::{line, note};
 
-use super::Which;
-use crate::because::Because;
+use super::QueueSelector;
+use crate::attribution::Attribution;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    selector: QueueSelector,
     /// The blocked aggregate, for example order-42.
     #[arg(long)]
     key: String,
@@ -18,19 +18,17 @@ pub(crate) struct Args {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    because: Because,
+    attribution: Attribution,
 }
 
-pub(super) async fn run(Args { which, key, dry_run, because }: Args) -> anyhow::Result<ExitCode> {
-    if !dry_run {
-        because.must_be_told()?;
-    }
+pub(super) async fn run(Args { selector, key, dry_run, attribution }: Args) -> anyhow::Result<ExitCode> {
+    attribution.require_reason(dry_run)?;
     let mut released = 0;
-    for queue in which.open().await?.iter().filter(|queue| queue.waiting.contains_key(&key)) {
+    for queue in selector.open().await?.iter().filter(|queue| queue.waiting.contains_key(&key)) {
         let expired = queue.expired(&key).await?;
         for position in &expired {
             if !dry_run {
-                queue.release(position, because.decider()).await?;
+                queue.release(position, attribution.decider()).await?;
             }
             let action = if dry_run { "would release" } else { "released" };
             line(format_args!(

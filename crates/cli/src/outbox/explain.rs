@@ -1,18 +1,18 @@
-//! One row, explained.
+//! `brewctl outbox explain`.
 
 use std::process::ExitCode;
 
 use anyhow::bail;
-use lab::output::line;
+use cli_common::output::line;
 use serde_json::json;
 
-use super::Which;
+use super::OutboxSelector;
 
-pub(super) async fn run(which: &Which, outbox_id: i64, json: bool) -> anyhow::Result<ExitCode> {
-    let Some(found) = ::outbox::explain(&mut which.open().await?, outbox_id).await? else {
+pub(super) async fn run(selector: &OutboxSelector, outbox_id: i64, json: bool) -> anyhow::Result<ExitCode> {
+    let Some(found) = ::outbox::explain(&mut selector.open().await?, outbox_id).await? else {
         bail!("outbox row {outbox_id} not found; published rows are pruned after the retention period");
     };
-    let advice = found.advice(&which.option());
+    let advice = found.advice(&selector.option());
     if json {
         let text = json!({
             "outbox_id": found.outbox_id, "aggregate_id": found.aggregate_id, "topic": found.topic,
@@ -23,23 +23,23 @@ pub(super) async fn run(which: &Which, outbox_id: i64, json: bool) -> anyhow::Re
         line(serde_json::to_string_pretty(&text)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let say = |name: &str, value: &str| line(format_args!("{name:<12} {value}"));
-    say("row", &format!("{}, aggregate {}, topic {}", found.outbox_id, found.aggregate_id, found.topic));
-    say("state", &format!("{}, age {:.1} s", found.state, found.age_ms as f64 / 1000.0));
-    say("shard", &format!("{}; {} row(s) ahead of this one", found.shard, found.before));
-    say("locked by", found.held_by.as_deref().unwrap_or("no replica"));
+    let field = |name: &str, value: &str| line(format_args!("{name:<12} {value}"));
+    field("row", &format!("{}, aggregate {}, topic {}", found.outbox_id, found.aggregate_id, found.topic));
+    field("state", &format!("{}, age {:.1} s", found.state, found.age_ms as f64 / 1000.0));
+    field("shard", &format!("{}; {} row(s) ahead of this one", found.shard, found.before));
+    field("locked by", found.held_by.as_deref().unwrap_or("no replica"));
     if let Some(by) = &found.paused {
-        say("paused", by);
+        field("paused", by);
     }
     if let Some(head) = found.waits_for {
-        say("waits for", &format!("row {head} of its aggregate"));
+        field("waits for", &format!("row {head} of its aggregate"));
     }
     if let Some(error) = &found.last_error {
-        say("last error", error);
+        field("last error", error);
     }
     if let Some(ms) = found.next_try_in_ms {
-        say("next attempt", &format!("in {:.1} s", ms.max(0) as f64 / 1000.0));
+        field("next attempt", &format!("in {:.1} s", ms.max(0) as f64 / 1000.0));
     }
-    say("advice", &advice);
+    field("advice", &advice);
     Ok(ExitCode::SUCCESS)
 }

@@ -2,16 +2,16 @@
 
 use std::process::ExitCode;
 
-use lab::output::{line, note, printable};
+use cli_common::output::{line, note, printable};
 use operations::find::{DEFAULT_DEPTH, Event, find};
 
-use super::Which;
+use super::OutboxSelector;
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if nothing was found, or if a database or Kafka could not be read.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    selector: OutboxSelector,
     /// An order id, aggregate id, outbox id or event id.
     id: String,
     /// Search this many of the newest rows of each outbox. An outbox id is found at any age.
@@ -23,9 +23,9 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let databases = args.which.all().await?;
+    let databases = args.selector.all().await?;
     let search =
-        find(&databases, &args.which.target.kafka(databases.is_shop())?, &args.id, args.depth).await?;
+        find(&databases, &args.selector.target.kafka(databases.is_shop())?, &args.id, args.depth).await?;
     if args.json {
         line(serde_json::to_string_pretty(&search)?);
     } else {
@@ -34,11 +34,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         search.searched.iter().for_each(|range| note(format_args!("searched {range}")));
         search.problems.iter().for_each(|problem| note(format_args!("error: {problem}")));
     }
-    Ok(if search.events.is_empty() || !search.problems.is_empty() {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    })
+    let failed = search.events.is_empty() || !search.problems.is_empty();
+    Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn show(event: &Event) {

@@ -1,5 +1,6 @@
-//! What stands in the services' outboxes, and what a person can do about it.
+//! `brewctl outbox`: the commands that inspect and manage outboxes.
 
+mod control;
 mod explain;
 mod find;
 mod parked;
@@ -11,7 +12,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use lab::selftest;
+use cli_common::selftest;
 use operations::{Database, Databases};
 use tokio_postgres::Client;
 
@@ -22,7 +23,7 @@ pub(crate) enum Command {
     /// Show each outbox's pending rows, the age of the oldest, its parked rows, and each polling replica's share.
     Status {
         #[command(flatten)]
-        which: Which,
+        selector: OutboxSelector,
         /// Count pending, published and discarded rows exactly. This scans the whole outbox, which takes minutes for
         /// many millions of rows.
         #[arg(long)]
@@ -34,7 +35,7 @@ pub(crate) enum Command {
     /// List the rows that failed to publish: parked rows and rows waiting for a retry.
     Parked {
         #[command(flatten)]
-        which: Which,
+        selector: OutboxSelector,
         /// Print JSON, for scripts.
         #[arg(long)]
         json: bool,
@@ -57,7 +58,7 @@ pub(crate) enum Command {
     /// Show a row's state, what blocks it, and what to do about it.
     Explain {
         #[command(flatten)]
-        which: Which,
+        selector: OutboxSelector,
         /// The row's id.
         outbox_id: i64,
         /// Print JSON, for scripts.
@@ -68,15 +69,15 @@ pub(crate) enum Command {
     ///
     /// New events stay in the outbox, and none is lost. The pause does not count against `orders.answer_timeout_ms`.
     /// Orders that are still pending after `orders.max_wait_ms` (one hour by default) are cancelled.
-    Pause(parked::Why),
+    Pause(control::Change),
     /// Resume publishing.
-    Resume(parked::Why),
+    Resume(control::Change),
     /// Allow binary payloads and tombstones. Upgrade every publisher first.
     ///
     /// A publisher of the first release, or Debezium, would send such a row as JSON.
-    EnableBinary(parked::Why),
+    EnableBinary(control::Change),
     /// Let publishers prune the rows that `migrate --adopt` took over, once `upkeep.retention_hours` has passed.
-    PruneAdopted(parked::Why),
+    PruneAdopted(control::Change),
     /// Change the outbox's name. Two outboxes with exactly-once delivery must not share a name on one Kafka cluster.
     ///
     /// Stop publishers that use exactly-once delivery first. Afterwards, create the new progress topic with
@@ -85,7 +86,7 @@ pub(crate) enum Command {
         /// Up to 63 lowercase letters, digits and hyphens, starting with a letter.
         name: String,
         #[command(flatten)]
-        why: parked::Why,
+        change: control::Change,
     },
     /// Show or set the publish mode.
     ///
@@ -94,9 +95,9 @@ pub(crate) enum Command {
     Mode {
         /// The new mode. Omit it to show the current mode.
         #[arg(value_enum)]
-        mode: Option<parked::Way>,
+        mode: Option<control::ModeArg>,
         #[command(flatten)]
-        why: parked::Why,
+        change: control::Change,
     },
     /// Check an outbox, and a program that writes to it, against the contract (docs/outbox/writers.md).
     ///
@@ -110,7 +111,7 @@ pub(crate) enum Command {
 
 /// Selects an outbox.
 #[derive(Args)]
-pub(crate) struct Which {
+pub(crate) struct OutboxSelector {
     #[command(flatten)]
     pub(crate) target: Target,
     /// A source in --config, or a service of the shop: order-service (the default), inventory-service or
@@ -122,17 +123,13 @@ pub(crate) struct Which {
     url: Option<String>,
 }
 
-impl Which {
-    /// The options that select this outbox again, without a password.
+impl OutboxSelector {
+    /// The options that select this outbox, for use in a suggested command. The URL is omitted to hide its password.
     fn option(&self) -> String {
         let config = self.target.config.as_ref().map(|path| format!("--config {}", path.display()));
         let of = self.of.as_ref().map(|of| format!("--of {of}"));
-        config
-            .into_iter()
-            .chain(of)
-            .chain(self.url().map(|_| "--url ...".to_owned()))
-            .collect::<Vec<_>>()
-            .join(" ")
+        let url = self.url().map(|_| "--url ...".to_owned());
+        [config, of, url].into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
     fn url(&self) -> Option<&str> {
@@ -154,7 +151,8 @@ impl Which {
         Ok(Databases::Own(vec![self.one().await?]))
     }
 
-    /// The first release's `status` ignored BREW_OUTBOX_URL, so there it counts only if no other outbox is known.
+    /// Like [`Self::all`], but uses `BREW_OUTBOX_URL` only if no other outbox is known. Scripts written for the first
+    /// release expect `status` to ignore that variable.
     async fn all_for_status(&self) -> anyhow::Result<Databases> {
         if self.url().is_some()
             && self.url == std::env::var("BREW_OUTBOX_URL").ok()
@@ -173,21 +171,21 @@ impl Which {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     use ::outbox::Action;
     match command {
-        Command::Status { which, count, json } => status::run(&which, count, json).await,
-        Command::Parked { which, json } => parked::list(&which, json).await,
+        Command::Status { selector, count, json } => status::run(&selector, count, json).await,
+        Command::Parked { selector, json } => parked::list(&selector, json).await,
         Command::Redrive(decision) => parked::decide(Action::Redrive, decision).await,
         Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision).await,
         Command::Discard(decision) => parked::decide(Action::Discard, decision).await,
-        Command::Explain { which, outbox_id, json } => explain::run(&which, outbox_id, json).await,
+        Command::Explain { selector, outbox_id, json } => explain::run(&selector, outbox_id, json).await,
         Command::Republish(args) => republish::run(args).await,
         Command::Verify(args) => verify::run(args).await,
         Command::Find(args) => find::run(args).await,
-        Command::Pause(why) => parked::pause(true, &why).await,
-        Command::Resume(why) => parked::pause(false, &why).await,
-        Command::EnableBinary(why) => parked::enable_binary(&why).await,
-        Command::PruneAdopted(why) => parked::prune_adopted(&why).await,
-        Command::Rename { name, why } => parked::rename(&name, &why).await,
-        Command::Mode { mode, why } => parked::mode(mode, &why).await,
+        Command::Pause(change) => control::pause(true, &change).await,
+        Command::Resume(change) => control::pause(false, &change).await,
+        Command::EnableBinary(change) => control::enable_binary(&change).await,
+        Command::PruneAdopted(change) => control::prune_adopted(&change).await,
+        Command::Rename { name, change } => control::rename(&name, &change).await,
+        Command::Mode { mode, change } => control::mode(mode, &change).await,
         Command::Selftest(args) => selftest::run(&args).await,
     }
 }

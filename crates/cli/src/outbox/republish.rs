@@ -3,16 +3,16 @@
 use std::{process::ExitCode, time::SystemTime};
 
 use clap::ArgGroup;
-use lab::output::line;
+use cli_common::output::line;
 
-use super::Which;
-use crate::{because::Because, moment};
+use super::OutboxSelector;
+use crate::{attribution::Attribution, timestamp};
 
 #[derive(clap::Args)]
 #[command(group = ArgGroup::new("selection").required(true).multiple(true))]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    selector: OutboxSelector,
     /// Only rows for this topic.
     #[arg(long, group = "selection")]
     topic: Option<String>,
@@ -23,22 +23,20 @@ pub(crate) struct Args {
     #[arg(long, group = "selection", value_delimiter = ',')]
     id: Option<Vec<i64>>,
     /// Only rows published at or after this time: 2026-03-01T12:00:00Z, or an age such as 2h.
-    #[arg(long, group = "selection", value_parser = moment::parse)]
+    #[arg(long, group = "selection", value_parser = timestamp::parse)]
     since: Option<SystemTime>,
     /// Only rows published before this time.
-    #[arg(long, group = "selection", value_parser = moment::parse)]
+    #[arg(long, group = "selection", value_parser = timestamp::parse)]
     until: Option<SystemTime>,
     /// Count the rows and change nothing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    because: Because,
+    attribution: Attribution,
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    if !args.dry_run {
-        args.because.must_be_told()?;
-    }
+    args.attribution.require_reason(args.dry_run)?;
     if let Some((since, until)) = args.since.zip(args.until) {
         anyhow::ensure!(since < until, "--since must be earlier than --until");
     }
@@ -48,8 +46,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     selection.ids = args.id;
     selection.since = args.since;
     selection.until = args.until;
-    let mut client = args.which.open().await?;
-    let rows = ::outbox::republish(&mut client, &selection, args.because.decider(), args.dry_run).await?;
+    let mut client = args.selector.open().await?;
+    let rows = ::outbox::republish(&mut client, &selection, args.attribution.decider(), args.dry_run).await?;
     line(format_args!("{} {rows} row(s)", if args.dry_run { "would republish" } else { "republishing" }));
     Ok(ExitCode::SUCCESS)
 }

@@ -1,19 +1,19 @@
-//! Figures about every outbox.
+//! `brewctl outbox status`.
 
 use std::{process::ExitCode, time::Duration};
 
-use lab::output::{align_numbers, line, table};
+use cli_common::output::{align_numbers, line, table};
 use operations::status::{OutboxStatus, status};
 use serde_json::json;
 
-use super::Which;
+use super::OutboxSelector;
 
-/// Up to so many rows that wait are counted one by one.
-const COUNTED: i64 = 10_000;
+/// Above this many pending rows, the gauge is an estimate.
+const MAX_EXACT_PENDING: i64 = 10_000;
 
-pub(super) async fn run(which: &Which, count: bool, json: bool) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> anyhow::Result<ExitCode> {
     let mut all = Vec::new();
-    for database in which.all_for_status().await?.all() {
+    for database in selector.all_for_status().await?.all() {
         all.push(status(&mut database.open().await?, &database.name, count).await?);
     }
     if json {
@@ -48,7 +48,7 @@ fn show(all: &[OutboxStatus], count: bool) {
     for OutboxStatus { service, gauges, counted, .. } in all {
         let pending = match counted {
             Some(all) => all.pending.to_string(),
-            None if gauges.pending > COUNTED => format!("about {}", gauges.pending),
+            None if gauges.pending > MAX_EXACT_PENDING => format!("about {}", gauges.pending),
             None => gauges.pending.to_string(),
         };
         let oldest = if gauges.oldest_pending_age_s > 0.0 {

@@ -5,12 +5,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use cli_common::output::{line, note, printable};
 use humantime::format_rfc3339_micros;
-use lab::output::{line, note, printable};
 use operations::verify::outbox::{Report, Window, verify};
 
-use super::Which;
-use crate::moment;
+use super::OutboxSelector;
+use crate::timestamp;
 
 /// The text output lists this many rows of each kind.
 const LISTED: usize = 20;
@@ -20,12 +20,12 @@ const MAX_IDS: u64 = 5_000;
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    which: Which,
+    selector: OutboxSelector,
     /// Only rows published at or after this time: 2026-03-01T12:00:00Z, or an age such as 2h.
-    #[arg(long, value_parser = moment::parse)]
+    #[arg(long, value_parser = timestamp::parse)]
     since: Option<SystemTime>,
     /// Only rows published before this time.
-    #[arg(long, value_parser = moment::parse)]
+    #[arg(long, value_parser = timestamp::parse)]
     until: Option<SystemTime>,
     /// Only rows for this topic.
     #[arg(long)]
@@ -64,8 +64,8 @@ async fn check(args: &Args) -> anyhow::Result<Report> {
     }
     let mut window = Window::default();
     (window.topic, window.since, window.until) = (args.topic.clone(), args.since, args.until);
-    let is_shop = args.which.url().is_none() && args.which.target.databases().await?.is_shop();
-    Ok(verify(&mut args.which.open().await?, &args.which.target.kafka(is_shop)?, &window).await?)
+    let is_shop = args.selector.url().is_none() && args.selector.target.databases().await?.is_shop();
+    Ok(verify(&mut args.selector.open().await?, &args.selector.target.kafka(is_shop)?, &window).await?)
 }
 
 fn republish_command(args: &Args, report: &Report) -> Option<String> {
@@ -73,7 +73,7 @@ fn republish_command(args: &Args, report: &Report) -> Option<String> {
     let ids: Vec<String> = report.missing_rows.iter().map(|row| row.outbox_id.to_string()).collect();
     let words = [
         Some("brewctl outbox republish".to_owned()),
-        Some(args.which.option()).filter(|option| !option.is_empty()),
+        Some(args.selector.option()).filter(|option| !option.is_empty()),
         args.topic.as_ref().map(|topic| format!("--topic {topic}")),
         Some(format!("--since {}", format_rfc3339_micros(first))),
         Some(format!("--until {}", format_rfc3339_micros(last + Duration::from_micros(1)))),

@@ -3,14 +3,14 @@
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use lab::{
+use cli_common::{
     findings::{exit_code, show},
-    local::{Profile, State},
     output::line,
+    profile::{Profile, shop_servers},
 };
-use operations::{
-    shop::Servers,
-    verify::{Finding, Patience, at_rest, check_acknowledged},
+use operations::shop::{
+    Servers,
+    verify::{Finding, WaitLimits, audit_until_settled, check_acknowledged},
 };
 
 #[derive(clap::Args)]
@@ -28,9 +28,9 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// Exit codes: 0 all hold, 1 at least one is broken, 2 not all could be looked at.
+/// The exit code is 0 if all invariants hold, 1 if any is broken, and 2 if some could not be checked.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let servers = State::running(&args.profile)?.servers()?;
+    let servers = shop_servers(&args.profile)?;
     let findings = match check(&servers, &args).await {
         Ok(findings) => findings,
         Err(error) => {
@@ -54,7 +54,8 @@ async fn check(servers: &Servers, args: &Args) -> anyhow::Result<Vec<Finding>> {
         acknowledged =
             Some(check_acknowledged(servers, &orders.context("cannot read --acknowledged")?).await?);
     }
-    let (_, mut findings) = at_rest(servers, Patience { whole: args.wait, quiet: args.wait }).await?;
+    let limits = WaitLimits { whole: args.wait, quiet: args.wait };
+    let (_, mut findings) = audit_until_settled(servers, limits).await?;
     findings.extend(acknowledged);
     Ok(findings)
 }

@@ -1,19 +1,17 @@
-//! Orders from a terminal.
+//! `brewctl order`.
 
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use lab::{
-    output::{line, note, table},
-    trace,
-};
-use operations::client::{Orders, status_name, status_text, trace_id};
+use cli_common::output::{line, note, table};
+use operations::shop::client::{Orders, status_name, status_text, trace_id};
 use proto::order::v1::{
     CancelOrderRequest, GetOrderRequest, ListOrdersRequest, Order, OrderLine, PlaceOrderRequest,
     WatchOrderRequest,
 };
 use serde_json::{Value as Json, json};
+use tonic::Code;
 
 #[derive(Args)]
 pub(crate) struct OrderArgs {
@@ -21,7 +19,7 @@ pub(crate) struct OrderArgs {
     #[arg(long, env = "BREW_ORDER_SERVICE", default_value = "http://127.0.0.1:50051", global = true)]
     order_service: String,
     #[command(flatten)]
-    login: lab::login::Login,
+    login: cli_common::login::Login,
     /// Print JSON, for scripts. `watch` prints one document per line.
     #[arg(long, global = true)]
     json: bool,
@@ -47,8 +45,12 @@ enum Command {
         /// The idempotency key. Repeating a request with the same key returns the same order. Random by default.
         #[arg(long)]
         key: Option<String>,
-        #[command(flatten)]
-        jaeger: trace::Jaeger,
+        /// URL of the Jaeger UI and query API.
+        #[arg(long, env = "JAEGER_URL", default_value = "http://127.0.0.1:16686", value_name = "URL")]
+        jaeger: String,
+        /// Base URL for printed links, if the browser reaches Jaeger at a different address than --jaeger.
+        #[arg(long, env = "JAEGER_LINK", value_name = "PAGE")]
+        jaeger_link: Option<String>,
     },
     /// Show an order.
     Get {
@@ -77,11 +79,11 @@ enum Command {
 }
 
 pub(crate) async fn run(args: OrderArgs) -> anyhow::Result<ExitCode> {
-    // Of each call, where OTEL_EXPORTER_OTLP_ENDPOINT says that they are wanted.
+    // Exports a span for each call if OTEL_EXPORTER_OTLP_ENDPOINT is set.
     let traces = telemetry::init_traces("brew")?;
-    let called = call(args).await;
+    let result = call(args).await;
     tokio::task::spawn_blocking(|| traces.finish()).await?;
-    called.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 async fn call(args: OrderArgs) -> anyhow::Result<()> {
@@ -89,44 +91,48 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
         format!("cannot connect to order-service at {} (--order-service)", args.order_service)
     })?;
     match args.command {
-        Command::Place { lines, customer, token, key, jaeger } => {
+        Command::Place { lines, customer, token, key, jaeger, jaeger_link } => {
             let is_implied = customer.is_none() && args.login.has_token();
             let customer = customer.unwrap_or_else(|| if is_implied { "" } else { "me" }.to_owned());
             let idempotency_key = key.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
             let lines = lines.iter().map(|text| order_line(text)).collect::<anyhow::Result<_>>()?;
             let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
             let placed = match client.place_order(request.clone()).await {
-                // Only a customer's token implies a customer.
-                Err(status) if is_implied && status.message().starts_with("customer") => {
-                    client.place_order(PlaceOrderRequest { customer: "me".to_owned(), ..request }).await
+                // Only a customer's token implies a customer, so any other caller must retry as `me`. If the retry is
+                // denied, the token is a customer's after all, and the first error was about another field.
+                Err(first) if is_implied && first.code() == Code::InvalidArgument => {
+                    let request = PlaceOrderRequest { customer: "me".to_owned(), ..request };
+                    let retried = client.place_order(request).await;
+                    retried.map_err(|next| if next.code() == Code::PermissionDenied { first } else { next })
                 }
-                answer => answer,
+                response => response,
             }
-            .map_err(said)?;
+            .map_err(rpc_error)?;
             let trace = trace_id(&placed);
             let order = placed.into_inner().order.context("the response has no order")?;
-            line(if args.json { pretty(&as_json(&order)) } else { order.order_id });
+            line(if args.json { format!("{:#}", as_json(&order)) } else { order.order_id });
             if let Some(id) = trace {
-                note(format_args!("trace: {}", jaeger.link(&id)));
+                let base = jaeger_link.filter(|link| !link.is_empty()).unwrap_or(jaeger);
+                note(format_args!("trace: {}/trace/{id}", base.trim_end_matches('/')));
             }
         }
         Command::Get { order_id } => {
-            let found = client.get_order(GetOrderRequest { order_id }).await.map_err(said)?.into_inner();
+            let found = client.get_order(GetOrderRequest { order_id }).await.map_err(rpc_error)?.into_inner();
             show_one(&found.order.context("the response has no order")?, args.json);
         }
         Command::Watch { order_id } => watch(&mut client, order_id, args.json).await?,
         Command::List { customer, count } => {
             let request = ListOrdersRequest { customer, page_size: count, page_token: String::new() };
-            let orders = client.list_orders(request).await.map_err(said)?.into_inner().orders;
+            let orders = client.list_orders(request).await.map_err(rpc_error)?.into_inner().orders;
             if args.json {
-                line(pretty(&orders.iter().map(as_json).collect()));
+                line(format_args!("{:#}", orders.iter().map(as_json).collect::<Json>()));
             } else {
                 show(&orders);
             }
         }
         Command::Cancel { order_id } => {
             let request = CancelOrderRequest { order_id };
-            let cancelled = client.cancel_order(request).await.map_err(said)?.into_inner();
+            let cancelled = client.cancel_order(request).await.map_err(rpc_error)?.into_inner();
             show_one(&cancelled.order.context("the response has no order")?, args.json);
         }
     }
@@ -134,8 +140,9 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
 }
 
 async fn watch(client: &mut Orders, order_id: String, json: bool) -> anyhow::Result<()> {
-    let mut changes = client.watch_order(WatchOrderRequest { order_id }).await.map_err(said)?.into_inner();
-    while let Some(change) = changes.message().await.map_err(said)? {
+    let mut changes =
+        client.watch_order(WatchOrderRequest { order_id }).await.map_err(rpc_error)?.into_inner();
+    while let Some(change) = changes.message().await.map_err(rpc_error)? {
         let order = change.order.context("the update has no order")?;
         if json {
             line(as_json(&order));
@@ -146,7 +153,7 @@ async fn watch(client: &mut Orders, order_id: String, json: bool) -> anyhow::Res
     Ok(())
 }
 
-/// `latte=2` or `latte`.
+/// Parses `latte=2`, or `latte` for a quantity of 1.
 fn order_line(text: &str) -> anyhow::Result<OrderLine> {
     let (sku, quantity) = text.split_once('=').unwrap_or((text, "1"));
     let Ok(quantity) = quantity.parse() else {
@@ -155,8 +162,8 @@ fn order_line(text: &str) -> anyhow::Result<OrderLine> {
     Ok(OrderLine { sku: sku.to_owned(), quantity })
 }
 
-/// The service's own words, without the transport's.
-fn said(status: tonic::Status) -> anyhow::Error {
+/// Keeps the message and the code of a gRPC status, and drops its metadata.
+fn rpc_error(status: tonic::Status) -> anyhow::Error {
     anyhow::anyhow!("{} ({:?})", status.message(), status.code())
 }
 
@@ -177,13 +184,9 @@ fn as_json(order: &Order) -> Json {
     })
 }
 
-fn pretty(value: &Json) -> String {
-    format!("{value:#}")
-}
-
 fn show_one(order: &Order, json: bool) {
     if json {
-        line(pretty(&as_json(order)));
+        line(format_args!("{:#}", as_json(order)));
     } else {
         show(std::slice::from_ref(order));
     }
@@ -195,7 +198,7 @@ fn show(orders: &[Order]) {
     for order in orders {
         let lines: Vec<String> =
             order.lines.iter().map(|line| format!("{} x {}", line.quantity, line.sku)).collect();
-        let total = operations::money::format(order.total_minor, &order.currency);
+        let total = operations::shop::money::format(order.total_minor, &order.currency);
         table.add_row([order.order_id.clone(), status(order), lines.join(", "), total]);
     }
     line(table);
@@ -206,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_from_a_terminal() {
+    fn order_line_parses_sku_and_optional_quantity() {
         let read = |text| order_line(text).map(|line| (line.sku, line.quantity));
         assert_eq!(read("latte").unwrap(), ("latte".to_owned(), 1));
         assert_eq!(read("latte=12").unwrap(), ("latte".to_owned(), 12));

@@ -5,13 +5,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lab::{
-    local::{Profile, State},
+use cli_common::{
     output::{line, note},
+    profile::{Profile, shop_servers},
 };
-use operations::reconcile::{self, Item, Report};
+use operations::shop::reconcile::{self, Item, Report};
 
-use crate::{because::Because, moment};
+use crate::{attribution::Attribution, timestamp};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if a database still lacks something that another one has.")]
@@ -20,7 +20,7 @@ pub(crate) struct Args {
     profile: Profile,
     /// First make the services compare their databases with Kafka from this time: 2026-03-01T12:00:00Z, or an age such
     /// as 2h. They stop consuming meanwhile.
-    #[arg(long, value_parser = moment::parse, conflicts_with = "dry_run")]
+    #[arg(long, value_parser = timestamp::parse, conflicts_with = "dry_run")]
     since: Option<SystemTime>,
     /// How long to wait for the services to finish their restore checks.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
@@ -32,14 +32,12 @@ pub(crate) struct Args {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    because: Because,
+    attribution: Attribution,
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    if !args.dry_run {
-        args.because.must_be_told()?;
-    }
-    let servers = State::running(&args.profile)?.servers()?;
+    args.attribution.require_reason(args.dry_run)?;
+    let servers = shop_servers(&args.profile)?;
     if !reconcile::has_provider(&servers).await? {
         note(
             "the sandbox provider's database is not on this server; compare your provider's records yourself",
@@ -53,14 +51,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     if !args.dry_run {
         for report in &reports {
-            report.acknowledge(&servers, args.because.decider()).await?;
+            report.acknowledge(&servers, args.attribution.decider()).await?;
         }
     }
-    Ok(if reports.iter().all(|report| report.missing.is_empty()) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    let is_consistent = reports.iter().all(|report| report.missing.is_empty());
+    Ok(if is_consistent { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn show(report: &Report) {

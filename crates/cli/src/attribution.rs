@@ -1,11 +1,11 @@
-//! Who decides, and why: the same for every decision about what is stuck.
+//! The `--by` and `--why` options, which are recorded in the audit trail.
 
 use anyhow::bail;
 use clap::Args;
 use outbox::Decider;
 
 #[derive(Args)]
-pub(crate) struct Because {
+pub(crate) struct Attribution {
     /// The reason, recorded with the decision. Required for `discard`, `skip-head` and `prune-adopted`.
     /// `republish`, `release` and `reconcile` need it unless --dry-run is set.
     #[arg(long, default_value = "")]
@@ -15,14 +15,14 @@ pub(crate) struct Because {
     by: String,
 }
 
-impl Because {
+impl Attribution {
     pub(crate) fn decider(&self) -> Decider<'_> {
         Decider { who: &self.by, why: &self.why }
     }
 
-    /// Fails where no reason is given.
-    pub(crate) fn must_be_told(&self) -> anyhow::Result<()> {
-        if self.why.trim().is_empty() {
+    /// Returns an error if `--why` is blank. A dry run records nothing, so it needs no reason.
+    pub(crate) fn require_reason(&self, dry_run: bool) -> anyhow::Result<()> {
+        if !dry_run && self.why.trim().is_empty() {
             bail!("--why is required: give a reason to record with this decision");
         }
         Ok(())

@@ -1,12 +1,11 @@
-//! Stock from a terminal.
+//! `brewctl stock`.
 
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use lab::output::line;
+use cli_common::output::line;
 use proto::inventory::v1::{ListStockRequest, RestockRequest};
-
 use serde_json::json;
 
 #[derive(Args)]
@@ -15,7 +14,7 @@ pub(crate) struct StockArgs {
     #[arg(long, env = "BREW_INVENTORY_SERVICE", default_value = "http://127.0.0.1:50052", global = true)]
     inventory_service: String,
     #[command(flatten)]
-    login: lab::login::Login,
+    login: cli_common::login::Login,
     /// Print JSON, for scripts.
     #[arg(long, global = true)]
     json: bool,
@@ -37,11 +36,9 @@ enum Command {
 }
 
 pub(crate) async fn run(args: StockArgs) -> anyhow::Result<ExitCode> {
-    let place = args.inventory_service;
-    let mut client =
-        args.login.server(&place)?.inventory().await.with_context(|| {
-            format!("cannot connect to inventory-service at {place} (--inventory-service)")
-        })?;
+    let url = args.inventory_service;
+    let unreachable = || format!("cannot connect to inventory-service at {url} (--inventory-service)");
+    let mut client = args.login.server(&url)?.inventory().await.with_context(unreachable)?;
     let levels = match args.command.unwrap_or(Command::List) {
         Command::List => client.list_stock(ListStockRequest {}).await?.into_inner().levels,
         Command::Add { sku, quantity } => {

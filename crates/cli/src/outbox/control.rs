@@ -1,0 +1,84 @@
+//! The commands that change a setting of the whole outbox: pause, mode, name, binary payloads and pruning.
+
+use std::process::ExitCode;
+
+use clap::{Args, ValueEnum};
+use cli_common::output::{line, note};
+
+use super::OutboxSelector;
+use crate::attribution::Attribution;
+
+#[derive(Args)]
+pub(crate) struct Change {
+    #[command(flatten)]
+    selector: OutboxSelector,
+    #[command(flatten)]
+    attribution: Attribution,
+}
+
+pub(super) async fn pause(paused: bool, change: &Change) -> anyhow::Result<ExitCode> {
+    let mut client = change.selector.open().await?;
+    let changed = ::outbox::pause(&mut client, paused, change.attribution.decider()).await?;
+    let state = if paused { "paused" } else { "publishing" };
+    line(format_args!("{state}{}", if changed { "" } else { " (unchanged)" }));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// How an outbox is published.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum ModeArg {
+    /// Poll the outbox table.
+    Polling,
+    /// Stream the WAL through logical replication.
+    Cdc,
+}
+
+pub(super) async fn mode(requested: Option<ModeArg>, change: &Change) -> anyhow::Result<ExitCode> {
+    let mut client = change.selector.open().await?;
+    let Some(requested) = requested else {
+        line(::outbox::mode(&client).await?.as_str());
+        return Ok(ExitCode::SUCCESS);
+    };
+    let mode = match requested {
+        ModeArg::Polling => ::outbox::Mode::Polling,
+        ModeArg::Cdc => ::outbox::Mode::Cdc,
+    };
+    if mode == ::outbox::Mode::Cdc {
+        note("CDC can start once the currently open transactions have finished; publishing continues");
+    }
+    let changed = ::outbox::set_mode(&mut client, mode, change.attribution.decider()).await?;
+    line(format_args!("{}{}", mode.as_str(), if changed { "" } else { " (unchanged)" }));
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn rename(name: &str, change: &Change) -> anyhow::Result<ExitCode> {
+    let previous =
+        ::outbox::rename(&mut change.selector.open().await?, name, change.attribution.decider()).await?;
+    if previous == name {
+        line(format_args!("{name} (unchanged)"));
+    } else {
+        line(format_args!("renamed {previous} to {name}"));
+        note(format_args!("for exactly-once delivery, now run: brewctl topics --outbox {name}"));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn enable_binary(change: &Change) -> anyhow::Result<ExitCode> {
+    let changed =
+        ::outbox::enable_binary(&mut change.selector.open().await?, change.attribution.decider()).await?;
+    line(if changed { "binary payloads are now enabled" } else { "binary payloads were already enabled" });
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn prune_adopted(change: &Change) -> anyhow::Result<ExitCode> {
+    change.attribution.require_reason(false)?;
+    let changed =
+        ::outbox::adopt::allow_pruning(&mut change.selector.open().await?, change.attribution.decider())
+            .await?;
+    line(if changed {
+        "adopted rows will now be pruned like any others"
+    } else {
+        "no adopted rows are being kept"
+    });
+    Ok(ExitCode::SUCCESS)
+}
