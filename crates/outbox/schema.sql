@@ -66,13 +66,13 @@ create table if not exists outbox_shard (
 create table if not exists outbox_bound (
     only_row  boolean     primary key default true constraint outbox_bound_one_row check (only_row),
     low       bigint      not null,
-    -- The last search for pending rows below the watermark.
+    -- The time of the last scan for pending rows below the watermark.
     looked_at timestamptz not null default clock_timestamp(),
     -- Increases when ids may be used again. Publishers then discard their watermarks.
     life      bigint      not null default 0
 );
 
--- Requeued rows. They are published wherever the watermark is.
+-- Requeued rows. They are published regardless of the watermark.
 create table if not exists outbox_recalled (
     shard      smallint    not null,
     id         bigint      not null,
@@ -248,7 +248,7 @@ begin
 end
 $$;
 
--- Returns that name.
+-- Returns the outbox name that new rows carry.
 create or replace function outbox_source_name() returns text language sql stable
 set search_path = public, "$user", public, pg_temp as $$
     select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)

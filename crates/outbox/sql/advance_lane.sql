@@ -1,2 +1,2 @@
--- $1: a lane, $2: the offset behind its newest progress record whose rows are marked.
+-- Stores $2 as the offset after lane $1's newest progress record whose rows are marked.
 update outbox_lane set progress_offset = $2 where lane = $1

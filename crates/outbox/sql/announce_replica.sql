@@ -1,4 +1,5 @@
--- Records that replica $1, named $2, is alive and has published $3 more rows. Removes replicas that are long gone.
+-- Records that replica $1, named $2, is alive and has published $3 more rows. Removes replicas that have been
+-- silent for ten minutes.
 with expired as (
     delete from outbox_replicas
      where id in (select id from outbox_replicas

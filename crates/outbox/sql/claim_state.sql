@@ -1,4 +1,4 @@
--- Runs after lock_shards.sql with a new snapshot, so it sees what the shards' previous holders committed.
+-- Runs after lock_shards.sql with a new snapshot, so it sees the commits of the shards' previous holders.
 select (select paused_at is not null from outbox_control) as paused,
        exists (select from outbox_blocked) as any_blocked,
        case when exists (select from outbox_recalled)

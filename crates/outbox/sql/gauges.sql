@@ -24,12 +24,14 @@ select (select case when count(*) < 10000 then count(*) else 10000 + (select las
                  order by o.id, o.created_at
                  limit 10000) ready)
      + (select count(*) from (select from outbox where held limit 100000) waiting)
-     + (select count(*) from (select from outbox_recalled where id <= (select low from watermark) limit 100000) recalled),
+     + (select count(*) from (select from outbox_recalled where id <= (select low from watermark) limit 100000) requeued)
+           as pending,
        coalesce(extract(epoch from clock_timestamp() - least(
            (select created_at from first),
-           (select min(b.created_at) from outbox_blocked b where b.retry_at is not null))), 0)::float8,
-       (select count(*) from outbox where parked_at is not null),
+           (select min(b.created_at) from outbox_blocked b where b.retry_at is not null))), 0)::float8
+           as oldest_pending_age_s,
+       (select count(*) from outbox where parked_at is not null) as parked,
        coalesce((select max(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn))
-                   from pg_replication_slots where database = current_database()), 0)::float8,
-       (select id from first),
-       (select paused_at is not null from outbox_control)
+                   from pg_replication_slots where database = current_database()), 0)::float8 as slot_lag_bytes,
+       (select id from first) as first_pending,
+       (select paused_at is not null from outbox_control) as paused

@@ -137,7 +137,7 @@ begin
         return;
     end if;
 
-    -- 4. Create the publication for CDC, as src/stream/setup.rs would. The outbox role cannot, because it lacks CREATE
+    -- 4. Create the publication for CDC, as src/cdc/setup.rs would. The outbox role cannot, because it lacks CREATE
     -- on the database. A publication without a slot retains no WAL.
     if not exists (select from pg_publication where pubname = 'brew_outbox') then
         create publication brew_outbox for table outbox with (publish = 'insert', publish_via_partition_root = true);

@@ -1,2 +1,2 @@
--- Whether any aggregate waits for another try of its row.
+-- Whether any rejected row has a retry scheduled.
 select exists (select from outbox_blocked where retry_at is not null)

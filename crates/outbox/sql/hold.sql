@@ -1,4 +1,4 @@
--- Holds rows of blocked aggregates, so that fetches skip them. The parameters are those of mark_published.sql.
+-- Holds rows of blocked aggregates, so that fetches skip them. Takes the same parameters as mark_published.sql.
 update outbox
    set held = true
  where id = any ($1::bigint[])

@@ -1,5 +1,5 @@
 -- The rows with the keys ($1, $2), in that order, up to about $3 bytes but at least one.
--- The columns are those of fetch_pending.sql. `#> '{}'` decompresses a value, which reveals its size.
+-- Returns the same columns as fetch_pending.sql. `#> '{}'` decompresses a value, which reveals its size.
 with wanted as not materialized (
     select key.position, o.*
       from unnest($1::bigint[], $2::timestamptz[]) with ordinality as key (id, created_at, position),

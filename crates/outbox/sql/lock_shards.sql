@@ -1,4 +1,4 @@
--- Locks up to $4 of the shards $1, from shard $3 onwards, and skips those that another publisher holds.
+-- Locks up to $4 of the shards $1, from shard $3 onwards, and skips the shards that another publisher holds.
 -- $2: the value of `streamed` that this session may claim. Postgres checks it again on the locked row.
 select shard
   from outbox_shard

@@ -1,11 +1,11 @@
--- What the watermarks rest on (src/claim/watermark.rs). It must run before its transaction has an id, because age()
--- would then count from that id instead of the next one. The subqueries on outbox are uncorrelated, because Postgres
--- may answer a correlated EXISTS by hashing the whole table.
+-- Reads the ids from which watermarks are proved (src/claim/watermark.rs). It must run before its transaction has an id,
+-- because age() would then count from that id instead of the next one. The subqueries on outbox are uncorrelated,
+-- because Postgres may answer a correlated EXISTS by hashing the whole table.
 -- $1 and $2: the id and created_at of the newest row that this session has seen, or null.
 with sequence as materialized (
     select case when is_called then last_value else last_value - 1 end as drawn from outbox_id_seq)
 select bound.low as stored_watermark,
-       -- Changes with TRUNCATE, a restart, a failover and crash recovery, all of which a pooler can hide.
+       -- The generation changes with TRUNCATE, a restart, a failover and crash recovery, which a pooler can all hide.
        bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
                      * 1000000)::bigint as generation,
        newest.id as newest_id,

@@ -1,4 +1,4 @@
--- The oldest row to be sent, of those from the id $1 on.
+-- The id of the oldest pending row at or above the id $1.
 select min(pending.id)
   from (select o.id
           from outbox o

@@ -1,4 +1,4 @@
--- The oldest open transaction that may have inserted into the outbox, or this transaction if there is none.
+-- The oldest open transaction that may have inserted into the outbox, or else this transaction.
 -- A writer holds RowExclusiveLock from before it draws an id. A publisher holds that lock too, and is recognised by its
 -- lock on outbox_shard. pg_locks shows transaction ids without their epoch, so they are compared as distances.
 select coalesce(min(this.id - own.before) filter (where own.before < 2147483648), this.id) as oldest_xid

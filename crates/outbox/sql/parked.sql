@@ -1,16 +1,16 @@
--- $1 and $2: the first and last id that are asked for; $3: at most how many.
--- Rows that cannot be sent, oldest first, with how many wait behind each.
+-- The rows that cannot be sent, oldest first, each with the number of rows held behind it.
+-- $1 and $2: the range of ids. $3: the row limit.
 -- The text of an unreadable row is escaped. If such a row blocks its aggregate, the aggregate id is readable.
 select o.id,
        case when unreadable and b.aggregate_id is null
-            then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end,
-       case when unreadable then encode(convert_to(o.topic, 'SQL_ASCII'), 'escape') else o.topic end,
-       case when unreadable then 'unknown' else coalesce(o.event_type, o.payload ->> 'type', 'unknown') end,
-       o.parked_at is not null, coalesce(b.reason, o.last_error, ''), o.attempts::integer,
-       (extract(epoch from clock_timestamp() - coalesce(b.since, o.parked_at)) * 1000)::bigint,
+            then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end as aggregate_id,
+       case when unreadable then encode(convert_to(o.topic, 'SQL_ASCII'), 'escape') else o.topic end as topic,
+       case when unreadable then 'unknown' else coalesce(o.event_type, o.payload ->> 'type', 'unknown') end as event_type,
+       o.parked_at is not null as parked, coalesce(b.reason, o.last_error, '') as reason, o.attempts::integer as attempts,
+       (extract(epoch from clock_timestamp() - coalesce(b.since, o.parked_at)) * 1000)::bigint as age_ms,
        (select count(*) from outbox w
-         where b.aggregate_id is not null and w.aggregate_id = o.aggregate_id and w.held and w.id <> o.id),
-       o.created_at, b.aggregate_id is not null
+         where b.aggregate_id is not null and w.aggregate_id = o.aggregate_id and w.held and w.id <> o.id) as behind,
+       o.created_at, b.aggregate_id is not null as blocks_aggregate
   from (select id, created_at from outbox where parked_at is not null
         union
         select outbox_id, created_at from outbox_blocked) as head

@@ -1,4 +1,4 @@
--- Partitions by day.
+-- The names of the attached daily partitions, oldest first.
 select c.relname
   from pg_inherits i
   join pg_class c on c.oid = i.inhrelid

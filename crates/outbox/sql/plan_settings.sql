@@ -6,5 +6,5 @@ set local enable_incremental_sort = off;
 set local enable_seqscan = off;
 set local enable_bitmapscan = off;
 set local jit = off;
--- What a publisher asks beside its work must not take the cores of those who write.
+-- A publisher's queries, such as the gauges, must not take CPU cores from the application's writers.
 set local max_parallel_workers_per_gather = 0;

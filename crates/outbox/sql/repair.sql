@@ -1,6 +1,7 @@
 
--- Restores what another tool has removed from an installed outbox of any released version, and changes no event.
--- The result is the current schema, so every outbox migration counts as applied. src/repair.rs fills in the :names.
+-- Restores the objects and rows that another tool has removed from an outbox of any released version. Changes no event.
+-- The result is the current schema, so every outbox migration counts as applied.
+-- src/install/repair.rs replaces the placeholders that start with a colon.
 declare
     home regnamespace := coalesce(
         (select pronamespace from pg_proc where oid = to_regproc('outbox_set_source')),
@@ -30,7 +31,7 @@ begin
             lock table outbox in access exclusive mode;
         end if;
 
-        -- 1. The schema. schema.sql skips existing tables, so the changes since the first release come first.
+        -- 1. Restore the schema. schema.sql skips existing tables, so first apply their changes since the first release.
         alter table if exists outbox_control
             add column if not exists binary_payloads boolean not null default false,
             add column if not exists keep_through_id bigint null;
@@ -52,7 +53,7 @@ begin
             perform setval('outbox_id_seq', max(id)) from outbox;
         end if;
 
-        -- 2. The fixed rows.
+        -- 2. Restore the fixed rows.
         insert into outbox_shard (shard) select generate_series(0, 63) on conflict do nothing;
         insert into outbox_lane (lane) select generate_series(0, 3) on conflict do nothing;
         insert into outbox_stream default values on conflict do nothing;
@@ -67,8 +68,8 @@ begin
             on conflict (only_row) do update set low = 0, life = outbox_bound.life + 1;
         update outbox_shard set epoch = epoch + 1;
 
-        -- 3. Without its block, a held row would never be sent, and a parked row would be overtaken. A parked row that
-        -- was overtaken already, as after skip-head, blocks nothing.
+        -- 3. Restore the blocks. Without its block, a held row would never be sent, and a parked row would be overtaken.
+        -- A parked row that was overtaken already, as after skip-head, blocks nothing.
         insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason, retry_at)
         select distinct on (aggregate_id)
                aggregate_id, id, created_at, topic, coalesce(last_error, ''), case when parked_at is null then now() end

@@ -1,7 +1,7 @@
 -- Makes published rows pending again, and requeues them because they are below the watermark. Records the decision and
 -- returns their number. The caller holds every shard.
 -- $1: topic, $2: aggregate, $3 and $4: the range of published_at, $7: ids. Null matches any.
--- $5: who, $6: why.
+-- $5: the operator's name, $6: the reason.
 with pending as (
     update outbox
        set published_at = null

@@ -1,10 +1,10 @@
 -- Unblocks the aggregates $1, whose shards the caller holds. A trigger on outbox_blocked requeues their held rows.
-with gone as (
+with unblocked as (
     delete from outbox_blocked where aggregate_id = any ($1::text[]) returning aggregate_id, shard),
-risen as (
-    update outbox_shard s set epoch = s.epoch + 1 where s.shard in (select shard from gone))
+announced as (
+    update outbox_shard s set epoch = s.epoch + 1 where s.shard in (select shard from unblocked))
 update outbox o
    set held = false
-  from gone
- where o.aggregate_id = gone.aggregate_id
+  from unblocked
+ where o.aggregate_id = unblocked.aggregate_id
    and o.held

@@ -1,8 +1,8 @@
-//! Writing events, in the caller's transaction.
+//! Appends events in the caller's transaction.
 
 use std::collections::BTreeMap;
 
-use events::{Event, OutboxId, topic};
+use events::{OutboxId, topic};
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, Statement};
 use serde_json::Value as Json;
 use telemetry::{context, spans};
@@ -11,78 +11,59 @@ use uuid::Uuid;
 
 use crate::{Error, MAX_PAYLOAD_BYTES};
 
-/// Of names and values; with a payload of [`MAX_PAYLOAD_BYTES`] every broker takes them by default.
+/// The size limit of all header names and values. Together with [`MAX_PAYLOAD_BYTES`], it fits a broker's default
+/// limit.
 const MAX_HEADERS_BYTES: usize = 16_384;
 
-/// An event that is to be published if the transaction commits.
+/// An event to publish if the transaction commits.
 #[derive(Debug, Clone)]
 pub struct NewEvent {
-    /// Whose event it is: the record's key, and the unit of order.
+    /// The id of the event's aggregate, which becomes the record key. Events of one aggregate are published in order.
     pub aggregate_id: String,
-    /// Where it goes.
+    /// The destination topic.
     pub topic: String,
-    /// What happened; the `event-type` header.
+    /// The value of the `event-type` header.
     pub event_type: String,
-    /// What it says.
+    /// The record's value.
     pub payload: Json,
-    /// Further record headers. What `traceparent` names is the parent of the span that creates the event; the row
-    /// carries that span's own context, if `telemetry::init` sends spans anywhere, else the header as it is.
+    /// Additional record headers.
+    ///
+    /// If `telemetry::init` exports spans, appending creates a child span of the `traceparent` header, and stores that
+    /// span's context in its place. Otherwise the header is stored unchanged.
     pub headers: BTreeMap<String, String>,
 }
 
-impl NewEvent {
-    /// One of Brew's own events, for `topic`, in the trace that `headers` names.
-    ///
-    /// # Errors
-    /// When the event cannot be written as JSON.
-    pub fn of(topic: &str, event: &Event, headers: BTreeMap<String, String>) -> Result<Self, Error> {
-        Ok(Self {
-            aggregate_id: event.order_id().to_string(),
-            topic: topic.to_owned(),
-            event_type: event.event_type().to_owned(),
-            payload: serde_json::to_value(event)?,
-            headers,
-        })
-    }
-}
-
-/// Writes one event in `tx` and returns its row's id.
+/// Inserts `events` in `tx` with one statement, and returns their row ids in the same order.
 ///
-/// The caller holds its aggregate's lock by now (its row, `FOR UPDATE`, or an aggregate that is new in this very
-/// transaction): then id order is commit order, and events are published in that order. A writer without such a
-/// lock calls the SQL function `outbox_append` instead.
+/// **This function takes no advisory lock. The caller must already hold the lock of each event's aggregate.** That is
+/// usually a `FOR UPDATE` lock on the aggregate's row. An aggregate that `tx` itself has created counts as locked.
+/// The lock makes id order equal commit order. Without it, concurrent writers' events may be published out of order.
 ///
-/// A pool is no transaction:
+/// A caller without such a lock must use `brew_outbox::append` or the SQL function `outbox_append`, which take one.
+///
+/// A connection pool is rejected, because the event would commit separately from the business change:
 ///
 /// ```compile_fail,E0308
 /// async fn dual_write(pool: sea_orm::DatabaseConnection, event: outbox::NewEvent) {
-///     outbox::append(&pool, event).await.unwrap();
+///     outbox::append_already_locked(&pool, vec![event]).await.unwrap();
 /// }
 /// ```
 ///
-/// while a transaction is:
+/// A transaction is accepted:
 ///
 /// ```
-/// async fn in_step(tx: sea_orm::DatabaseTransaction, event: outbox::NewEvent) {
-///     outbox::append(&tx, event).await.unwrap();
+/// async fn atomic_write(tx: sea_orm::DatabaseTransaction, event: outbox::NewEvent) {
+///     outbox::append_already_locked(&tx, vec![event]).await.unwrap();
 /// }
 /// ```
 ///
 /// # Errors
-/// [`Error::TooLarge`] or [`Error::Invalid`], before anything is written. The database's; the transaction can then only
-/// be rolled back.
-/// Cancelling leaves it in an unknown state: drop it.
-pub async fn append(tx: &DatabaseTransaction, event: NewEvent) -> Result<OutboxId, Error> {
-    let ids = append_all(tx, vec![event]).await?;
-    ids.first().copied().ok_or_else(|| sea_orm::DbErr::RecordNotInserted.into())
-}
-
-/// Writes many events in `tx`, in their order, with one statement, and returns their rows' ids. The same
-/// contract as [`append`].
-///
-/// # Errors
-/// As [`append`].
-pub async fn append_all(tx: &DatabaseTransaction, events: Vec<NewEvent>) -> Result<Vec<OutboxId>, Error> {
+/// Returns [`Error::TooLarge`] or [`Error::Invalid`] before anything is written. Returns [`Error::Append`] if the
+/// insert fails, and `tx` can then only be rolled back. After a cancellation, the state of `tx` is unknown, so drop it.
+pub async fn append_already_locked(
+    tx: &DatabaseTransaction,
+    events: Vec<NewEvent>,
+) -> Result<Vec<OutboxId>, Error> {
     if events.is_empty() {
         return Ok(Vec::new());
     }
@@ -90,8 +71,8 @@ pub async fn append_all(tx: &DatabaseTransaction, events: Vec<NewEvent>) -> Resu
     let event_ids: Vec<Uuid> = events.iter().map(|_| Uuid::new_v4()).collect();
     let mut spans: Vec<Span> = Vec::new();
     for (mut event, event_id) in events.into_iter().zip(&event_ids) {
-        check(&event)?;
-        if spans::on() {
+        validate(&event)?;
+        if spans::enabled() {
             let span =
                 spans::create(&event.topic, &event.aggregate_id, &event_id.to_string(), &event.headers);
             event.headers.extend(context::of(&span));
@@ -101,7 +82,7 @@ pub async fn append_all(tx: &DatabaseTransaction, events: Vec<NewEvent>) -> Resu
         aggregates.push(event.aggregate_id);
         topics.push(event.topic);
         types.push(event.event_type);
-        // Not `to_string()`, which goes through a formatter, twice as slow.
+        // `Value::to_string` goes through a formatter, and is twice as slow.
         let payload = serde_json::to_string(&event.payload)?;
         if payload.len() > MAX_PAYLOAD_BYTES {
             return Err(Error::TooLarge { bytes: payload.len(), limit: MAX_PAYLOAD_BYTES });
@@ -119,8 +100,8 @@ pub async fn append_all(tx: &DatabaseTransaction, events: Vec<NewEvent>) -> Resu
     rows.iter().map(|row| Ok(OutboxId(row.try_get_by_index(0)?))).collect()
 }
 
-/// What `outbox_append` asks in SQL, and who reads the envelope.
-fn check(event: &NewEvent) -> Result<(), Error> {
+/// Enforces the rules of the SQL function `outbox_append`, and the limits that consumers expect of an envelope.
+fn validate(event: &NewEvent) -> Result<(), Error> {
     let headers: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let rules = [
         ((1..=255).contains(&event.aggregate_id.chars().count()), "aggregate_id", "have 1 to 255 characters"),

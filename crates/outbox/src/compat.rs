@@ -1,9 +1,135 @@
-//! Released items that the relay no longer uses, as adapters over those that it does.
+//! Keeps released APIs working: the old names of renamed items, and adapters that the relay no longer uses.
+
+use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 use tokio_postgres::types::Type;
 
-use crate::{Claim, Error, Progress, Session, lane::to_micros};
+use crate::{
+    Claim, Error, Leader, Mode, NewEvent, Progress, Session, StartedStream, StreamStart, StreamStatus,
+    lane::to_micros,
+};
+
+#[doc(hidden)]
+#[deprecated(note = "use `append_already_locked`")]
+pub use crate::append::append_already_locked as append_all;
+#[doc(hidden)]
+#[deprecated(note = "use `CdcSetup`")]
+pub use crate::cdc::CdcSetup as Found;
+#[doc(hidden)]
+#[deprecated(note = "use `Leader`")]
+pub use crate::cdc::Leader as Keeper;
+#[doc(hidden)]
+#[deprecated(note = "use `StartedStream`")]
+pub use crate::cdc::StartedStream as Begun;
+#[doc(hidden)]
+#[deprecated(note = "use `StreamStart`")]
+pub use crate::cdc::StreamStart as Begin;
+#[doc(hidden)]
+#[deprecated(note = "use `StreamStatus`")]
+pub use crate::cdc::StreamStatus as Look;
+#[doc(hidden)]
+#[deprecated(note = "use `effective_mode`")]
+pub use crate::cdc::effective_mode as way;
+#[doc(hidden)]
+#[deprecated(note = "use `is_streaming`")]
+pub use crate::cdc::is_streaming as streams;
+#[doc(hidden)]
+#[deprecated(note = "use `MaintenanceOptions`")]
+pub use crate::maintenance::MaintenanceOptions as Upkeep;
+#[doc(hidden)]
+#[deprecated(note = "use `MaintenanceReport`")]
+pub use crate::maintenance::MaintenanceReport as Kept;
+#[doc(hidden)]
+#[deprecated(note = "use `maintain_partitions`")]
+pub use crate::maintenance::maintain_partitions as keep;
+#[doc(hidden)]
+#[deprecated(note = "use `requeue_late_rows`")]
+pub use crate::requeue_scan::requeue_late_rows as recall_late;
+#[doc(hidden)]
+#[deprecated(note = "use `append_already_locked`")]
+pub use single_event::append;
+
+/// Only the re-export of `append` is deprecated, so that released programs still compile with `-D warnings`.
+mod single_event {
+    use events::OutboxId;
+    use sea_orm::{DatabaseTransaction, DbErr};
+
+    use crate::{Error, NewEvent, append_already_locked};
+
+    /// Calls [`append_already_locked`] with one event, and returns its row id.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`append_already_locked`].
+    pub async fn append(tx: &DatabaseTransaction, event: NewEvent) -> Result<OutboxId, Error> {
+        let ids = append_already_locked(tx, vec![event]).await?;
+        ids.first().copied().ok_or_else(|| DbErr::RecordNotInserted.into())
+    }
+}
+
+impl NewEvent {
+    #[doc(hidden)]
+    #[deprecated(note = "build a `NewEvent` directly")]
+    pub fn of(topic: &str, event: &events::Event, headers: BTreeMap<String, String>) -> Result<Self, Error> {
+        Ok(Self {
+            aggregate_id: event.order_id().to_string(),
+            topic: topic.to_owned(),
+            event_type: event.event_type().to_owned(),
+            payload: serde_json::to_value(event)?,
+            headers,
+        })
+    }
+}
+
+impl Leader {
+    #[doc(hidden)]
+    #[deprecated(note = "use `try_acquire`")]
+    pub async fn keep(&self) -> Result<bool, Error> {
+        self.try_acquire().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `effective_mode`")]
+    pub async fn way(&self) -> Result<(Mode, Option<Error>), Error> {
+        self.effective_mode().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `status`")]
+    pub async fn look(&self) -> Result<StreamStatus, Error> {
+        self.status().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `start_stream`")]
+    pub async fn begin(&mut self, begin: StreamStart) -> Result<StartedStream, Error> {
+        self.start_stream(begin).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `has_pending_up_to`")]
+    pub async fn waits(&self, id: i64) -> Result<bool, Error> {
+        self.has_pending_up_to(id).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `record_sweep`")]
+    pub async fn swept(&self, marked: Option<u64>, epochs: i64) -> Result<u64, Error> {
+        self.record_sweep(marked, epochs).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `emit_heartbeat`")]
+    pub async fn beat(&self) -> Result<(), Error> {
+        self.emit_heartbeat().await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `hand_over_to_polling`")]
+    pub async fn end(&mut self) -> Result<bool, Error> {
+        self.hand_over_to_polling().await
+    }
+}
 
 /// A [`Progress`] record without event ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,17 +145,23 @@ pub struct Sent {
 /// The size of a claim.
 #[derive(Debug, Clone, Copy)]
 pub struct ClaimLimits {
-    /// The most shards to lock.
+    /// The maximum number of shards to lock.
     pub max_shards: i64,
-    /// The most rows to fetch, apart from retries.
+    /// The maximum number of rows to fetch, apart from retries.
     pub max_rows: i64,
 }
 
 impl Session {
-    /// [`Self::mark_progress`] for records without event ids. Returns the number of rows marked.
+    #[doc(hidden)]
+    #[deprecated(note = "use `try_lock_lane`")]
+    pub async fn keep_lane(&mut self, lane: i16) -> Result<bool, Error> {
+        self.try_lock_lane(lane).await
+    }
+
+    /// Calls [`Self::mark_progress`] for records without event ids. Returns the number of rows marked.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn catch_up(&mut self, lane: i16, sent: &[Sent], offset: i64) -> Result<u64, Error> {
         let record = |Sent { ids, first, last }: &Sent| Progress {
             ids: ids.clone(),
@@ -40,10 +172,10 @@ impl Session {
         Ok(self.mark_progress(lane, &sent.iter().map(record).collect::<Vec<_>>(), offset).await?.marked)
     }
 
-    /// [`Self::lock_shards`], then [`Claim::fetch`].
+    /// Calls [`Self::lock_shards`], then [`Claim::fetch`].
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn claim(
         &mut self,
         candidates: &[i16],
@@ -56,10 +188,10 @@ impl Session {
         Ok(claim)
     }
 
-    /// [`Self::poll`], then [`Self::claim`].
+    /// Calls [`Self::poll`], then [`Self::claim`].
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn claim_pending(&mut self, start: i16, limits: ClaimLimits) -> Result<Claim<'_>, Error> {
         let shards = self.poll().await?.shards;
         self.claim(&shards, start, limits).await
@@ -68,7 +200,7 @@ impl Session {
     /// The shards that [`Self::poll`] finds.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn pending_shards(&mut self) -> Result<Vec<i16>, Error> {
         let pending = self.poll().await?;
         self.last_polled_id = Some(pending.oldest_id.unwrap_or(self.watermarks.of_all() + 1));
@@ -84,7 +216,7 @@ impl Session {
     /// The id of the oldest pending row at or above `first`.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn oldest_from(&mut self, first: i64) -> Result<Option<i64>, Error> {
         self.roll_back_claim().await?;
         let sql = include_str!("../sql/oldest.sql");
@@ -97,7 +229,7 @@ impl Session {
     /// The same as [`Self::save_watermark`].
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn note_bound(&mut self) -> Result<(), Error> {
         self.save_watermark().await
     }
@@ -111,17 +243,17 @@ impl Session {
     /// The same as [`Self::has_scheduled_retries`].
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn waits(&self) -> Result<bool, Error> {
         self.has_scheduled_retries().await
     }
 }
 
 impl Claim<'_> {
-    /// [`Self::progress`] without event ids.
+    /// Like [`Self::progress`], but without event ids.
     ///
     /// # Errors
-    /// None.
+    /// This method never returns an error.
     pub fn sent(&self, positions: &[usize]) -> Result<Option<Sent>, Error> {
         let created = || self.rows_at(positions).map(|row| row.key.created_at);
         let ids = self.rows_at(positions).map(|row| row.key.id).collect();

@@ -12,9 +12,9 @@ const OLDEST_POSTGRES: u32 = 14;
 /// Connects to a primary as a relay does. The connection ends when the client is dropped.
 ///
 /// # Errors
-/// The URL is invalid, or the server is unreachable, read-only or older than Postgres 14.
+/// Returns an error if the URL is invalid, or the server is unreachable, read-only or older than Postgres 14.
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
-    let (client, connection) = connection(options).await?;
+    let (client, connection) = connect_undriven(options).await?;
     tokio::spawn(drive(connection));
     Ok(client)
 }
@@ -22,7 +22,7 @@ pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
 /// Connects to the first server in `url` that accepts writes, for [`install`](crate::install()).
 ///
 /// # Errors
-/// As [`connect`].
+/// Returns the same errors as [`connect`].
 pub async fn connect_to_primary(url: &str) -> Result<Client, Error> {
     const TIMEOUT: Duration = Duration::from_secs(30);
     let connecting = connect_to(url, |config| {
@@ -45,8 +45,8 @@ pub(crate) async fn drive(connection: Connection<Socket, TlsStream<Socket>>) {
     }
 }
 
-/// Connects; the connection is the caller's to drive.
-pub(crate) async fn connection(
+/// Like [`connect`], but the caller must drive the connection.
+pub(crate) async fn connect_undriven(
     options: &SessionOptions,
 ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
     let connecting = connect_to(&options.url, |config| {
@@ -59,11 +59,11 @@ pub(crate) async fn connection(
             .target_session_attrs(TargetSessionAttrs::ReadWrite)
             .application_name("brew-relay");
     });
-    // The client's own timeout is for each address of each server that the URL names, and ends when one has taken the
-    // connection: who logs in may wait for ever.
-    let longest = options.keepalive.max(options.connect_timeout * 2);
+    // tokio-postgres applies its timeout to each address of each host, and only until the socket is connected.
+    // Authentication could hang indefinitely without this overall limit.
+    let limit = options.keepalive.max(options.connect_timeout * 2);
     let (client, connection) =
-        tokio::time::timeout(longest, connecting).await.map_err(|_| Error::Silent(longest))??;
+        tokio::time::timeout(limit, connecting).await.map_err(|_| Error::Silent(limit))??;
     check_version(&connection)?;
     Ok((client, connection))
 }
@@ -82,12 +82,12 @@ fn check_version(connection: &Connection<Socket, TlsStream<Socket>>) -> Result<(
 /// the connection. It gets Brew's session settings if its `application_name` starts with `brew`.
 ///
 /// # Errors
-/// A URL that cannot be read, a server that is away or refuses.
+/// Returns an error if the URL is invalid, or the server is unreachable or refuses the connection.
 pub async fn connect_to(
     url: &str,
     set: impl FnOnce(&mut Config),
 ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
-    let (mut config, tls) = tls::read(url)?;
+    let (mut config, tls) = tls::parse_url(url)?;
     set(&mut config);
     let (client, mut connection) = config.connect(tls::connector(&tls).await?).await?;
     let settings = database::session::session_sql();
@@ -104,7 +104,7 @@ pub async fn connect_to(
 /// opens the server connection itself, so it has to drop that name or apply it with `SET`.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
     let sql =
         "select source = 'client' and setting like 'brew%' from pg_settings where name = 'application_name'";

@@ -21,7 +21,6 @@ pub const LANES: i16 = 4;
 pub(crate) const LOCK_KEY: &str = "
     (select hashtext(concat('brew_outbox_lane', nullif(relnamespace::regnamespace::text, 'public')))
        from pg_class where oid = 'outbox'::regclass)";
-const STATE: &str = "select outbox_source_name(), progress_offset from outbox_lane where lane = $1";
 const CANDIDATES: &str = "
     select id, created_at, event_id from outbox
      where id = any ($1::bigint[]) and created_at between $2 and $3";
@@ -42,7 +41,7 @@ pub struct Progress {
     /// The range of the rows' `created_at`, in Unix microseconds.
     pub(crate) first_us: i64,
     pub(crate) last_us: i64,
-    /// One for each id. Publishers before version 1.1.0 wrote none.
+    /// The event id of each row in `ids`. Empty in records from publishers before version 1.1.0.
     #[serde(default)]
     pub(crate) event_ids: Vec<Uuid>,
 }
@@ -74,7 +73,7 @@ impl Progress {
     /// restore.
     ///
     /// # Errors
-    /// The database's.
+    /// Returns an error if a query fails.
     pub async fn is_foreign(&self, client: &Client) -> Result<bool, Error> {
         Ok(self.matching_rows(client).await?.is_empty())
     }
@@ -98,7 +97,8 @@ impl Progress {
         Ok(if !events.is_empty() || is_same_batch { keys } else { Vec::new() })
     }
 
-    /// Timestamps that a writer has rounded could be equal in two outboxes.
+    /// Whether the record can be distinguished from the record of another outbox. Without event ids, that needs
+    /// timestamps with microseconds, because rounded timestamps could be equal in two outboxes.
     fn identifies_events(&self) -> bool {
         !self.event_ids.is_empty() || self.first_us % 1000 != 0 || self.last_us % 1000 != 0
     }
@@ -109,13 +109,13 @@ impl Session {
     /// fencing each other again and again. It does not work behind a pooler in transaction mode.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
-    pub async fn keep_lane(&mut self, lane: i16) -> Result<bool, Error> {
+    /// Returns an error if a query fails. The session must then be dropped.
+    pub async fn try_lock_lane(&mut self, lane: i16) -> Result<bool, Error> {
         self.roll_back_claim().await?;
         let lock = format!("select pg_try_advisory_lock({LOCK_KEY}, $1::smallint::int)");
         let locked = self.client.query_one(&lock, &[&lane]).await?.try_get(0)?;
         if locked {
-            // A frozen owner loses the lane as it loses a claim.
+            // A frozen publisher loses the lane after the same timeout that ends its claim.
             configure_session(
                 &self.client,
                 &format!("set idle_session_timeout = {}", self.idle_timeout.as_millis()),
@@ -128,17 +128,18 @@ impl Session {
     /// The outbox's name, and the offset of the lane's first progress record whose rows may be unmarked.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn lane(&mut self, lane: i16) -> Result<(String, i64), Error> {
         self.roll_back_claim().await?;
-        let row = self.client.query_one(STATE, &[&lane]).await?;
-        Ok((row.try_get(0)?, row.try_get(1)?))
+        let sql = "select outbox_source_name() as source, progress_offset from outbox_lane where lane = $1";
+        let row = self.client.query_one(sql, &[&lane]).await?;
+        Ok((row.try_get("source")?, row.try_get("progress_offset")?))
     }
 
     /// Marks the rows that `records` prove to be sent, and stores `offset` as the lane's next progress record.
     ///
     /// # Errors
-    /// The database's. The session must be dropped, and the call can be repeated.
+    /// Returns an error if a statement fails. The session must then be dropped. The call can be repeated on a new one.
     pub async fn mark_progress(
         &mut self,
         lane: i16,
@@ -162,10 +163,10 @@ impl Session {
 }
 
 impl Claim<'_> {
-    /// The progress record for the rows at `positions`, or `None` if there are none.
+    /// The progress record for the rows at `positions`, or `None` if `positions` is empty.
     ///
     /// # Errors
-    /// The table does not match this crate's migrations.
+    /// Returns an error if the table does not match this crate's migrations.
     pub fn progress(&self, positions: &[usize]) -> Result<Option<Progress>, Error> {
         let created = || self.rows_at(positions).map(|row| to_micros(row.key.created_at));
         let ids = self.rows_at(positions).map(|row| row.key.id).collect();
@@ -177,7 +178,7 @@ impl Claim<'_> {
     /// Stores the offset after the lane's newest progress record, in the claim's transaction.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn record_progress(&self, lane: i16, offset: i64) -> Result<(), Error> {
         advance(&self.session.client, lane, offset).await
     }

@@ -9,11 +9,11 @@ use crate::{Error, Session};
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Replica {
-    /// Random, and new at each start.
+    /// A random id that the replica generates at each start.
     pub id: Uuid,
-    /// Its host name and process id.
+    /// The replica's host name and process id.
     pub name: String,
-    /// Its fraction of the recently published rows.
+    /// The replica's fraction of the recently published rows.
     pub share: f64,
     recent_rows: f64,
     seen_at_s: f64,
@@ -33,7 +33,7 @@ impl Replica {
 /// The live replicas, ordered by id. Empty if the table is missing or this role may not read it.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
     if !is_available(client).await? {
         return Ok(Vec::new());
@@ -56,7 +56,7 @@ impl Session {
     /// Announces a replica that has published `rows` since its last announcement. Returns the live [`replicas`].
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn announce(&mut self, id: Uuid, name: &str, rows: i64) -> Result<Vec<Replica>, Error> {
         self.roll_back_claim().await?;
         let sql = include_str!("../sql/announce_replica.sql");
@@ -73,7 +73,7 @@ impl Session {
     /// Removes a replica from the list, so that the others take over its shards at once.
     ///
     /// # Errors
-    /// The database's.
+    /// Returns an error if a query fails.
     pub async fn withdraw(&mut self, id: Uuid) -> Result<(), Error> {
         self.roll_back_claim().await?;
         if is_available(&self.client).await? {
@@ -85,7 +85,8 @@ impl Session {
     }
 }
 
-/// Publishing must also work on the first release's schema and grants.
+/// Whether `outbox_replicas` exists and this role may use it. Publishing must also work
+/// on the first release's schema and grants.
 async fn is_available(client: &Client) -> Result<bool, Error> {
     let sql =
         "select bool_and(has_table_privilege(to_regclass('outbox_replicas'), privilege)) is true as available

@@ -12,7 +12,7 @@ use crate::{
     statements::Statements,
 };
 
-/// How to reach an outbox, and what bounds a claim.
+/// The connection settings and timeouts of a session.
 #[derive(Clone)]
 pub struct SessionOptions {
     /// `postgres://user:password@host:port/name`, with `sslmode` (by default `prefer`), `sslrootcert`, `sslcert` and
@@ -24,8 +24,8 @@ pub struct SessionOptions {
     pub idle_in_transaction_timeout: Duration,
     /// TCP keepalive detects a vanished server after about this long.
     pub keepalive: Duration,
-    /// Whether statements are prepared once and called by name. Not behind a pooler in transaction mode that does not
-    /// keep them (PgBouncer before 1.21): there they are sent as text, and planned each time.
+    /// Whether statements are prepared once and called by name. Otherwise they are sent as text and planned each time.
+    /// Set it to false behind a pooler in transaction mode that loses prepared statements (PgBouncer before 1.21).
     pub prepared: bool,
     /// Whether `url` is known to lead to a pooler in transaction mode. Settings are then repeated in each transaction.
     /// The session also detects a pooler by itself.
@@ -78,13 +78,13 @@ impl Session {
     /// Connects and prepares the statements.
     ///
     /// # Errors
-    /// The URL is invalid, the server is unreachable, or the outbox has not been migrated.
+    /// Returns an error if the URL is invalid, the server is unreachable, or the outbox has not been migrated.
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
         let names_pooler =
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
-        // A mark that a Postgres crash loses causes a duplicate and no loss, so commits need not wait for the disk.
+        // Commits need not wait for the disk. If a Postgres crash loses a mark, the row is only sent again.
         // tcp_user_timeout ends the claim of a publisher that freezes while the server is sending it rows.
         let local_settings = format!(
             "{}set local synchronous_commit = off;
@@ -115,10 +115,18 @@ impl Session {
         Ok(session)
     }
 
+    /// Restricts the session to the shards that are assigned to the replication stream. Only the CDC
+    /// [`Leader`](crate::Leader) may use such a session.
+    #[must_use]
+    pub fn of_stream(mut self) -> Self {
+        self.streamed = true;
+        self
+    }
+
     /// Finds the shards that have work, without locking them.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn poll(&mut self) -> Result<Pending, Error> {
         self.roll_back_claim().await?;
         loop {
@@ -143,7 +151,7 @@ impl Session {
     /// Stores the watermark of all shards, so that other sessions can start from it.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn save_watermark(&mut self) -> Result<(), Error> {
         self.roll_back_claim().await?;
         let (watermark, generation) = (self.watermarks.of_all(), self.watermarks.generation);
@@ -155,7 +163,7 @@ impl Session {
     /// Whether a rejected row has a retry scheduled. A poll reports its shard only once the retry is due.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn has_scheduled_retries(&self) -> Result<bool, Error> {
         Ok(self.statements.has_scheduled_retries.row(&self.client, &[]).await?.try_get("exists")?)
     }

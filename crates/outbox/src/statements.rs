@@ -1,4 +1,4 @@
-//! The session's statements.
+//! The statements of a publisher's session, either prepared or sent as text.
 
 use std::pin::pin;
 
@@ -73,7 +73,7 @@ impl Query {
         }
     }
 
-    /// Returns how many rows it has changed.
+    /// Returns the number of rows changed.
     pub(crate) async fn execute(&self, client: &Client, parameters: Parameters<'_>) -> Result<u64, Error> {
         match &self.named {
             Some(named) => client.execute(named, parameters).await,

@@ -1,5 +1,5 @@
-//! How a connection to Postgres is encrypted: `sslmode` and its fellows in a URL, in libpq's sense
-//! (<https://www.postgresql.org/docs/current/libpq-ssl.html>), for sessions and for the stream.
+//! TLS for sessions and for the replication stream. `sslmode` and the other `ssl*` parameters of a URL have the same
+//! meaning as in [libpq](https://www.postgresql.org/docs/current/libpq-ssl.html).
 
 use std::{path::PathBuf, pin::Pin};
 
@@ -14,9 +14,9 @@ use tokio_postgres::{
 
 use crate::Error;
 
-/// Reads `url`. What it says of TLS is returned apart, since tokio-postgres knows neither a file of authorities nor
-/// that a certificate need not be checked.
-pub(crate) fn read(url: &str) -> Result<(Config, TlsConfig), Error> {
+/// Parses `url`. The TLS settings are returned separately, because the tokio-postgres configuration has no CA file and
+/// no verification mode.
+pub(crate) fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
     let refused = |error| match error {
         ConnectionStringError::SslMode(mode) => Error::SslMode(mode),
         ConnectionStringError::ClientCertificate => Error::ClientCertificate,
@@ -46,11 +46,11 @@ pub(crate) fn read(url: &str) -> Result<(Config, TlsConfig), Error> {
     Ok((config, tls))
 }
 
-/// Encrypts a session. None where the URL says that nothing is encrypted: whoever makes one reads the file of all the
-/// world's authorities, even if it is not asked, which takes tens of milliseconds, and 2 MB for good.
+/// A session's TLS connector, or `None` with `sslmode=disable`. Building a connector always loads the system's CA
+/// certificates, which takes tens of milliseconds and permanently uses 2 MB of memory.
 pub(crate) struct Connector(Option<MakeTlsConnector>);
 
-/// The same, for one host.
+/// A [`Connector`] for one host.
 pub(crate) struct Handshake(Option<TlsConnector>);
 
 impl MakeTlsConnect<Socket> for Connector {
@@ -59,8 +59,8 @@ impl MakeTlsConnect<Socket> for Connector {
     type Error = native_tls::Error;
 
     fn make_tls_connect(&mut self, domain: &str) -> Result<Handshake, native_tls::Error> {
-        let of_host = |connector: &mut _| MakeTlsConnect::<Socket>::make_tls_connect(connector, domain);
-        Ok(Handshake(self.0.as_mut().map(of_host).transpose()?))
+        let for_host = |connector: &mut _| MakeTlsConnect::<Socket>::make_tls_connect(connector, domain);
+        Ok(Handshake(self.0.as_mut().map(for_host).transpose()?))
     }
 }
 
@@ -77,29 +77,31 @@ impl TlsConnect<Socket> for Handshake {
     }
 }
 
-/// For a session.
+/// Returns the TLS connector for a session.
 pub(crate) async fn connector(tls: &TlsConfig) -> Result<Connector, Error> {
-    // The same for all who trust anybody, whatever is in files. Others are made anew, since a certificate is replaced.
-    static TRUSTING: OnceCell<MakeTlsConnector> = OnceCell::const_new();
+    // Sessions that use no certificate files share one connector. Other sessions build their own, because certificate
+    // files may be replaced.
+    static UNVERIFIED: OnceCell<MakeTlsConnector> = OnceCell::const_new();
     if tls.mode == SslMode::Disable {
         return Ok(Connector(None));
     }
     let tls = tls.clone();
-    let trusts = !tls.mode.verifies_certificate() && tls.client_cert_pem_path.is_none();
-    let made = async { tokio::task::spawn_blocking(move || build(&tls)).await? };
-    let made = if trusts { TRUSTING.get_or_try_init(|| made).await.cloned() } else { made.await };
-    made.map(|made| Connector(Some(made)))
+    let is_shared = !tls.mode.verifies_certificate() && tls.client_cert_pem_path.is_none();
+    let create = async { tokio::task::spawn_blocking(move || build(&tls)).await? };
+    let connector =
+        if is_shared { UNVERIFIED.get_or_try_init(|| create).await?.clone() } else { create.await? };
+    Ok(Connector(Some(connector)))
 }
 
 fn build(tls: &TlsConfig) -> Result<MakeTlsConnector, Error> {
     let mut builder = native_tls::TlsConnector::builder();
-    let checked = tls.mode.verifies_certificate();
+    let verifies = tls.mode.verifies_certificate();
     builder
-        .danger_accept_invalid_certs(!checked)
+        .danger_accept_invalid_certs(!verifies)
         .danger_accept_invalid_hostnames(!tls.mode.verifies_hostname())
-        .disable_built_in_roots(!checked || tls.ca_pem_path.is_some());
-    if let Some(path) = tls.ca_pem_path.as_ref().filter(|_| checked) {
-        let authorities = native_tls::Certificate::stack_from_pem(&file(path)?)?;
+        .disable_built_in_roots(!verifies || tls.ca_pem_path.is_some());
+    if let Some(path) = tls.ca_pem_path.as_ref().filter(|_| verifies) {
+        let authorities = native_tls::Certificate::stack_from_pem(&read_file(path)?)?;
         if authorities.is_empty() {
             return Err(Error::NoCertificate(path.clone()));
         }
@@ -108,17 +110,18 @@ fn build(tls: &TlsConfig) -> Result<MakeTlsConnector, Error> {
         }
     }
     if let (Some(certificate), Some(key)) = (&tls.client_cert_pem_path, &tls.client_key_pem_path) {
-        builder.identity(native_tls::Identity::from_pkcs8(&file(certificate)?, &file(key)?)?);
+        builder.identity(native_tls::Identity::from_pkcs8(&read_file(certificate)?, &read_file(key)?)?);
     }
     Ok(MakeTlsConnector::new(builder.build()?))
 }
 
-fn file(path: &PathBuf) -> Result<Vec<u8>, Error> {
+fn read_file(path: &PathBuf) -> Result<Vec<u8>, Error> {
     std::fs::read(path).map_err(|source| Error::TlsFile { path: path.clone(), source })
 }
 
-/// For a stream to `host`: the authorities are those of a session, and an address of numbers is a name as any other.
-pub(crate) fn of_stream(tls: TlsConfig, host: &str) -> TlsConfig {
+/// Adapts `tls` for a replication connection to `host`. The connection trusts the same CA certificates as a session,
+/// and verifies an IP address like any other host name.
+pub(crate) fn for_replication(tls: TlsConfig, host: &str) -> TlsConfig {
     let ca_pem_path = tls.ca_pem_path.clone().or_else(|| openssl_probe::probe().cert_file);
     TlsConfig { ca_pem_path, sni_hostname: Some(host.to_owned()), ..tls }
 }

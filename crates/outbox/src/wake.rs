@@ -1,5 +1,5 @@
-//! Wake-ups: whoever publishes hears that something was committed, sooner than by its next look. A wake-up carries
-//! no data, and a lost one costs time only.
+//! Wake-ups notify publishers of a commit before their next poll. A wake-up carries no data, so a lost one only delays
+//! publishing.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, SessionOptions, connection};
 
-/// The channel of LISTEN and NOTIFY; a database has one outbox.
+/// The LISTEN and NOTIFY channel. One name is enough, because a database has one outbox.
 const CHANNEL: &str = "brew_outbox";
 
-/// At most one NOTIFY in this time. Every NOTIFY takes a lock of the whole server at its commit.
-const COALESCE: Duration = Duration::from_millis(10);
+/// The minimum time between two NOTIFYs. Each NOTIFY takes a server-wide lock when it commits.
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How a writer wakes publishers.
 #[derive(Debug, Clone, Deserialize)]
@@ -26,7 +26,7 @@ pub struct WakeOptions {
     pub notify: bool,
 }
 
-/// Says "something was committed" to everybody in this process who [subscribed](Self::subscribe).
+/// Signals a commit to all [subscribers](Self::subscribe) in this process.
 #[derive(Debug, Clone)]
 pub struct Wake(watch::Sender<()>);
 
@@ -37,30 +37,30 @@ impl Default for Wake {
 }
 
 impl Wake {
-    /// Call it after the commit, never inside the transaction. Does not block.
+    /// Wakes the subscribers without blocking. Call it after the commit, never inside the transaction.
     pub fn wake(&self) {
         self.0.send_replace(());
     }
 
-    /// Sees every later wake-up; many that come while nobody looks are one.
+    /// Returns a receiver for all later wake-ups. Wake-ups that arrive while the receiver is busy are merged into one.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.0.subscribe()
     }
 }
 
-/// Passes wake-ups of this process on to publishers in other processes, by NOTIFY: at once, then at most one in ten
-/// milliseconds, in transactions of its own. Ends at `shutdown`.
+/// Forwards this process's wake-ups to publishers in other processes, until `shutdown`. The first NOTIFY is sent at
+/// once, and further ones at most every ten milliseconds. Each has its own transaction.
 ///
 /// # Errors
-/// Never: what cannot be passed on is dropped, and publishers look by themselves.
+/// This function never returns an error. A failed NOTIFY is dropped, and publishers find the rows at their next poll.
 pub async fn notify(
     db: DatabaseConnection,
     wake: Wake,
     shutdown: CancellationToken,
 ) -> Result<(), Infallible> {
-    // A NOTIFY draws a transaction id, so its commit would wait for the disk, as the writers' do; and after a crash it
-    // is worth nothing. Two statements sent as one text are one transaction.
+    // A NOTIFY gets a transaction id, so by default its commit waits for the disk. That is unnecessary, because a
+    // wake-up is useless after a crash. Postgres runs both statements of this string in one transaction.
     let notify = format!("set local synchronous_commit = off; notify {CHANNEL}");
     let mut woken = wake.subscribe();
     loop {
@@ -68,22 +68,22 @@ pub async fn notify(
             changed = woken.changed() => if changed.is_err() { return Ok(()) },
             () = shutdown.cancelled() => return Ok(()),
         }
-        if let Err(error) = database::answered(db.execute_unprepared(&notify)).await {
+        if let Err(error) = database::with_timeout(db.execute_unprepared(&notify)).await {
             tracing::debug!(%error, "failed to send the wake-up NOTIFY");
         }
-        tokio::time::sleep(COALESCE).await;
+        tokio::time::sleep(NOTIFY_INTERVAL).await;
     }
 }
 
-/// Turns NOTIFYs into wake-ups, over a connection of its own, until that ends. Wakes once when it has begun, since
-/// something may have been missed before.
+/// Opens a connection and turns its notifications into wake-ups until it closes. Also wakes once after `LISTEN`,
+/// because earlier notifications were missed.
 ///
 /// # Errors
-/// The connection's.
+/// Returns an error if the connection fails.
 pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> {
-    let (client, mut connection) = connection::connection(options).await?;
+    let (client, mut connection) = connection::connect_undriven(options).await?;
     let mut messages = stream::poll_fn(move |context| connection.poll_message(context));
-    let pump = async {
+    let receive = async {
         while let Some(message) = messages.try_next().await? {
             if matches!(message, AsyncMessage::Notification(_)) {
                 wake.wake();
@@ -91,7 +91,7 @@ pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> 
         }
         Ok(())
     };
-    let ask = async {
+    let subscribe = async {
         if !connection::configure_session(&client, &format!("listen {CHANNEL}")).await? {
             tracing::warn!(
                 "the database URL leads to a pooler; set `direct_url` for LISTEN and partition maintenance"
@@ -101,15 +101,15 @@ pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> 
         std::future::pending().await
     };
     tokio::select! {
-        end = pump => end,
-        end = ask => end,
+        end = receive => end,
+        end = subscribe => end,
     }
 }
 
 /// The used fraction of the server's NOTIFY queue, from 0 to 1.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn notify_queue_usage(client: &tokio_postgres::Client) -> Result<f64, Error> {
     Ok(client.query_typed_one("select pg_notification_queue_usage()", &[]).await?.try_get(0)?)
 }

@@ -1,5 +1,5 @@
--- One row for each way in which the table differs from what can be adopted. Whatever depends on the table would stay
--- with the old one after the swap, so it counts as a difference too.
+-- Returns one row for each reason why the table cannot be adopted. A dependent object is such a reason, because it
+-- would stay with the old table after the swap.
 with old as (select * from pg_class where oid = to_regclass('outbox')),
 expected (name, types) as (values
     ('id', '{bigint}'::regtype[]), ('aggregate_id', '{text, varchar}'),

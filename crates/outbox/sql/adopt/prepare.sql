@@ -36,7 +36,7 @@ begin
 end
 $$;
 
--- Makes the copies of these rows equal to the originals.
+-- Replaces the copies of these rows with their current versions in the old table.
 create function brew_adopt.copy_rows(ids bigint[]) returns bigint language plpgsql as $$
 begin
     if (select old_table from brew_adopt.progress for update) <> 'outbox'::regclass then

@@ -1,4 +1,5 @@
--- One statement, so that statement_timeout limits how long writers wait. They look the table up again after the lock.
+-- Replaces the old table with the new one. This is one statement, so that statement_timeout limits how long writers
+-- wait. A waiting writer resolves the table name again when the lock is released.
 do $$
 declare
     old regclass := 'outbox';

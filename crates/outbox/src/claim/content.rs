@@ -2,7 +2,7 @@
 //!
 //! A fetch returns small rows whole, and only the keys of the others. A second statement loads as many of those as fit.
 //! That statement runs in a savepoint, because a row can be **unreadable**: its text cannot be converted to UTF-8, or
-//! its TOAST data is damaged. The batch then ends before that row. Once the row comes first, it is parked.
+//! its TOAST data is damaged. The batch then ends before that row. Once it is the first row, it is parked.
 
 use futures::future::join3;
 use tokio_postgres::{Client, Error as DbError, types::ToSql};
@@ -22,7 +22,7 @@ pub(super) struct Reader<'s> {
 }
 
 impl Reader<'_> {
-    /// Returns the rows of `query` up to about `max_bytes`, and whether those are all of them.
+    /// Returns the rows of `query` up to about `max_bytes`, and whether all its rows fitted.
     pub(super) async fn fetch(
         &mut self,
         query: &Query,

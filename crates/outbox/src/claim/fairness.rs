@@ -8,7 +8,7 @@ use crate::SHARDS;
 
 /// A shard is hot if it has this many times its equal share of a full fetch, plus [`HOT_SHARD_MARGIN`].
 const HOT_SHARD_FACTOR: usize = 4;
-/// Allows for chance in small batches.
+/// Keeps random variation in a small batch from making a shard hot.
 const HOT_SHARD_MARGIN: usize = 32;
 
 #[derive(Default)]
@@ -17,8 +17,8 @@ pub(crate) struct Fairness {
 }
 
 impl Fairness {
-    /// Splits `shards` into groups to fetch separately, the hot ones last. They stay hot only if [`Self::record`] finds
-    /// them so again.
+    /// Splits `shards` into groups to fetch separately, the hot ones last. A shard stays hot only if [`Self::record`]
+    /// detects it again.
     pub(super) fn split(&mut self, shards: &[i16]) -> Vec<Vec<i16>> {
         let (hot, others): (Vec<i16>, Vec<i16>) =
             shards.iter().partition(|shard| self.hot_shards.contains(shard));

@@ -24,7 +24,7 @@ use blocks::Blocks;
 use content::Reader;
 pub(crate) use fairness::Fairness;
 pub use row::{Blocked, PendingRow};
-pub(crate) use row::{FetchedRow, RowKey, headers, update_rows};
+pub(crate) use row::{FetchedRow, RowKey, parse_headers, update_rows};
 pub(crate) use watermark::{Observation, Watermarks};
 
 /// The size limit of a batch. A single row may exceed it. The producer holds a second copy of the batch.
@@ -35,7 +35,7 @@ const MAX_BYTES: usize = 8 << 20;
 pub struct Claim<'s> {
     pub(crate) session: &'s mut Session,
     shards: Vec<i16>,
-    /// Those of `shards` that have requeued rows. Those rows are older, so this claim fetches no others from them.
+    /// The locked shards that have requeued rows. Requeued rows are older, so the claim fetches no other rows there.
     requeued_shards: Vec<i16>,
     pub(crate) rows: Vec<FetchedRow>,
     scans: Vec<Scan>,
@@ -72,7 +72,7 @@ impl Session {
     /// the shards that another publisher holds.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn lock_shards(
         &mut self,
         candidates: &[i16],
@@ -119,7 +119,7 @@ impl Claim<'_> {
     /// has just marked.
     ///
     /// # Errors
-    /// The database's. The session must be dropped.
+    /// Returns an error if a query fails. The session must then be dropped.
     pub async fn fetch(&mut self, max_rows: i64) -> Result<(), Error> {
         if self.shards.is_empty() || max_rows <= 0 {
             return Ok(());
@@ -191,10 +191,10 @@ impl Claim<'_> {
         with_heartbeat(client, *idle_timeout, fetch).await
     }
 
-    /// The fetched rows. Those of one aggregate are in id order.
+    /// The fetched rows. Each aggregate's rows are in id order.
     ///
     /// # Errors
-    /// The table does not match this crate's migrations.
+    /// Returns an error if the table does not match this crate's migrations.
     pub fn rows(&self) -> Result<Vec<PendingRow<'_>>, Error> {
         Ok(self.rows.iter().map(FetchedRow::decode).collect::<Result<_, _>>()?)
     }
@@ -208,7 +208,8 @@ impl Claim<'_> {
     /// number of rows marked.
     ///
     /// # Errors
-    /// The database's. After an error or a cancellation, it is unknown whether the commit happened.
+    /// Returns an error if a statement fails. After an error or a cancellation, the commit may or may not have
+    /// happened.
     pub async fn settle(mut self, settlement: Settlement<'_>) -> Result<u64, Error> {
         let blocks = self.blocks.take().unwrap_or_default();
         let Session { client, statements, .. } = &*self.session;

@@ -25,23 +25,23 @@ pub struct Blocked {
 pub struct PendingRow<'c> {
     /// The row's id.
     pub id: i64,
-    /// When its transaction began.
+    /// When the row's transaction began.
     pub created_at: OffsetDateTime,
-    /// Record key.
+    /// The id of the event's aggregate, which becomes the record key.
     pub aggregate_id: &'c str,
-    /// Where it goes.
+    /// The destination topic.
     pub topic: &'c str,
-    /// JSON, as Postgres writes it.
+    /// The payload, in Postgres's text form of `jsonb`.
     pub payload: &'c str,
     /// The event's UUID.
     pub event_id: Uuid,
-    /// The row's type, else the payload's, else `unknown`.
+    /// The `event_type` column. If that is null, the payload's `type` field, or else `unknown`.
     pub event_type: &'c str,
-    /// Which outbox.
+    /// The name of the outbox.
     pub source: &'c str,
-    /// Further headers.
+    /// Additional record headers.
     pub headers: BTreeMap<String, String>,
-    /// Set when this is another try.
+    /// The earlier failures, if the row is being retried.
     pub blocked: Option<&'c Blocked>,
 }
 
@@ -108,7 +108,7 @@ impl FetchedRow {
             event_id: self.event_id()?,
             event_type: self.columns.try_get("event_type")?,
             source: self.columns.try_get("source")?,
-            headers: headers(self.columns.try_get("headers")?),
+            headers: parse_headers(self.columns.try_get("headers")?),
             blocked: self.blocked.as_ref(),
         })
     }
@@ -125,7 +125,7 @@ pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]
 
 /// Reads the `headers` column. It never fails, because that would hold up the row's whole shard. A null value is
 /// omitted, and any other value that is not a string becomes its JSON text.
-pub(crate) fn headers(column: Option<&str>) -> BTreeMap<String, String> {
+pub(crate) fn parse_headers(column: Option<&str>) -> BTreeMap<String, String> {
     let Some(column) = column else { return BTreeMap::new() };
     // The common case: every value is a string.
     if let Ok(texts) = serde_json::from_str(column) {

@@ -4,7 +4,7 @@
 //! * The **horizon** is an id at or below which no new row can appear.
 //! * A **generation** is a period in which no id is used twice. Watermarks are discarded when it ends.
 //!
-//! Ids commit out of order, so the last published id is no safe watermark. Two reads prove one:
+//! Ids commit out of order, so the last published id is not a safe watermark. Two reads prove one:
 //!
 //! 1. The first read notes the newest committed id, and the next transaction id. The default of `outbox.id` gives a
 //!    writer its transaction id before it draws a row id. Once all transactions before the noted one have ended, no
@@ -13,7 +13,7 @@
 //!    leaves pending, and never beyond the horizon.
 //!
 //! `observe_ids.sql` checks the premises before every poll and claim. Rows with explicit ids are outside them, and
-//! [`crate::recall_late`] finds those.
+//! [`crate::requeue_late_rows`] finds those.
 
 use std::time::{Duration, Instant};
 
@@ -61,7 +61,7 @@ struct Candidate {
     checked_at: Instant,
 }
 
-/// What one session has proved.
+/// The watermarks that one session has proved.
 pub(crate) struct Watermarks {
     pub(crate) generation: i64,
     /// The newest row seen. A newer row with the same id shows that the sequence was set back.
@@ -104,7 +104,7 @@ impl Watermarks {
         seen.stored_id_reused || (seen.newest_id_reused && seen.generation == self.generation)
     }
 
-    /// The first read of the proof.
+    /// Applies the first read of the proof in the module documentation.
     pub(crate) fn observe(&mut self, seen: &Observation) {
         if seen.generation != self.generation {
             *self = Self { generation: seen.generation, ..Self::default() };
@@ -144,12 +144,12 @@ impl Watermarks {
         }
     }
 
-    /// The second read of the proof: it has left nothing of `shards` pending up to the id `through`.
+    /// Applies the second read of the proof. That read has left no row of `shards` pending up to the id `through`.
     pub(crate) fn advance(&mut self, shards: impl IntoIterator<Item = i16>, through: i64) {
         self.raise(shards, through.min(self.horizon));
     }
 
-    /// A poll is a second read for all shards. It has found this oldest pending row, if any.
+    /// Applies a poll, which is a second read for all shards. The arguments describe its oldest pending row, if any.
     pub(crate) fn polled(&mut self, oldest_id: Option<i64>, oldest_shard: Option<i16>) {
         let through = oldest_id.map_or(i64::MAX, |id| id - 1);
         self.advance(0..SHARDS, through);

@@ -1,5 +1,6 @@
-//! Rows out of pgoutput's messages, in its binary format
-//! (postgresql.org/docs/current/protocol-logicalrep-message-formats.html).
+//! Decodes outbox rows from pgoutput's Relation and Insert messages, with values in binary format.
+//!
+//! See "Logical Replication Message Formats" in the Postgres manual.
 
 use std::ops::Range;
 
@@ -8,22 +9,23 @@ use serde_json::value::RawValue;
 use time::{Duration, OffsetDateTime, macros::datetime};
 use uuid::Uuid;
 
-use crate::{Error, PendingRow, claim::headers};
+use crate::{Error, PendingRow, claim::parse_headers};
 
-/// What Postgres counts from.
-const EPOCH: OffsetDateTime = datetime!(2000-01-01 00:00 UTC);
+/// Postgres encodes a timestamp as the microseconds since this time.
+pub(super) const POSTGRES_EPOCH: OffsetDateTime = datetime!(2000-01-01 00:00 UTC);
 
-/// One inserted row, as the log has it.
+/// One inserted row, decoded from the WAL.
 #[derive(Debug, Clone)]
 pub struct Change {
+    /// The Insert message. The ranges below point into it.
     data: Bytes,
     /// The row's id.
     pub id: i64,
-    /// When its transaction began.
+    /// When the row's transaction began.
     pub created_at: OffsetDateTime,
-    /// Its transaction's id, without the epoch.
+    /// The 32-bit id of the transaction that inserted the row.
     pub xid: u32,
-    /// It was inserted as one that is not to be sent, as from an archive.
+    /// The row was inserted as published, parked or discarded, for example from an archive. It must not be sent.
     pub(super) settled: bool,
     event_id: Uuid,
     aggregate_id: Range<usize>,
@@ -41,7 +43,7 @@ enum EventType {
 }
 
 impl Change {
-    /// As a claim shows it.
+    /// The row in the form that a claim returns.
     #[must_use]
     pub fn row(&self) -> PendingRow<'_> {
         PendingRow {
@@ -57,26 +59,26 @@ impl Change {
             },
             source: self.text(&self.source),
             headers: match self.text(&self.headers) {
-                "{}" => headers(None),
-                some => headers(Some(some)),
+                "{}" => parse_headers(None),
+                json => parse_headers(Some(json)),
             },
             blocked: None,
         }
     }
 
-    /// Whose event.
+    /// The id of the event's aggregate.
     #[must_use]
     pub fn aggregate_id(&self) -> &str {
         self.text(&self.aggregate_id)
     }
 
     fn text(&self, range: &Range<usize>) -> &str {
-        // Looked at when it was decoded.
+        // `insert` has validated the range and its UTF-8.
         self.data.get(range.clone()).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
     }
 }
 
-/// Where the columns are in the table's rows, from a Relation message.
+/// The index of each outbox column, according to a Relation message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Columns {
     count: usize,
@@ -89,7 +91,7 @@ pub(super) struct Columns {
     source: usize,
     headers: usize,
     event_type: usize,
-    /// Where a row has anything in one of these, it is not to be sent.
+    /// A row must not be sent if any of these columns is not null.
     settled: Vec<usize>,
 }
 
@@ -99,13 +101,13 @@ pub(super) fn relation(data: &Bytes) -> Result<(u32, Option<Columns>), Error> {
     let read = |rest: &mut Bytes| -> Option<(u32, String, Vec<String>)> {
         rest.try_get_u8().ok()?;
         let id = rest.try_get_u32().ok()?;
-        string(rest)?;
-        let name = string(rest)?;
+        c_string(rest)?;
+        let name = c_string(rest)?;
         rest.try_get_u8().ok()?;
         let count = rest.try_get_u16().ok()?;
         let columns = (0..count).map(|_| {
             rest.try_get_u8().ok()?;
-            let name = string(rest)?;
+            let name = c_string(rest)?;
             rest.try_get_u64().ok()?;
             Some(name)
         });
@@ -133,14 +135,14 @@ pub(super) fn relation(data: &Bytes) -> Result<(u32, Option<Columns>), Error> {
     Ok((id, Some(columns)))
 }
 
-/// Which relation an Insert message is about.
-pub(super) fn relation_of(data: &Bytes) -> Option<u32> {
+/// Reads the relation id of an Insert message.
+pub(super) fn relation_id(data: &Bytes) -> Option<u32> {
     data.get(1..5)?.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// Reads an Insert message of transaction `xid`.
 pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change, Error> {
-    let values = values(&data, columns.count).ok_or(Error::Decode("malformed Insert message"))?;
+    let values = value_ranges(&data, columns.count).ok_or(Error::Decode("malformed Insert message"))?;
     let value = |column: usize| {
         values.get(column).cloned().flatten().ok_or(Error::Decode("a value is null or was not sent"))
     };
@@ -152,7 +154,7 @@ pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change,
         let bytes = data.get(value(column)?).and_then(|bytes| bytes.try_into().ok());
         bytes.map(i64::from_be_bytes).ok_or(Error::Decode("a number has an unexpected size"))
     };
-    // Its format's version comes first.
+    // A binary jsonb value starts with a version byte.
     let json = |column| {
         let range = value(column)?;
         if data.get(range.start) != Some(&1) {
@@ -163,12 +165,12 @@ pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change,
     let payload = json(columns.payload)?;
     let event_type = match values.get(columns.event_type).cloned().flatten() {
         Some(range) => EventType::Column(text(range)?),
-        None => EventType::Payload(type_in(data.get(payload.clone()).unwrap_or_default())),
+        None => EventType::Payload(payload_type(data.get(payload.clone()).unwrap_or_default())),
     };
     let event_id = data.get(value(columns.event_id)?).and_then(|bytes| Uuid::from_slice(bytes).ok());
     Ok(Change {
         id: number(columns.id)?,
-        created_at: EPOCH
+        created_at: POSTGRES_EPOCH
             .checked_add(Duration::microseconds(number(columns.created_at)?))
             .ok_or(Error::Decode("created_at is out of range"))?,
         xid,
@@ -184,8 +186,8 @@ pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change,
     })
 }
 
-/// Where each of a new row's values is; none if it is null.
-fn values(data: &Bytes, count: usize) -> Option<Vec<Option<Range<usize>>>> {
+/// Returns the byte range of each value in an Insert message. A null value has no range.
+fn value_ranges(data: &Bytes, count: usize) -> Option<Vec<Option<Range<usize>>>> {
     let mut rest = data.get(5..)?;
     if rest.try_get_u8().ok()? != b'N' || usize::from(rest.try_get_u16().ok()?) != count {
         return None;
@@ -200,21 +202,21 @@ fn values(data: &Bytes, count: usize) -> Option<Vec<Option<Range<usize>>>> {
                 rest = rest.get(length..)?;
                 Some(start..start + length)
             }
-            // As text, which was not asked for, or not sent since it did not change, which no insert has.
+            // The stream does not request text values, and an insert has no unchanged TOAST values.
             _ => return None,
         });
     }
     Some(values)
 }
 
-/// As the claim's statement has it: `payload ->> 'type'`, else `unknown`.
-fn type_in(payload: &[u8]) -> String {
+/// Computes `coalesce(payload ->> 'type', 'unknown')`, as `fetch_pending.sql` does.
+fn payload_type(payload: &[u8]) -> String {
     #[derive(serde::Deserialize)]
     struct Typed {
         #[serde(rename = "type")]
         name: Option<Box<RawValue>>,
     }
-    // A derived reader takes an array for an object, too.
+    // A derived `Deserialize` would also accept an array as the struct.
     let object = payload.first() == Some(&b'{');
     match object.then(|| serde_json::from_slice(payload).ok()).flatten().and_then(|typed: Typed| typed.name) {
         None => "unknown".to_owned(),
@@ -222,8 +224,8 @@ fn type_in(payload: &[u8]) -> String {
     }
 }
 
-/// A text that ends with a zero.
-fn string(rest: &mut Bytes) -> Option<String> {
+/// Reads a null-terminated string.
+fn c_string(rest: &mut Bytes) -> Option<String> {
     let end = rest.iter().position(|byte| *byte == 0)?;
     let text = String::from_utf8(rest.split_to(end).to_vec()).ok()?;
     rest.advance(1);
@@ -232,9 +234,9 @@ fn string(rest: &mut Bytes) -> Option<String> {
 
 /// Decodes a Relation message and the Insert message that follows it.
 #[cfg(any(test, fuzzing))]
-pub fn decode_pair(described: &[u8], inserted: &[u8]) -> Option<Change> {
-    let columns = relation(&Bytes::copy_from_slice(described)).ok()?.1?;
-    insert(Bytes::copy_from_slice(inserted), &columns, 1).ok()
+pub fn decode_pair(relation_bytes: &[u8], insert_bytes: &[u8]) -> Option<Change> {
+    let columns = relation(&Bytes::copy_from_slice(relation_bytes)).ok()?.1?;
+    insert(Bytes::copy_from_slice(insert_bytes), &columns, 1).ok()
 }
 
 #[cfg(test)]
@@ -257,7 +259,7 @@ mod tests {
         "headers",
     ];
 
-    fn described(table: &str) -> Bytes {
+    fn relation_message(table: &str) -> Bytes {
         let mut data = vec![b'R'];
         data.put_u32(7);
         data.extend_from_slice(b"public\0");
@@ -273,7 +275,7 @@ mod tests {
         data.into()
     }
 
-    fn inserted(payload: &str, event_type: Option<&str>) -> Bytes {
+    fn insert_message(payload: &str, event_type: Option<&str>) -> Bytes {
         let json = |text: &str| [&[1], text.as_bytes()].concat();
         let values: [Option<Vec<u8>>; 10] = [
             Some(41_i64.to_be_bytes().to_vec()),
@@ -305,10 +307,10 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_as_the_table_has_it() {
-        let (id, columns) = relation(&described("outbox")).unwrap();
-        let data = inserted(r#"{"n": 1.50}"#, Some("order.placed"));
-        assert_eq!((id, relation_of(&data)), (7, Some(7)));
+    fn insert_message_decodes_to_the_inserted_row() {
+        let (id, columns) = relation(&relation_message("outbox")).unwrap();
+        let data = insert_message(r#"{"n": 1.50}"#, Some("order.placed"));
+        assert_eq!((id, relation_id(&data)), (7, Some(7)));
         let change = insert(data, &columns.unwrap(), 5).unwrap();
         let row = change.row();
         assert_eq!((row.id, row.aggregate_id, row.topic), (41, "order-1", "orders"));
@@ -318,31 +320,30 @@ mod tests {
     }
 
     #[test]
-    fn the_type_of_a_payload_stands_in_for_a_column_that_is_null() {
-        let columns = relation(&described("outbox")).unwrap().1.unwrap();
+    fn null_event_type_falls_back_to_the_payload_type() {
+        let columns = relation(&relation_message("outbox")).unwrap().1.unwrap();
         for (payload, name) in [
             (r#"{"type": "a"}"#, "a"),
             (r#"{"type": null}"#, "unknown"),
             ("[1]", "unknown"),
             (r#"{"type": 7}"#, "7"),
         ] {
-            let change = insert(inserted(payload, None), &columns, 5).unwrap();
+            let change = insert(insert_message(payload, None), &columns, 5).unwrap();
             assert_eq!(change.row().event_type, name, "{payload}");
         }
     }
 
-    /// Whatever is cut off, it is an error and no panic.
     #[test]
-    fn what_is_cut_off_is_an_error() {
-        let (described, inserted) = (described("outbox"), inserted("{}", None));
-        let columns = relation(&described).unwrap().1.unwrap();
-        for length in 0..described.len() {
-            assert!(relation(&described.slice(..length)).is_err(), "relation of {length}");
+    fn truncated_messages_return_errors() {
+        let (relation_bytes, insert_bytes) = (relation_message("outbox"), insert_message("{}", None));
+        let columns = relation(&relation_bytes).unwrap().1.unwrap();
+        for length in 0..relation_bytes.len() {
+            assert!(relation(&relation_bytes.slice(..length)).is_err(), "relation of {length}");
         }
-        for length in 0..inserted.len() {
-            assert!(insert(inserted.slice(..length), &columns, 5).is_err(), "insert of {length}");
+        for length in 0..insert_bytes.len() {
+            assert!(insert(insert_bytes.slice(..length), &columns, 5).is_err(), "insert of {length}");
         }
-        assert_eq!(relation(&self::described("other")).unwrap(), (7, None));
+        assert_eq!(relation(&relation_message("other")).unwrap(), (7, None));
     }
 
     proptest! {
@@ -350,15 +351,16 @@ mod tests {
 
         #[test]
         fn any_text_arrives_unchanged(payload in ".*", event_type in ".*") {
-            let change = decode_pair(&described("outbox"), &inserted(&payload, Some(&event_type))).unwrap();
+            let data = insert_message(&payload, Some(&event_type));
+            let change = decode_pair(&relation_message("outbox"), &data).unwrap();
             prop_assert_eq!((change.row().payload, change.row().event_type), (&*payload, &*event_type));
         }
 
         #[test]
         fn one_damaged_byte_is_refused_or_changes_one_field(at: Index, byte: u8) {
-            let mut data = inserted("{}", Some("order.placed")).to_vec();
+            let mut data = insert_message("{}", Some("order.placed")).to_vec();
             *at.get_mut(&mut data) = byte;
-            if let Some(change) = decode_pair(&described("outbox"), &data) {
+            if let Some(change) = decode_pair(&relation_message("outbox"), &data) {
                 let row = change.row();
                 let changed = [row.id != 41, row.aggregate_id != "order-1", row.topic != "orders", row.payload != "{}"];
                 prop_assert!(changed.into_iter().filter(|changed| *changed).count() <= 1);

@@ -1,4 +1,4 @@
-//! Publishes rows again that Kafka or a consumer has lost.
+//! Republishes rows whose events Kafka or a consumer has lost.
 
 use std::time::SystemTime;
 
@@ -30,13 +30,13 @@ const COUNT: &str = "
        and ($1::text is null or topic = $1) and ($2::text is null or aggregate_id = $2)
        and ($5::bigint[] is null or id = any ($5))";
 
-/// Makes the selected rows pending again and returns their number. With `dry_run`, only counts them.
+/// Resets the selected rows to pending and returns their number. With `dry_run`, only counts them.
 ///
-/// The rows keep their ids, so consumers skip those that they have applied. Publishers wait while this runs, and then
-/// send each aggregate's rows in id order. Writers are not blocked.
+/// The rows keep their ids, so consumers skip the events that they have applied. Publishers wait while this runs, and
+/// then send each aggregate's rows in id order. Writers are not blocked.
 ///
 /// # Errors
-/// The database's. Nothing has changed then.
+/// Returns an error if a statement fails. Nothing has changed then.
 pub async fn republish(
     client: &mut Client,
     selection: &Selection,
@@ -50,7 +50,7 @@ pub async fn republish(
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '30s'; select from outbox_shard order by shard for update")
         .await?;
-    let sql = include_str!("../sql/republish.sql");
+    let sql = include_str!("../../sql/republish.sql");
     let rows =
         tx.query_one(sql, &[topic, aggregate_id, since, until, &decider.who, &decider.why, ids]).await?;
     tx.commit().await?;

@@ -6,11 +6,11 @@ use tokio_postgres::Client;
 use crate::{Error, LANES, lane::LOCK_KEY};
 
 /// Sets the name that new rows carry in their `outbox-source` header, and that exactly-once delivery uses for its
-/// progress topic and transactional ids. Existing rows keep theirs, because consumers identify an event by it.
+/// progress topic and transactional ids. Existing rows keep the old name, because it is part of an event's identity.
 /// Returns the previous name. Writers wait for two seconds at most.
 ///
 /// # Errors
-/// An invalid name, a publisher that owns a lane, or the database's. Nothing has changed then.
+/// Returns an error if the name is invalid, a publisher owns a lane, or a statement fails. Nothing has changed then.
 pub async fn rename(client: &mut Client, name: &str, decider: Decider<'_>) -> Result<String, Error> {
     let tx = database::session::begin(client).await?;
     let previous: String = tx.query_one("select outbox_source_name()", &[]).await?.try_get(0)?;

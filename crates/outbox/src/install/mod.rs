@@ -4,22 +4,24 @@
 //! Flyway or any other migration tool. It records its history in `outbox_migrations`, because SeaORM stops at entries
 //! in `seaql_migrations` that it does not know. An outbox whose history is already in that table keeps it there.
 
+pub mod adopt;
+pub(crate) mod migrations;
+pub(crate) mod repair;
+
 use std::time::Duration;
 
 use database::Migration;
 use tokio::time::Instant;
 use tokio_postgres::{Client, error::SqlState};
 
-use crate::{
-    Error,
-    repair::{IS_FOREIGN_TABLE, repair_sql},
-};
+use crate::Error;
+use repair::{IS_FOREIGN_TABLE, repair_sql};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
 
-/// The script that applies `migrations`, all or none. It creates `schema` if one is given. It also restores the parts
-/// of an installed outbox that another tool has removed.
+/// Returns a script that applies `migrations` atomically. It creates `schema` if one is given. It also restores the
+/// parts of an installed outbox that another tool has removed.
 #[must_use]
 pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     let step = |Migration { name, up, .. }: &Migration| {
@@ -31,37 +33,37 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     let body = format!(
         "\ndeclare\n    own_schema text := {};\n{}{}{}\nperform set_config('search_path', callers_path, true);\nend\n",
         schema.map_or("null".to_owned(), quoted),
-        include_str!("../sql/install_prelude.sql").replace(":is_foreign_table", IS_FOREIGN_TABLE),
+        include_str!("../../sql/install_prelude.sql").replace(":is_foreign_table", IS_FOREIGN_TABLE),
         repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),
     );
     format!("do {};\n", quoted(&body))
 }
 
-/// The script that gives the outbox tables to `outbox_role`, and rights without DDL to `service_role`.
+/// Returns a script that gives the outbox tables to `outbox_role`, and rights without DDL to `service_role`.
 #[must_use]
 pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
     format!(
         "set local brew.service_role = {}; set local brew.outbox_role = {};\n{}",
         quoted(service_role),
         quoted(outbox_role),
-        include_str!("../sql/grant_roles.sql")
+        include_str!("../../sql/grant_roles.sql")
     )
 }
 
-/// Runs [`install_sql`]. A table that is in use is waited for two seconds at a time, for up to five minutes.
+/// Runs [`install_sql`]. Waits two seconds for each lock, and retries for up to five minutes if a table is in use.
 ///
 /// # Errors
-/// The database's. Nothing has changed then.
+/// Returns an error if a statement fails. Nothing has changed then.
 pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&str>) -> Result<(), Error> {
     let sql = database::session::transaction_sql() + &install_sql(migrations, schema);
     retry_on_locks(|| client.batch_execute(&sql)).await
 }
 
-/// The names of those `migrations` that have not been applied.
+/// Returns the names of the `migrations` that have not been applied.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn missing_migrations(
     client: &Client,
     migrations: &[Migration],
@@ -82,30 +84,28 @@ pub async fn missing_migrations(
 }
 
 /// Repeats `transaction` after each timeout or deadlock.
-pub(crate) async fn retry_on_locks<F>(transaction: impl Fn() -> F) -> Result<(), Error>
+async fn retry_on_locks<F>(transaction: impl Fn() -> F) -> Result<(), Error>
 where
     F: Future<Output = Result<(), tokio_postgres::Error>>,
 {
-    let (began, retried) = (
-        Instant::now(),
-        [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED],
-    );
+    let started = Instant::now();
+    let retried = [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED];
     loop {
         match transaction().await {
             Err(error)
                 if error.code().is_some_and(|code| retried.contains(code))
-                    && began.elapsed() < RETRY_LIMIT =>
+                    && started.elapsed() < RETRY_LIMIT =>
             {
                 tracing::info!("the migration could not lock a table that is in use; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            ended => return Ok(ended?),
+            result => return Ok(result?),
         }
     }
 }
 
 /// A dollar-quoted literal, with a tag that `text` does not contain.
-pub(crate) fn quoted(text: &str) -> String {
+fn quoted(text: &str) -> String {
     let mut tag = "$brew".to_owned();
     while text.contains(&tag) {
         tag.push('_');

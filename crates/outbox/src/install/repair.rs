@@ -6,10 +6,11 @@
 use database::Migration;
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
-use crate::{Error, LANES, SHARDS, install::quoted, migrations, missing_migrations};
+use super::quoted;
+use crate::{Error, LANES, SHARDS, migrations, missing_migrations};
 
-pub(crate) const IS_FOREIGN_TABLE: &str = include_str!("../sql/is_foreign_table.sql");
-const MISSING_OBJECTS: &str = include_str!("../sql/missing_objects.sql");
+pub(super) const IS_FOREIGN_TABLE: &str = include_str!("../../sql/is_foreign_table.sql");
+const MISSING_OBJECTS: &str = include_str!("../../sql/missing_objects.sql");
 /// The number of migrations in the first release.
 const FIRST_RELEASE: usize = 13;
 const FIXED_ROWS: [(&str, i16); 5] = [
@@ -23,15 +24,15 @@ const FIXED_ROWS: [(&str, i16); 5] = [
 /// Whether the search path has a table named `outbox` that Brew did not create.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn has_foreign_table(client: &Client) -> Result<bool, Error> {
     Ok(client.query_typed_one(IS_FOREIGN_TABLE, &[]).await?.try_get(0)?)
 }
 
-/// The tables, functions and triggers that the outbox should have and lacks, such as `table outbox_shard`.
+/// Lists the missing tables, functions and triggers of the outbox, such as `table outbox_shard`.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
     let all = migrations("any");
     let applied = (all.len() - missing_migrations(client, &all).await?.len()).max(FIRST_RELEASE) as i32;
@@ -42,7 +43,7 @@ pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
 /// Checks the fixed rows of the tables that this role may read. A poll finds nothing in a shard whose row is missing.
 ///
 /// # Errors
-/// [`Error::Invalid`] with the table's name, or the database's.
+/// Returns [`Error::Invalid`] with the name of a table that lacks rows. Also returns an error if a query fails.
 pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
     for (table, count) in FIXED_ROWS {
         match client.query_typed(&format!("select from {table} having count(*) < {count}"), &[]).await {
@@ -59,18 +60,18 @@ pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
 }
 
 /// The PL/pgSQL block for `install_sql`. It is empty unless `wanted` includes every outbox migration.
-pub(crate) fn repair_sql(wanted: &[Migration]) -> String {
+pub(super) fn repair_sql(wanted: &[Migration]) -> String {
     let names: Vec<&str> = migrations("any").iter().map(|migration| migration.name).collect();
     let outbox: Vec<&Migration> = wanted.iter().filter(|migration| names.contains(&migration.name)).collect();
     // The first migration ends with the statement that names the outbox.
     let set_source = outbox.first().and_then(|first| first.up.lines().last());
     let Some(set_source) = set_source.filter(|_| outbox.len() == names.len()) else { return String::new() };
     let fixed_rows = FIXED_ROWS.map(|(table, count)| format!("('{table}', {count})"));
-    include_str!("../sql/repair.sql")
+    include_str!("../../sql/repair.sql")
         .replace(":migrations", &format!("array['{}']", names.join("', '")))
         .replace(":is_foreign_table", IS_FOREIGN_TABLE)
         .replace(":fixed_rows", &fixed_rows.join(", "))
         .replace(":missing_objects", &quoted(MISSING_OBJECTS))
-        .replace(":schema", &quoted(include_str!("../schema.sql")))
+        .replace(":schema", &quoted(include_str!("../../schema.sql")))
         .replace(":set_source", &quoted(set_source))
 }

@@ -12,48 +12,50 @@
 use database::session::transaction_sql;
 use tokio_postgres::Client;
 
-use crate::{
-    Decider, Error, has_foreign_table, install::retry_on_locks, install_sql, migrations, operate::audited,
-};
+use super::retry_on_locks;
+use crate::{Decider, Error, admin::audit::audited_update, has_foreign_table, install_sql, migrations};
 
 const BATCH_ROWS: i64 = 20_000;
 /// The swap begins once the change log is shorter than this.
 const SWAP_BELOW_ROWS: i64 = 5_000;
 
-/// Writers wait for at most `statement_timeout`. The first lock outwaits autovacuum on tables that no writer uses yet.
-const SWAP: &str = "
+/// Writers wait for at most `statement_timeout`. The new table is locked before the timeouts are set, because that lock
+/// may have to wait for autovacuum. No writer uses the new table yet.
+const SWAP_PRELUDE: &str = "
     lock table brew_adopt.outbox;
     set local lock_timeout = '500ms';
     set local statement_timeout = '1800ms';";
 
-/// What the table named `outbox` is.
+/// The kind of table that has the name `outbox`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Table {
-    /// Brew's own.
+    /// Brew's own outbox.
     Installed,
     /// A table that can be adopted.
     #[non_exhaustive]
     Adoptable {
-        /// All its rows.
+        /// The number of rows.
         rows: i64,
-        /// Those without `published_at`.
+        /// The number of rows whose `published_at` is null.
         pending: i64,
     },
-    /// Anything else, with one sentence for each difference.
+    /// A table that cannot be adopted, with one sentence for each reason.
     Unsuitable(Vec<String>),
 }
 
 /// Examines the table and its rows. Changes nothing.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn inspect(client: &Client) -> Result<Table, Error> {
     let exists = "select where to_regclass('outbox') is not null";
     if !client.query_typed(exists, &[]).await?.is_empty() && !has_foreign_table(client).await? {
         return Ok(Table::Installed);
     }
-    for check in [include_str!("../sql/adopt/check_table.sql"), include_str!("../sql/adopt/check_rows.sql")] {
+    for check in
+        [include_str!("../../sql/adopt/check_table.sql"), include_str!("../../sql/adopt/check_rows.sql")]
+    {
         let differences = client.query_typed(check, &[]).await?;
         if !differences.is_empty() {
             return Ok(Table::Unsuitable(
@@ -66,11 +68,11 @@ pub async fn inspect(client: &Client) -> Result<Table, Error> {
     Ok(Table::Adoptable { rows: counts.try_get("rows")?, pending: counts.try_get("pending")? })
 }
 
-/// Adopts the table if [`inspect`] allows it, and returns what that found. `source` names the new outbox. The table's
-/// old relay must be stopped.
+/// Adopts the table if it is [`Table::Adoptable`], and returns the result of [`inspect`]. `source` names the new
+/// outbox. The table's old relay must be stopped first.
 ///
 /// # Errors
-/// The database's. The old table is then still in use, and the call can be repeated.
+/// Returns an error if a statement fails. The old table is then still in use, and the call can be repeated.
 pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     let found = inspect(client).await?;
     let Table::Adoptable { rows, .. } = found else { return Ok(found) };
@@ -80,9 +82,9 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
         let install = install_sql(&migrations(source), Some("brew_adopt"));
         let prepare = [
             &transaction_sql(),
-            include_str!("../sql/adopt/become_owner.sql"),
+            include_str!("../../sql/adopt/become_owner.sql"),
             &install,
-            include_str!("../sql/adopt/prepare.sql"),
+            include_str!("../../sql/adopt/prepare.sql"),
         ];
         let prepare = prepare.concat();
         retry_on_locks(|| client.batch_execute(&prepare)).await?;
@@ -99,7 +101,7 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     if !matches!(found, Table::Adoptable { .. }) {
         return Ok(found);
     }
-    let swap = format!("{}{SWAP}{}", transaction_sql(), include_str!("../sql/adopt/swap.sql"));
+    let swap = format!("{}{SWAP_PRELUDE}{}", transaction_sql(), include_str!("../../sql/adopt/swap.sql"));
     retry_on_locks(|| async {
         while number(&format!("select brew_adopt.copy_changes({BATCH_ROWS})")).await? >= SWAP_BELOW_ROWS {}
         client.batch_execute(&swap).await
@@ -111,8 +113,8 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
 /// Lets partition maintenance prune the adopted rows like any others. Returns false if it already could.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if a query fails.
 pub async fn allow_pruning(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
     let allow = "update outbox_control set keep_through_id = null where keep_through_id is not null";
-    audited(client, allow, "prune-adopted", decider).await
+    audited_update(client, allow, "prune-adopted", decider).await
 }

@@ -1,4 +1,4 @@
-//! The stream of what is inserted into the outbox, in commit order, from its replication slot.
+//! Reads the outbox's inserted rows from its replication slot, and groups them into batches.
 
 use std::{collections::HashMap, convert::Infallible, time::Duration};
 
@@ -10,53 +10,52 @@ use tokio_postgres::config::Host;
 
 use super::{
     PUBLICATION,
-    decode::{Change, Columns, insert, relation, relation_of},
+    decode::{self, Change, Columns, POSTGRES_EPOCH},
 };
 use crate::{Error, SessionOptions, tls};
 
-/// Messages that wait between the connection and [`Changes`]; the server waits for room in here.
-const BUFFER: usize = 128;
-/// How often a batch that has room gives way to who fills the buffer.
-const YIELDS: u32 = 2;
-/// No row is so large: [`MAX_PAYLOAD_BYTES`](crate::MAX_PAYLOAD_BYTES), as the table's checks let it pass, is 8 MB
-/// at most.
+/// The number of messages buffered between the connection and [`Changes`]. A full buffer stalls the server.
+const BUFFER_MESSAGES: usize = 128;
+/// How often to yield to the connection's task without receiving a row before returning a partial batch.
+const MAX_YIELDS: u32 = 2;
+/// The size limit of one message. The table's checks keep a row at or below 8 MB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// A batch ends at so many bytes, so that large rows do not fill the memory.
+/// The size limit of a batch, which keeps large rows from exhausting memory.
 const MAX_BATCH_BYTES: usize = 8 << 20;
-/// How often the server is told how far we are.
+/// How often the confirmed LSN is reported to the server.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rows in commit order.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// What is to be sent.
+    /// The rows to send.
     pub rows: Vec<Change>,
-    /// With these rows, all that was committed up to here is complete. None while a large transaction goes on.
+    /// The LSN up to which every committed row has now been delivered. `None` in the middle of a large transaction.
     pub upto: Option<u64>,
-    /// When the last of the transactions was committed.
+    /// The commit time of the batch's last complete transaction.
     pub committed_at: Option<OffsetDateTime>,
 }
 
-/// An open stream. The server keeps the log from what was [confirmed](Self::confirm) on.
+/// An open replication stream. The server retains the WAL after the [confirmed](Self::confirm) LSN.
 pub struct Changes {
     client: ReplicationClient,
+    /// The columns of each announced relation, or `None` if the relation is not the outbox.
     tables: HashMap<u32, Option<Columns>>,
-    /// The transaction whose rows are coming.
-    open: Option<u32>,
+    /// The transaction whose rows are being received.
+    open_xid: Option<u32>,
     confirmed: u64,
-    /// What has come and was not asked for yet.
+    /// The rows received since [`Self::next`] last returned.
     batch: Batch,
-    /// How much memory it holds.
-    bytes: usize,
-    /// Why nothing more comes.
-    failed: Option<Error>,
+    batch_bytes: usize,
+    /// An error that [`Self::next`] has yet to return.
+    failure: Option<Error>,
 }
 
 impl Changes {
     /// Opens a replication connection as the stream does, without creating or reading a slot.
     ///
     /// # Errors
-    /// [`Error::NotReadyForCdc`] with the server's reason, if the connection fails.
+    /// Returns [`Error::NotReadyForCdc`] with the server's reason if the connection fails.
     pub async fn check_connection(options: &SessionOptions) -> Result<(), Error> {
         match Self::open(options, "brew_connection_check", 0).await {
             Ok(changes) => changes.close().await,
@@ -72,104 +71,105 @@ impl Changes {
         Ok(())
     }
 
-    /// Reads `slot` from `from` on, up to which everything is done with.
+    /// Starts reading `slot` at the LSN `from`, and confirms that LSN. Tries each server in the URL in order.
     pub(super) async fn open(options: &SessionOptions, slot: &str, from: u64) -> Result<Self, Error> {
         let mut server = 0;
         let client = loop {
-            let (config, more) = config(options, slot, from, server)?;
-            let begin = async {
+            let (config, has_next_server) = replication_config(options, slot, from, server)?;
+            let connect = async {
                 let mut client = ReplicationClient::connect(config).await?;
                 client.wait_started().await?;
                 Ok::<_, Error>(client)
             };
-            let silent = |_| Err(Error::Silent(options.connect_timeout));
-            match tokio::time::timeout(options.connect_timeout, begin).await.unwrap_or_else(silent) {
-                Err(error) if more => {
+            let timed_out = |_| Err(Error::Silent(options.connect_timeout));
+            match tokio::time::timeout(options.connect_timeout, connect).await.unwrap_or_else(timed_out) {
+                Err(error) if has_next_server => {
                     tracing::debug!(%error, "failed to start replication; trying the next server")
                 }
-                begun => break begun?,
+                connected => break connected?,
             }
             server += 1;
         };
         let (tables, batch) = (HashMap::new(), Batch::default());
-        Ok(Self { client, tables, open: None, confirmed: from, batch, bytes: 0, failed: None })
+        Ok(Self { client, tables, open_xid: None, confirmed: from, batch, batch_bytes: 0, failure: None })
     }
 
-    /// Waits until something comes, and takes what is there, up to `max_rows`; and what comes within `patience`, where
-    /// that is not zero. Cancellation safe.
+    /// Waits for a message, and returns up to `max_rows` of the rows received. Unless `linger` is zero, it waits up to
+    /// that duration for the batch to fill. This method is cancellation safe.
     ///
     /// # Errors
-    /// The stream has ended, or says what cannot be understood. Nothing is lost: another begins where this one was
-    /// confirmed.
-    pub async fn next(&mut self, max_rows: usize, patience: Duration) -> Result<Batch, Error> {
-        if let Some(error) = self.failed.take() {
+    /// Returns an error if the stream has ended or a message cannot be decoded. No row is lost, because the next stream
+    /// starts at the confirmed LSN.
+    pub async fn next(&mut self, max_rows: usize, linger: Duration) -> Result<Batch, Error> {
+        if let Some(error) = self.failure.take() {
             return Err(error);
         }
         if self.batch.rows.is_empty() && self.batch.upto.is_none() {
             let first = self.client.recv().await?;
-            self.take(first.ok_or(Error::StreamEnded)?)?;
+            self.handle_event(first.ok_or(Error::StreamEnded)?)?;
         }
-        if !patience.is_zero() {
-            let _late = tokio::time::timeout(patience, self.fill(max_rows)).await;
+        if !linger.is_zero() {
+            let _elapsed = tokio::time::timeout(linger, self.fill(max_rows)).await;
         }
         let mut yields = 0;
-        while !self.full(max_rows) && self.failed.is_none() {
-            // Unconstrained: else the runtime says "nothing is there" after 128 messages.
+        while !self.is_full(max_rows) && self.failure.is_none() {
+            // Without `unconstrained`, Tokio's cooperative budget makes the buffer appear empty after 128 messages.
             let Some(event) = tokio::task::unconstrained(self.client.recv()).now_or_never() else {
                 yields += 1;
-                if yields > YIELDS {
+                if yields > MAX_YIELDS {
                     break;
                 }
-                // Who fills the buffer may only be waiting for its turn.
+                // The connection's task may have more messages, and may only be waiting to be scheduled.
                 tokio::task::yield_now().await;
                 continue;
             };
             let before = self.batch.rows.len();
-            self.take(event?.ok_or(Error::StreamEnded)?)?;
+            self.handle_event(event?.ok_or(Error::StreamEnded)?)?;
             if self.batch.rows.len() > before {
                 yields = 0;
             }
         }
-        self.bytes = 0;
+        self.batch_bytes = 0;
         Ok(std::mem::take(&mut self.batch))
     }
 
-    /// Takes what comes while something else is done, up to `max_rows`, for the [next](Self::next) batch. Never
-    /// returns: to be dropped, which loses nothing.
+    /// Receives up to `max_rows` for the [next](Self::next) batch while the caller awaits other work. The future never
+    /// completes. Dropping it loses no rows.
     pub async fn gather(&mut self, max_rows: usize) -> Infallible {
         self.fill(max_rows).await;
         std::future::pending().await
     }
 
-    /// Takes what comes, until there are `max_rows`, or nothing more comes. Cancellation safe.
+    /// Receives messages until the batch is full or the stream fails. This method is cancellation safe.
     async fn fill(&mut self, max_rows: usize) {
-        while self.failed.is_none() && !self.full(max_rows) {
-            let taken = match tokio::task::unconstrained(self.client.recv()).await {
-                Ok(Some(event)) => self.take(event),
+        while self.failure.is_none() && !self.is_full(max_rows) {
+            let handled = match tokio::task::unconstrained(self.client.recv()).await {
+                Ok(Some(event)) => self.handle_event(event),
                 Ok(None) => Err(Error::StreamEnded),
                 Err(error) => Err(error.into()),
             };
-            self.failed = taken.err();
+            self.failure = handled.err();
         }
     }
 
-    fn full(&self, max_rows: usize) -> bool {
-        self.batch.rows.len() >= max_rows || self.bytes >= MAX_BATCH_BYTES
+    fn is_full(&self, max_rows: usize) -> bool {
+        self.batch.rows.len() >= max_rows || self.batch_bytes >= MAX_BATCH_BYTES
     }
 
-    fn take(&mut self, event: ReplicationEvent) -> Result<(), Error> {
+    fn handle_event(&mut self, event: ReplicationEvent) -> Result<(), Error> {
         match event {
-            ReplicationEvent::Begin { xid, .. } => self.open = Some(xid),
-            ReplicationEvent::XLogData { data, .. } => self.change(data)?,
+            ReplicationEvent::Begin { xid, .. } => self.open_xid = Some(xid),
+            ReplicationEvent::XLogData { data, .. } => self.handle_wal_data(data)?,
             ReplicationEvent::Commit { end_lsn, commit_time_micros, .. } => {
-                self.open = None;
+                self.open_xid = None;
                 self.batch.upto = Some(end_lsn.as_u64());
-                self.batch.committed_at = Some(super::at(commit_time_micros));
+                self.batch.committed_at =
+                    Some(POSTGRES_EPOCH + time::Duration::microseconds(commit_time_micros));
             }
-            // All that was committed before is sent before.
+            // The server has already sent every transaction that committed before this LSN.
             ReplicationEvent::KeepAlive { wal_end: reached, .. }
             | ReplicationEvent::Message { lsn: reached, .. } => {
-                if self.open.is_none() {
+                if self.open_xid.is_none() {
                     self.batch.upto = self.batch.upto.max(Some(reached.as_u64()));
                 }
             }
@@ -178,37 +178,37 @@ impl Changes {
         Ok(())
     }
 
-    fn change(&mut self, data: Bytes) -> Result<(), Error> {
+    fn handle_wal_data(&mut self, data: Bytes) -> Result<(), Error> {
         match data.first() {
             Some(b'R') => {
-                let (id, columns) = relation(&data)?;
+                let (id, columns) = decode::relation(&data)?;
                 self.tables.insert(id, columns);
             }
             Some(b'I') => {
-                let table = relation_of(&data).and_then(|id| self.tables.get(&id));
-                let xid = self.open.ok_or(Error::Decode("an insert outside of a transaction"))?;
+                let table = decode::relation_id(&data).and_then(|id| self.tables.get(&id));
+                let xid = self.open_xid.ok_or(Error::Decode("an insert outside of a transaction"))?;
                 if let Some(columns) = table.ok_or(Error::Decode("an insert into an unknown table"))? {
                     let bytes = data.len();
-                    let change = insert(data, columns, xid)?;
+                    let change = decode::insert(data, columns, xid)?;
                     if !change.settled {
-                        self.bytes += bytes;
+                        self.batch_bytes += bytes;
                         self.batch.rows.push(change);
                     }
                 }
             }
-            // Marks, and partitions that are dropped, are not published; types and origins tell nothing here.
+            // The publication omits updates and deletes. Type and Origin messages are irrelevant.
             _ => {}
         }
         Ok(())
     }
 
-    /// From where another stream would begin.
+    /// The confirmed LSN, at which the next stream would start.
     #[must_use]
     pub fn confirmed(&self) -> u64 {
         self.confirmed
     }
 
-    /// Lets the server forget the log up to `lsn`: all that was committed up to there is acknowledged and marked.
+    /// Lets the server remove the WAL up to `lsn`. Every row committed up to `lsn` must be acknowledged and marked.
     pub fn confirm(&mut self, lsn: u64) {
         if lsn > self.confirmed {
             self.confirmed = lsn;
@@ -216,8 +216,8 @@ impl Changes {
         }
     }
 
-    /// Ends the stream, so that another may begin at once. The server may not have heard of the last that was
-    /// confirmed, which costs nothing: where we are stands in the database, too.
+    /// Closes the stream, so that another can start at once. The server may miss the last confirmation. That is
+    /// harmless, because `outbox_stream` stores the position too.
     pub async fn close(mut self) {
         if let Err(error) = self.client.shutdown().await {
             tracing::debug!(%error, "failed to close the replication stream");
@@ -225,19 +225,19 @@ impl Changes {
     }
 }
 
-/// For one of the servers that the URL names, from 0 on; and whether it names another behind it.
-fn config(
+/// Returns the configuration for the URL's host at index `server`, and whether the URL has another host after it.
+fn replication_config(
     options: &SessionOptions,
     slot: &str,
     from: u64,
     server: usize,
 ) -> Result<(ReplicationConfig, bool), Error> {
-    let (url, tls) = tls::read(&options.url)?;
+    let (url, tls) = tls::parse_url(&options.url)?;
     let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
     let user = text(url.get_user());
     let password = String::from_utf8_lossy(url.get_password().unwrap_or_default()).into_owned();
     let database = url.get_dbname().map_or_else(|| user.clone(), str::to_owned);
-    // One port may be that of all.
+    // A single port applies to all hosts.
     let port = url.get_ports().get(server).or(url.get_ports().first()).copied().unwrap_or(5432);
     let host = match url.get_hosts().get(server) {
         #[cfg(unix)]
@@ -248,7 +248,7 @@ fn config(
     let config = if host.starts_with('/') {
         ReplicationConfig::unix(host, port, user, password, database, slot, PUBLICATION)
     } else {
-        let tls = tls::of_stream(tls, &host);
+        let tls = tls::for_replication(tls, &host);
         ReplicationConfig::new(host, user, password, database, slot, PUBLICATION)
             .with_port(port)
             .with_tls(tls)
@@ -257,7 +257,7 @@ fn config(
         .with_start_lsn(Lsn::from_u64(from))
         .with_ack_lsn(Lsn::from_u64(from))
         .with_binary(true)
-        .with_buffer_size(BUFFER)
+        .with_buffer_size(BUFFER_MESSAGES)
         .with_max_message_size(MAX_MESSAGE_BYTES)
         .with_status_interval(STATUS_INTERVAL)
         .with_wakeup_interval(STATUS_INTERVAL)

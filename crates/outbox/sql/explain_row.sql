@@ -1,0 +1,22 @@
+-- The state of row $1, of its aggregate's block and of the pause switch. rows_ahead counts at most 100,000 rows.
+select o.aggregate_id, o.topic, o.shard, o.last_error,
+       o.published_at is not null as published, o.parked_at is not null as parked,
+       o.discarded_at is not null as discarded, o.attempts > 0 or o.held as retrying,
+       (extract(epoch from clock_timestamp() - coalesce(o.published_at, o.discarded_at, o.parked_at, o.created_at))
+           * 1000)::bigint as age_ms,
+       c.paused_by || ': ' || coalesce(c.paused_why, '') as paused,
+       b.outbox_id as blocking_id, b.reason as block_reason,
+       (extract(epoch from b.retry_at - clock_timestamp()) * 1000)::bigint as next_try_in_ms,
+       (select count(*) from (
+               select from outbox w
+                where o.published_at is null
+                  and w.shard = o.shard and w.id < o.id and w.id > (select low from outbox_bound)
+                  and w.published_at is null and w.parked_at is null and w.discarded_at is null and not w.held
+                limit 100000) earlier) as rows_ahead
+  from outbox o
+ cross join outbox_control c
+  left join outbox_blocked b on b.aggregate_id = o.aggregate_id
+ where o.id = $1
+ -- Rows can share an id after the sequence was set back. Prefer a parked row, and then an unpublished row.
+ order by o.parked_at is null, o.published_at is not null
+ limit 1

@@ -1,0 +1,37 @@
+//! Sets the switches in `outbox_control` that pause publishing and allow binary payloads.
+
+use database::Decider;
+use tokio_postgres::Client;
+
+use super::audit::{audited_update, record_decision};
+use crate::Error;
+
+/// Pauses or resumes publishing. Publishers finish their current batches, and notice the change at their next poll.
+/// Returns false if the outbox was already in that state.
+///
+/// # Errors
+/// Returns an error if a statement fails.
+pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> Result<bool, Error> {
+    let tx = database::session::begin(client).await?;
+    let update = "
+        update outbox_control
+           set paused_at = case when $1 then clock_timestamp() end, paused_by = case when $1 then $2 end,
+               paused_why = case when $1 then $3 end
+         where (paused_at is not null) <> $1";
+    let changed = tx.execute(update, &[&paused, &decider.who, &decider.why]).await? > 0;
+    if changed {
+        record_decision(&tx, if paused { "pause" } else { "resume" }, None, decider).await?;
+    }
+    tx.commit().await?;
+    Ok(changed)
+}
+
+/// Allows binary payloads and tombstones. Every publisher must support them first. Returns false if they were already
+/// allowed.
+///
+/// # Errors
+/// Returns an error if a statement fails.
+pub async fn enable_binary(client: &mut Client, decider: Decider<'_>) -> Result<bool, Error> {
+    let enable = "update outbox_control set binary_payloads = true where not binary_payloads";
+    audited_update(client, enable, "enable-binary", decider).await
+}

@@ -1,0 +1,11 @@
+//! Functions for operators: inspect an outbox, resolve rejected rows, pause, republish and rename.
+//!
+//! Every change is recorded in `outbox_decisions`, with the operator's name and reason.
+
+pub(crate) mod audit;
+pub(crate) mod control;
+pub(crate) mod explain;
+pub(crate) mod parked;
+pub(crate) mod rename;
+pub(crate) mod republish;
+pub(crate) mod status;

@@ -1,0 +1,102 @@
+//! Row counts and gauges of an outbox, for operators, dashboards and tests.
+
+use std::time::Duration;
+
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement};
+use tokio_postgres::Client;
+
+use crate::Error;
+
+/// The number of rows in each state. Counting reads the whole table, so use [`Gauges`] for metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Status {
+    /// All rows.
+    pub total: i64,
+    /// Rows that are waiting for their first attempt or for a retry.
+    pub pending: i64,
+    /// Rows that the broker has acknowledged.
+    pub published: i64,
+    /// Rows that need an operator's decision.
+    pub parked: i64,
+    /// Rows that an operator has discarded.
+    pub discarded: i64,
+}
+
+/// The metrics of an outbox.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Gauges {
+    /// The number of rows waiting to be published. Beyond 10,000 sendable rows, it is estimated from their ids. At most
+    /// 100,000 held rows are counted.
+    pub pending: i64,
+    /// The age of the oldest pending row in seconds, or 0 if no row is pending. Rows behind a parked row are ignored.
+    pub oldest_pending_age_s: f64,
+    /// The number of parked rows.
+    pub parked: i64,
+    /// The bytes of WAL that this database's slowest replication slot retains, or 0 without a slot.
+    pub slot_lag_bytes: f64,
+    /// The id of the oldest pending row that can be sent.
+    pub first_pending: Option<i64>,
+    /// Whether an operator has paused publishing.
+    pub paused: bool,
+}
+
+/// Reads the gauges. The cost does not grow with the number of published rows.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
+    let tx = database::session::begin(client).await?;
+    // By default, the planner would read the whole table with a parallel scan.
+    tx.batch_execute(include_str!("../../sql/plan_settings.sql")).await?;
+    let row = tx.query_one(include_str!("../../sql/gauges.sql"), &[]).await?;
+    tx.commit().await?;
+    Ok(Gauges {
+        pending: row.try_get("pending")?,
+        oldest_pending_age_s: row.try_get("oldest_pending_age_s")?,
+        parked: row.try_get("parked")?,
+        slot_lag_bytes: row.try_get("slot_lag_bytes")?,
+        first_pending: row.try_get("first_pending")?,
+        paused: row.try_get("paused")?,
+    })
+}
+
+/// Counts the rows by state.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn status(client: &Client) -> Result<Status, Error> {
+    let row = client.query_one(include_str!("../../sql/status.sql"), &[]).await?;
+    Ok(Status {
+        total: row.try_get("total")?,
+        pending: row.try_get("pending")?,
+        published: row.try_get("published")?,
+        parked: row.try_get("parked")?,
+        discarded: row.try_get("discarded")?,
+    })
+}
+
+/// Whether a row that is older than `age` still waits for a publisher. Parked rows do not count.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> Result<bool, DbErr> {
+    let tx = database::session::begin_on_pool(db).await?;
+    tx.execute_unprepared(include_str!("../../sql/plan_settings.sql")).await?;
+    let sql = include_str!("../../sql/pending_older_than.sql");
+    let found = tx
+        .query_one_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, [age.as_secs_f64().into()]))
+        .await?;
+    tx.commit().await?;
+    Ok(found.is_some())
+}
+
+/// The topics whose rows are being retried because the broker's ACLs refuse them.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn denied_topics(client: &Client) -> Result<Vec<String>, Error> {
+    let sql = "
+        select array(select distinct topic from outbox_blocked
+                      where retry_at is not null and reason like '%not authorized%' order by topic limit 20)";
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+}

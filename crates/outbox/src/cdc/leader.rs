@@ -1,0 +1,303 @@
+//! The session that holds the CDC leader lock, starts the stream and hands the shards back to polling.
+
+use std::collections::HashSet;
+
+use tokio::task::JoinSet;
+use tokio_postgres::{Client, Statement, types::PgLsn};
+
+use super::{
+    Change, Changes, Mark, Mode, check_stream, effective_mode, is_streaming, marks,
+    slot::{self, IfActive, SlotState, query_as_login},
+};
+use crate::{
+    Error, SessionOptions,
+    claim::RowKey,
+    connection::{configure_session, connect_undriven, drive},
+};
+
+/// Where a new stream starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamStart {
+    /// Resume at the position up to which the previous stream marked its rows, if that position is known.
+    ReadOn,
+    /// Publish the table's pending rows first, because the last row sent is unknown.
+    Anew,
+    /// Like [`Self::Anew`], but also recreate the slot. Its WAL cannot be read, or the publication has changed.
+    NewSlot,
+}
+
+/// The state of the outbox that the replication stream does not carry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StreamStatus {
+    /// Whether an operator has paused publishing.
+    pub paused: bool,
+    /// Whether the retry of a rejected row is due.
+    pub due: bool,
+    /// The sum of the shards' epochs. It increases when rows become pending again.
+    pub epochs: i64,
+    /// The LSN of the end of the WAL.
+    pub end: u64,
+}
+
+/// The result of [`Leader::start_stream`].
+pub struct StartedStream {
+    /// The stream of inserted rows.
+    pub changes: Changes,
+    /// Whether the table's pending rows must be published first, because the stream lacks rows from before its start.
+    pub sweep: bool,
+    /// The LSN up to which rows may already have been published from the table.
+    pub swept: u64,
+    /// The value of [`StreamStatus::epochs`] at the last sweep.
+    pub epochs: i64,
+}
+
+/// A session that competes for the CDC leader lock. Only the session that holds the lock publishes from the WAL.
+///
+/// Drop the session after any of its methods has failed.
+pub struct Leader {
+    client: Client,
+    /// Dropping this closes the connection, even during a query.
+    _connection: JoinSet<()>,
+    options: SessionOptions,
+    /// The prepared `publication_version.sql`, and its result when the stream started.
+    publication: Option<(Statement, String)>,
+}
+
+impl Leader {
+    /// Connects without taking the lock. The server ends the session once it has been idle for
+    /// [`SessionOptions::idle_in_transaction_timeout`], so a frozen leader loses the lock.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`connect`](crate::connect).
+    pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
+        let (client, connection) = connect_undriven(options).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(drive(connection));
+        let idle = options.idle_in_transaction_timeout.as_millis();
+        // A failover may lose this session's writes. That is safe, because every stream starts with a sweep.
+        let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
+        configure_session(&client, &settings).await?;
+        slot::detect_client_disconnect(&client).await;
+        Ok(Self { client, _connection: driver, options: options.clone(), publication: None })
+    }
+
+    /// Tries to take the CDC leader lock, which lasts as long as the session. Do not call this again after it has
+    /// returned true, because advisory locks stack.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn try_acquire(&self) -> Result<bool, Error> {
+        let lock = "select pg_try_advisory_lock(hashtext('brew_outbox_stream'), 0)";
+        Ok(self.client.query_one(lock, &[]).await?.try_get(0)?)
+    }
+
+    /// Calls [`effective_mode`] on this session.
+    ///
+    /// # Errors
+    /// Returns an error if a query fails.
+    pub async fn effective_mode(&self) -> Result<(Mode, Option<Error>), Error> {
+        effective_mode(&self.client).await
+    }
+
+    /// Reads the current state of the outbox.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn status(&self) -> Result<StreamStatus, Error> {
+        let row = self.client.query_one(include_str!("../../sql/cdc/status.sql"), &[]).await?;
+        Ok(StreamStatus {
+            paused: row.try_get("paused")?,
+            due: row.try_get("retry_due")?,
+            epochs: row.try_get("epochs")?,
+            end: u64::from(row.try_get::<_, PgLsn>("wal_end")?),
+        })
+    }
+
+    /// Takes over the slot, opens the stream, and then assigns all shards to the stream. In this order, every committed
+    /// row is either visible to the following sweep or delivered by the stream.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotReadyForCdc`] if a prerequisite is not met. Also returns an error if a query or the
+    /// replication connection fails.
+    pub async fn start_stream(&mut self, start: StreamStart) -> Result<StartedStream, Error> {
+        // 1. Remember the publication's version, and check the prerequisites.
+        let query = self.client.prepare(include_str!("../../sql/cdc/publication_version.sql")).await?;
+        let version = self.client.query_one(&query, &[]).await?.try_get(0)?;
+        self.publication = Some((query, version));
+        let mut setup = check_stream(&self.client).await?;
+        setup.usable()?;
+
+        // 2. Take over the slot. A previous leader may still send the rows that it has read, which only causes
+        //    duplicates.
+        if let SlotState::Usable { active_pid: Some(pid), .. } | SlotState::Making { pid } = setup.slot {
+            query_as_login(&self.client, "select pg_terminate_backend($1, 5000)", &[&pid]).await?;
+        }
+        if start == StreamStart::NewSlot {
+            tracing::warn!(slot = setup.slot_name, "recreating the replication slot");
+            slot::drop_slot(&self.client, IfActive::Fail).await?;
+            setup.slot = SlotState::Missing;
+        }
+        let (created, confirmed) = slot::ensure_exists(&self.client, &setup).await?;
+
+        // 3. Open the stream. If the slot is ahead of the marks, the previous stream cannot be resumed.
+        let stored = self.client.query_one(include_str!("../../sql/cdc/stored_positions.sql"), &[]).await?;
+        let marked = stored.try_get::<_, Option<PgLsn>>("marked_lsn")?.map(u64::from);
+        let swept = stored.try_get::<_, Option<PgLsn>>("swept_lsn")?.map_or(0, u64::from);
+        let resumed =
+            marked.filter(|marked| !created && start == StreamStart::ReadOn && confirmed <= *marked);
+        let changes = Changes::open(&self.options, &setup.slot_name, resumed.unwrap_or(confirmed)).await?;
+
+        // 4. Exclude the polling publishers.
+        if resumed.is_none() {
+            self.take_shards().await?;
+        }
+        Ok(StartedStream {
+            changes,
+            sweep: resumed.is_none(),
+            swept,
+            epochs: stored.try_get("swept_epochs")?,
+        })
+    }
+
+    /// Whether the publication was altered since [`Self::start_stream`]. The stream may then have omitted rows.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn publication_changed(&self) -> Result<bool, Error> {
+        let Some((query, version)) = &self.publication else { return Ok(false) };
+        Ok(self.client.query_one(query, &[]).await?.try_get::<_, &str>(0)? != version)
+    }
+
+    /// Moves the slot to the end of the WAL without publishing anything, after the stream was closed. The next stream
+    /// finds the slot ahead of the marks, and starts by publishing the table.
+    ///
+    /// # Errors
+    /// Returns an error if a query fails.
+    pub async fn advance_slot(&self) -> Result<(), Error> {
+        let slot_name = check_stream(&self.client).await?.slot_name;
+        let release =
+            "select pg_terminate_backend(active_pid, 5000) from pg_replication_slots where slot_name = $1";
+        query_as_login(&self.client, release, &[&slot_name]).await?;
+        let advance = "select pg_replication_slot_advance($1, pg_current_wal_flush_lsn())";
+        query_as_login(&self.client, advance, &[&slot_name]).await.map(drop)
+    }
+
+    /// Assigns all shards to the stream, after the claims in progress have ended. The next stream starts by publishing
+    /// the table.
+    ///
+    /// # Errors
+    /// Returns an error if a statement fails.
+    pub async fn take_shards(&mut self) -> Result<(), Error> {
+        let tx = database::session::begin(&mut self.client).await?;
+        tx.batch_execute(
+            "update outbox_stream set marked_lsn = null;
+             select from outbox_shard order by shard for update;
+             update outbox_shard set streamed = true where not streamed",
+        )
+        .await?;
+        Ok(tx.commit().await?)
+    }
+
+    /// Returns the last value of the id sequence, or the highest id in the table if that is greater.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn highest_id(&self) -> Result<i64, Error> {
+        let sql = "select greatest(last_value, (select max(id) from outbox)) from outbox_id_seq";
+        Ok(self.client.query_one(sql, &[]).await?.try_get(0)?)
+    }
+
+    /// Whether the table has a pending row with an id up to `id`, or any requeued row.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn has_pending_up_to(&self, id: i64) -> Result<bool, Error> {
+        let sql = include_str!("../../sql/cdc/has_pending_up_to.sql");
+        Ok(self.client.query_one(sql, &[&id]).await?.try_get(0)?)
+    }
+
+    /// Returns the aggregates that a rejected row blocks.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn blocked(&self) -> Result<HashSet<String>, Error> {
+        let rows = self.client.query("select aggregate_id from outbox_blocked", &[]).await?;
+        rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+    }
+
+    /// Records that a sweep has published the table's pending rows. Returns the LSN up to which the stream may repeat
+    /// those rows.
+    ///
+    /// `marked`, if given, is the LSN from which the stream delivers all remaining rows. `epochs` is the value of
+    /// [`StreamStatus::epochs`] before the sweep.
+    ///
+    /// # Errors
+    /// Returns an error if the update fails.
+    pub async fn record_sweep(&self, marked: Option<u64>, epochs: i64) -> Result<u64, Error> {
+        let sql = "update outbox_stream
+                      set swept_lsn = pg_current_wal_insert_lsn(), swept_epochs = $2,
+                          marked_lsn = coalesce($1, marked_lsn)
+                   returning swept_lsn";
+        let row = self.client.query_one(sql, &[&marked.map(PgLsn::from), &epochs]).await?;
+        Ok(u64::from(row.try_get::<_, PgLsn>("swept_lsn")?))
+    }
+
+    /// Returns the ids of the `rows` that are published, parked, discarded or held. An id that several rows share is
+    /// returned only if that is true of each.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn settled(&self, rows: &[Change]) -> Result<HashSet<i64>, Error> {
+        let keys: Vec<RowKey> = rows.iter().map(|row| Mark::from(row).key()).collect();
+        let settled = marks::settled_keys(&self.client, &keys).await?;
+        let pending: HashSet<i64> =
+            keys.iter().filter(|key| !settled.contains(key)).map(|key| key.id).collect();
+        Ok(keys.iter().map(|key| key.id).filter(|id| !pending.contains(id)).collect())
+    }
+
+    /// Returns the ids of the `rows` that are in the WAL but not yet visible in the table. Their commits may be waiting
+    /// for a synchronous standby.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn unseen(&self, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
+        marks::invisible_ids(&self.client, rows).await
+    }
+
+    /// Writes a logical decoding message to the WAL. It lets the slot of an idle outbox advance on a busy server.
+    ///
+    /// # Errors
+    /// Returns an error if the query fails.
+    pub async fn emit_heartbeat(&self) -> Result<(), Error> {
+        self.client.execute("select pg_logical_emit_message(false, 'brew_outbox', '')", &[]).await?;
+        Ok(())
+    }
+
+    /// Returns the shards to the polling publishers, and drops the slot so that it retains no WAL. Returns false if
+    /// another session still holds the leader lock.
+    ///
+    /// # Errors
+    /// Returns an error if a statement fails. The hand-over must then be repeated.
+    pub async fn hand_over_to_polling(&mut self) -> Result<bool, Error> {
+        if !is_streaming(&self.client).await? {
+            // A slot may remain from a switch to CDC that was reverted before a stream started.
+            slot::drop_if_permitted(&self.client, IfActive::Keep).await?;
+            return Ok(true);
+        }
+        if !self.try_acquire().await? {
+            return Ok(false);
+        }
+        slot::drop_if_permitted(&self.client, IfActive::Fail).await?;
+        let tx = database::session::begin(&mut self.client).await?;
+        // The epochs increase because rows below the watermarks may be pending.
+        tx.batch_execute(
+            "update outbox_stream set marked_lsn = null, swept_lsn = null;
+             select from outbox_shard order by shard for update;
+             update outbox_shard set streamed = false, epoch = epoch + 1 where streamed",
+        )
+        .await?;
+        tx.commit().await?;
+        self.client.execute("select pg_advisory_unlock(hashtext('brew_outbox_stream'), 0)", &[]).await?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,164 @@
+//! Marks the rows that the stream has sent. The WAL can show a row before the table does, so a mark may have to wait.
+
+use std::collections::HashSet;
+
+use futures::future::try_join;
+use time::OffsetDateTime;
+use tokio_postgres::{Client, Statement, types::PgLsn};
+
+use super::Change;
+use crate::{
+    Error, SessionOptions,
+    claim::{RowKey, update_rows},
+    connect,
+    connection::configure_session,
+    statements::Query,
+};
+
+const SETTLED: &str = "
+    select id, created_at from outbox
+     where id = any ($1::bigint[]) and created_at between $2 and $3
+       and (published_at is not null or parked_at is not null or discarded_at is not null or held)";
+/// The id of the oldest open transaction.
+const OLDEST_XID: &str = "select pg_snapshot_xmin(pg_current_snapshot())::text::bigint";
+const SNAPSHOT: &str = "
+    select pg_snapshot_xmax(snapshot)::text::bigint as xmax,
+           array(select pg_snapshot_xip(snapshot)::text::bigint & 4294967295) as running
+      from pg_current_snapshot() snapshot";
+const SAVE_MARKED_LSN: &str = "update outbox_stream set marked_lsn = $1 where marked_lsn < $1";
+
+/// Identifies a row that the stream has delivered, so that the row can be marked.
+#[derive(Debug, Clone, Copy)]
+pub struct Mark {
+    /// The row's id.
+    pub id: i64,
+    /// When the row's transaction began.
+    pub created_at: OffsetDateTime,
+    /// The 32-bit id of the transaction that inserted the row.
+    pub xid: u32,
+}
+
+impl From<&Change> for Mark {
+    fn from(row: &Change) -> Self {
+        Self { id: row.id, created_at: row.created_at, xid: row.xid }
+    }
+}
+
+impl Mark {
+    pub(super) fn key(&self) -> RowKey {
+        RowKey { id: self.id, created_at: self.created_at }
+    }
+}
+
+/// A session that collects acknowledged rows and marks them in batches.
+pub struct Marks {
+    client: Client,
+    mark: Query,
+    oldest_xid: Statement,
+    sent: Vec<Mark>,
+    /// The LSN to store once all of `sent` is marked.
+    upto: Option<u64>,
+}
+
+impl Marks {
+    /// Connects and prepares the statements.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`connect`].
+    pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
+        let client = connect(options).await?;
+        // Commits need not wait for the disk. A crash loses a mark together with its LSN, which only causes a
+        // duplicate.
+        let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
+        configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
+        let (mark, oldest_xid) =
+            try_join(Query::mark_published(&client, true), client.prepare(OLDEST_XID)).await?;
+        Ok(Self { client, mark, oldest_xid, sent: Vec::new(), upto: None })
+    }
+
+    /// Queues acknowledged `rows`. `upto`, if given, is an LSN up to which every committed row is now acknowledged.
+    pub fn add(&mut self, rows: &[Mark], upto: Option<u64>) {
+        self.sent.extend_from_slice(rows);
+        self.upto = self.upto.max(upto);
+    }
+
+    /// The number of queued rows.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.sent.len()
+    }
+
+    /// Whether there is no row to mark and no LSN to store.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.sent.is_empty() && self.upto.is_none()
+    }
+
+    /// Marks the queued rows that are visible in the table. The other rows stay queued for the next call. Once none is
+    /// left, stores and returns the LSN that was passed to [`Self::add`].
+    ///
+    /// # Errors
+    /// Returns an error if a statement fails. The session must then be dropped. Any row that stays unmarked is sent
+    /// again.
+    pub async fn mark(&mut self) -> Result<Option<u64>, Error> {
+        let tx = database::session::begin(&mut self.client).await?;
+        let keys: Vec<RowKey> = self.sent.iter().map(Mark::key).collect();
+        // The snapshot is read first. A transaction that had ended by then is visible to the mark, or its row is gone.
+        let (snapshot, marked) =
+            try_join(tx.query_one(&self.oldest_xid, &[]), update_rows(tx.client(), &self.mark, &keys))
+                .await?;
+        let mut invisible: Vec<Mark> = Vec::new();
+        if marked < keys.len() as u64 {
+            let (oldest_xid, settled) = (snapshot.try_get(0)?, settled_keys(tx.client(), &keys).await?);
+            invisible.extend(
+                self.sent
+                    .iter()
+                    .filter(|row| !settled.contains(&row.key()) && !precedes(row.xid, oldest_xid)),
+            );
+        }
+        let upto = self.upto.filter(|_| invisible.is_empty());
+        if let Some(upto) = upto {
+            tx.execute(SAVE_MARKED_LSN, &[&PgLsn::from(upto)]).await?;
+        }
+        tx.commit().await?;
+        self.sent = invisible;
+        if upto.is_some() {
+            self.upto = None;
+        }
+        Ok(upto)
+    }
+}
+
+/// Finds the `keys` whose rows are published, parked, discarded or held. The set may also contain other keys.
+pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<HashSet<RowKey>, Error> {
+    let (ids, created) = RowKey::columns(keys);
+    let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;
+    Ok(rows.iter().map(RowKey::of).collect::<Result<_, _>>()?)
+}
+
+/// Returns the ids of the `rows` whose transactions are not visible yet.
+pub(super) async fn invisible_ids(client: &Client, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
+    let snapshot = client.query_typed_one(SNAPSHOT, &[]).await?;
+    let (xmax, running): (i64, Vec<i64>) = (snapshot.try_get("xmax")?, snapshot.try_get("running")?);
+    let invisible = rows.iter().filter(|row| !precedes(row.xid, xmax) || running.contains(&row.xid.into()));
+    Ok(invisible.map(|row| row.id).collect())
+}
+
+/// Whether the 32-bit transaction id `xid` is older than the 64-bit id `other`. Transaction ids wrap around, so the
+/// 2^31 ids before `other` count as older.
+fn precedes(xid: u32, other: i64) -> bool {
+    let other = u32::try_from(other & i64::from(u32::MAX)).unwrap_or_default();
+    xid.wrapping_sub(other) > u32::MAX / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn xid_comparison_handles_wraparound() {
+        assert!(precedes(99, 100) && !precedes(100, 100) && !precedes(101, 100));
+        let epoch = 1_i64 << 32;
+        assert!(precedes(u32::MAX, epoch + 3) && !precedes(3, epoch + 3));
+    }
+}

@@ -1,0 +1,86 @@
+//! Reads and switches the outbox's publish mode.
+
+use database::Decider;
+use tokio_postgres::Client;
+
+use super::{CdcSetup, check_stream, slot};
+use crate::{Error, admin::audit};
+
+/// How an outbox is published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Publishers query the table for pending rows.
+    Polling,
+    /// One publisher reads new rows from the WAL.
+    Cdc,
+}
+
+impl Mode {
+    /// The value stored in `outbox_control.mode`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Polling => "polling",
+            Self::Cdc => "cdc",
+        }
+    }
+}
+
+/// Returns the publish mode that an operator has requested.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn mode(client: &Client) -> Result<Mode, Error> {
+    let row = client.query_one("select mode from outbox_control", &[]).await?;
+    Ok(if row.try_get::<_, &str>("mode")? == "cdc" { Mode::Cdc } else { Mode::Polling })
+}
+
+/// Whether any shard is assigned to the replication stream. Polling publishers cannot claim such a shard.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
+    let sql = "select exists (select from outbox_shard where streamed)";
+    Ok(client.query_one(sql, &[]).await?.try_get(0)?)
+}
+
+/// Returns the mode in which this login can publish the outbox. That is normally the requested [`mode()`]. If CDC is
+/// requested and this login cannot use it, the result is polling, together with the reason.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn effective_mode(client: &Client) -> Result<(Mode, Option<Error>), Error> {
+    if mode(client).await? == Mode::Polling {
+        return Ok((Mode::Polling, None));
+    }
+    Ok(match check_stream(client).await?.usable() {
+        Ok(()) => (Mode::Cdc, None),
+        Err(reason) => (Mode::Polling, Some(reason)),
+    })
+}
+
+/// Sets the publish mode. Publishers switch within a second. Returns false if the mode was already set.
+///
+/// # Errors
+/// Returns [`Error::NotReadyForCdc`] if `mode` is [`Mode::Cdc`] and the database is not set up for it. Also returns an
+/// error if a query fails.
+pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> Result<bool, Error> {
+    if mode == Mode::Cdc {
+        // The operator's login needs no REPLICATION attribute, because publishers may use another login.
+        let setup = check_stream(client).await?;
+        CdcSetup { may_replicate: true, ..setup.clone() }.usable()?;
+        slot::create_in_advance(client, &setup).await?;
+    }
+    let tx = database::session::begin(client).await?;
+    let update = "update outbox_control set mode = $1 where mode <> $1";
+    let changed = tx.execute(update, &[&mode.as_str()]).await? > 0;
+    if changed {
+        audit::record_decision(&tx, "mode", None, decider).await?;
+    }
+    tx.commit().await?;
+    if changed && mode == Mode::Polling && !is_streaming(client).await? {
+        // No stream has started, so there is no leader that would drop the slot.
+        slot::drop_if_permitted(client, slot::IfActive::Keep).await?;
+    }
+    Ok(changed)
+}

@@ -1,0 +1,216 @@
+//! Creates the daily partitions, and moves their rows out of the default partition.
+
+use std::collections::BTreeSet;
+
+use time::{Date, Duration, OffsetDateTime};
+use tokio_postgres::{Client, Error as DbError};
+
+use super::{
+    MaintenanceOptions, MaintenanceReport, UNSETTLED, begin_with_timeouts, contention, daily_partitions,
+    partition_name,
+};
+use crate::Error;
+
+/// The maximum number of rows to move while writers are locked out.
+const MAX_ROWS_UNDER_LOCK: i64 = 20_000;
+/// The number of settled rows to move in one statement, without locking out writers.
+const CHUNK_ROWS: i64 = 5_000;
+
+const DEFAULT_PARTITION: &str = "outbox_default";
+
+/// All columns except `shard`, which is generated.
+const COLUMNS: &str = "id, aggregate_id, topic, payload, created_at, published_at, event_id, event_type, source, \
+                       headers, attempts, last_error, parked_at, discarded_at, held";
+
+/// Adds the partitions for today, for the days ahead, and for the days that have rows in the default partition.
+pub(super) async fn create_missing(
+    client: &mut Client,
+    options: MaintenanceOptions,
+    report: &mut MaintenanceReport,
+) -> Result<(), Error> {
+    // 1. Find the days without a partition.
+    let today: Date = client.query_one("select (now() at time zone 'UTC')::date", &[]).await?.try_get(0)?;
+    let mut days: BTreeSet<Date> = BTreeSet::new();
+    for row in client.query(include_str!("../../sql/days_to_attach.sql"), &[]).await? {
+        days.insert(row.try_get("day")?);
+    }
+    days.extend((0..=i64::from(options.days_ahead)).map(|ahead| today + Duration::days(ahead)));
+    let attached = daily_partitions(client).await?;
+    days.retain(|day| !attached.contains(&partition_name(*day)));
+
+    // 2. Create their tables, and move a large backlog there before writers are locked out.
+    for day in days.clone() {
+        if report.ok_or_postpone(&partition_name(day), create_table(client, day).await)?.is_none() {
+            days.remove(&day);
+        }
+    }
+    if days.is_empty() || !shrink_default_partition(client, options, &days, report).await? {
+        return Ok(());
+    }
+
+    // 3. Attach the tables.
+    match attach(client, options, &days, report).await {
+        // Find the day that is at fault, and attach the others.
+        Err(error) if contention(&error).is_none() => {
+            for day in days {
+                let result = attach(client, options, &[day].into(), report).await;
+                report.ok_or_postpone(&partition_name(day), result)?;
+            }
+        }
+        result => drop(report.ok_or_postpone(DEFAULT_PARTITION, result)?),
+    }
+    Ok(())
+}
+
+/// Fails if a table of that name exists that partition maintenance did not create, such as a detached partition.
+async fn create_table(client: &Client, day: Date) -> Result<(), DbError> {
+    let (table, (from, to)) = (partition_name(day), day_range(day));
+    // The check constraint lets Postgres attach the table without scanning it. The fillfactor leaves space in each page
+    // for the HOT update that marks a row (see migration 0010).
+    let create = format!(
+        "create table if not exists {table} (like outbox including all,
+             constraint {table}_day check (created_at >= '{from}' and created_at < '{to}')) with (fillfactor = 48);
+         alter table {table} validate constraint {table}_day"
+    );
+    client.batch_execute(&create).await
+}
+
+/// Tries to leave at most [`MAX_ROWS_UNDER_LOCK`] rows of `days` in the default partition. Returns whether it did.
+///
+/// The default partition grows large if no publisher runs for days. Once that backlog is published, its rows are moved
+/// to their daily tables in chunks. They are invisible in `outbox` until those tables are attached.
+async fn shrink_default_partition(
+    client: &mut Client,
+    options: MaintenanceOptions,
+    days: &BTreeSet<Date>,
+    report: &mut MaintenanceReport,
+) -> Result<bool, Error> {
+    // Only the rows of `days` count. The rows of a day that cannot be attached stay in the default partition.
+    let count = format!(
+        "select count(*) as total, count(*) filter (where {UNSETTLED}) as unsettled
+           from outbox_default where (created_at at time zone 'UTC')::date = any ($1)"
+    );
+    let dates: Vec<Date> = days.iter().copied().collect();
+    let counts = client.query_one(&count, &[&dates]).await;
+    let Some(counts) = report.ok_or_postpone(DEFAULT_PARTITION, counts)? else { return Ok(false) };
+    let (total, unsettled): (i64, i64) = (counts.try_get("total")?, counts.try_get("unsettled")?);
+    if unsettled > MAX_ROWS_UNDER_LOCK {
+        let reason = format!("{unsettled} unpublished row(s) are too many to move in one transaction");
+        report.left.push((DEFAULT_PARTITION.to_owned(), reason));
+        return Ok(false);
+    }
+    if total > MAX_ROWS_UNDER_LOCK {
+        for day in days {
+            let moved = report.ok_or_postpone(&partition_name(*day), move_settled(client, *day).await)?;
+            report.moved += moved.unwrap_or_default();
+        }
+        client.batch_execute("vacuum outbox_default").await?;
+    }
+
+    // Count again with the plan that `attach` uses under the lock, and a tenth of its timeout. An old snapshot can keep
+    // the deleted rows from being vacuumed, and the scan under the lock would have to read them too.
+    let trial = MaintenanceOptions { statement_timeout: options.statement_timeout / 10, ..options };
+    let tx = begin_with_timeouts(client, trial).await?;
+    let recount = async {
+        tx.batch_execute("set local enable_seqscan = off").await?;
+        let sql =
+            "select count(*) from outbox_default where (created_at at time zone 'UTC')::date = any ($1)";
+        let rows: i64 = tx.query_one(sql, &[&dates]).await?.try_get(0)?;
+        tx.commit().await.map(|()| rows)
+    };
+    let Some(rows) = report.ok_or_postpone(DEFAULT_PARTITION, recount.await)? else { return Ok(false) };
+    if rows > MAX_ROWS_UNDER_LOCK {
+        let reason = format!("{rows} row(s) were inserted during the move");
+        report.left.push((DEFAULT_PARTITION.to_owned(), reason));
+    }
+    Ok(rows <= MAX_ROWS_UNDER_LOCK)
+}
+
+/// Moves the settled rows of `day` to its table, and returns their number. Each chunk continues after the previous
+/// chunk's last id, so that it does not scan the deleted rows again.
+async fn move_settled(client: &Client, day: Date) -> Result<u64, DbError> {
+    let (table, (from, to)) = (partition_name(day), day_range(day));
+    let move_chunk = format!(
+        "with moved as (
+             delete from outbox_default
+              where ctid = any (array(
+                    select ctid from outbox_default
+                     where id > $1 and created_at >= $2 and created_at < $3
+                       and not ({UNSETTLED})
+                     order by id
+                     limit $4::bigint))
+                -- Postgres checks this again if another session has updated the row meanwhile.
+                and not ({UNSETTLED})
+             returning {COLUMNS}),
+         inserted as (insert into {table} ({COLUMNS}) select {COLUMNS} from moved returning id)
+         select count(*) as total, max(id) as last_id from inserted"
+    );
+    let (mut moved, mut last_id) = (0, 0_i64);
+    loop {
+        let chunk = client.query_one(&move_chunk, &[&last_id, &from, &to, &CHUNK_ROWS]).await?;
+        let rows: i64 = chunk.try_get("total")?;
+        moved += rows.unsigned_abs();
+        // This loop does not wait for rows that are settled later.
+        if rows < CHUNK_ROWS {
+            return Ok(moved);
+        }
+        last_id = chunk.try_get("last_id")?;
+    }
+}
+
+/// Moves the remaining rows of `days` and attaches their tables, in one transaction. It waits for open claims, so it
+/// never moves a row that a publisher is about to mark.
+async fn attach(
+    client: &mut Client,
+    options: MaintenanceOptions,
+    days: &BTreeSet<Date>,
+    report: &mut MaintenanceReport,
+) -> Result<(), DbError> {
+    let tx = begin_with_timeouts(client, options).await?;
+    // Lock the shards first. Otherwise this could deadlock with a claim that has read the default partition and then
+    // marks its rows through the parent table.
+    // Lock the parent table against writers. An insert that was already routed to the default partition would fail once
+    // its day has a partition.
+    // Readers must wait at the parent too. A poll that was planned with the old partitions would miss the moved rows,
+    // and the watermark could pass them.
+    tx.batch_execute(
+        "set local enable_seqscan = off;
+         select from outbox_shard order by shard for update;
+         lock table only outbox in access exclusive mode;
+         lock table outbox_default in access exclusive mode",
+    )
+    .await?;
+    let mut moved = 0;
+    for day in days {
+        let (table, (from, to)) = (partition_name(*day), day_range(*day));
+        let move_rest = format!(
+            "with moved as (
+                 delete from outbox_default where created_at >= $1 and created_at < $2 returning {COLUMNS})
+             insert into {table} ({COLUMNS}) select {COLUMNS} from moved"
+        );
+        moved += tx.execute(&move_rest, &[&from, &to]).await?;
+    }
+    // Attaching scans the whole default partition for rows of the new range, including the pages of deleted rows.
+    // Truncating an empty default partition removes those pages.
+    if !tx.query_one("select exists (select from outbox_default)", &[]).await?.try_get::<_, bool>(0)? {
+        tx.batch_execute("truncate outbox_default").await?;
+    }
+    for day in days {
+        let (table, (from, to)) = (partition_name(*day), day_range(*day));
+        tx.batch_execute(&format!(
+            "alter table outbox attach partition {table} for values from ('{from}') to ('{to}');
+             alter table {table} drop constraint {table}_day"
+        ))
+        .await?;
+    }
+    tx.commit().await?;
+    report.made.extend(days.iter().copied().map(partition_name));
+    report.moved += moved;
+    Ok(())
+}
+
+/// Returns the start of `day` and the start of the next day, in UTC.
+fn day_range(day: Date) -> (OffsetDateTime, OffsetDateTime) {
+    let start = day.midnight().assume_utc();
+    (start, start + Duration::DAY)
+}
