@@ -1,22 +1,23 @@
 # syntax=docker/dockerfile:1
 #
-# One build of the whole workspace, and an image for each binary:
+# Builds the whole workspace once, and has one image target for each binary:
 #
 #   docker build --target order-service --tag brew/order-service:dev .
 #
-# With --build-arg PROFILE=dist they are a quarter smaller and a little faster, and take minutes more to build.
+# With --build-arg PROFILE=dist, the binaries are a quarter smaller and a little faster, but take minutes longer to
+# build.
 # With PROFILE=quick, which Compose uses, they build much faster and run slower.
 #
-# Binaries that are built already (for glibc 2.36 or older) are packaged from their folder:
+# To package existing binaries, which must be built for glibc 2.36 or older, pass their folder:
 #
 #   docker build --target order-service --tag brew/order-service:dev \
 #       --build-arg BINARIES=prebuilt --build-context binaries=target/release .
 
-# Which stage the binaries come from: build or prebuilt.
+# The stage that supplies the binaries: build or prebuilt.
 ARG BINARIES=build
 
 FROM rust:1.95-bookworm AS build
-# cmake is for Kafka's C library. Versions are those of the Debian release.
+# librdkafka needs cmake. The Debian release determines the package versions.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends cmake rsync \
@@ -24,8 +25,8 @@ RUN apt-get update \
 ARG PROFILE=release
 ARG TARGETARCH
 WORKDIR /build
-# Sources and target stay in a cache, so that only what has changed is compiled. They are compared by content: a checkout
-# has times of its own, and what cargo takes for old it does not compile.
+# The sources and the target folder stay in a cache, so that only changes are compiled. rsync compares files by content,
+# because a checkout has its own timestamps and Cargo skips files that look old.
 RUN --mount=type=bind,target=/context \
     --mount=type=cache,id=brew-registry,target=/usr/local/cargo/registry \
     --mount=type=cache,id=brew-build-$TARGETARCH,target=/build,sharing=locked \
@@ -36,7 +37,7 @@ RUN --mount=type=bind,target=/context \
         install -D --target-directory=/out "target/$PROFILE/$binary" || exit; \
     done
 
-# Empty, unless --build-context binaries=FOLDER takes its place.
+# This stage is empty unless --build-context binaries=FOLDER replaces it.
 FROM scratch AS binaries
 
 FROM scratch AS prebuilt
@@ -45,7 +46,7 @@ COPY --from=binaries --chmod=755 order-service inventory-service payment-service
 # hadolint ignore=DL3006
 FROM ${BINARIES} AS built
 
-# The C library, OpenSSL, certificates and time zones: no shell, no package manager.
+# This image has glibc, OpenSSL, CA certificates and time zones, but no shell or package manager.
 FROM gcr.io/distroless/cc-debian12:nonroot AS runtime
 ARG VERSION=dev
 ARG REVISION=unknown
@@ -53,11 +54,11 @@ LABEL org.opencontainers.image.vendor="Brew" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="$VERSION" \
       org.opencontainers.image.revision="$REVISION"
-# What a running service says of itself, at /buildinfo and in its metrics and traces.
+# A service reports these at /buildinfo and in its metrics and traces.
 ENV BREW_VERSION="$VERSION" \
     BREW_REVISION="$REVISION"
 ENV SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt
-# By number, so that Kubernetes can tell that it is not root.
+# Kubernetes can only verify that a user is not root if the id is numeric.
 USER 10001:10001
 WORKDIR /
 

@@ -1,13 +1,13 @@
 # The whole stack: `docker compose up --build --wait`, then open the console at http://127.0.0.1:8088.
 #
-#   --profile obs                        Prometheus with the alerts, Grafana with the dashboard
-#   run --rm load                        orders at a steady rate, then a look whether all adds up
-#   run --rm brew ...                    the command line inside: order place latte=2, trace order-1, outbox status, verify
-#   up --wait --scale outbox-publisher=3
-#   --profile '*' down -v                leaves nothing
+#   --profile obs                        adds Prometheus with the alerts and Grafana with the dashboard
+#   run --rm load                        places orders at a steady rate, then verifies the result
+#   run --rm brew ...                    runs brewctl: order place latte=2, trace order-1, outbox status, verify
+#   up --wait --scale outbox-publisher=3 runs three publishers
+#   --profile '*' down -v                removes all containers and data
 #
-# Ports, passwords and the images' tag are in .env. postgres, kafka and jaeger are also what `make up` and
-# `make trace-demo` start, one at a time, with ports of their own. docs/shop/compose.md has the rest.
+# Ports, passwords and the image tag are in .env. `make up` and `make trace-demo` also start postgres, kafka and jaeger
+# from this file, individually and on other ports. See docs/shop/compose.md.
 name: brew
 
 x-orders-db: &orders-db postgres://order_service:${BREW_ORDER_SERVICE_PASSWORD}@postgres:5432/order_service
@@ -15,7 +15,7 @@ x-inventory-db: &inventory-db postgres://inventory_service:${BREW_INVENTORY_SERV
 x-payments-db: &payments-db postgres://payment_service:${BREW_PAYMENT_SERVICE_PASSWORD}@postgres:5432/payment_service
 x-gateway-db: &gateway-db postgres://payment_gateway:${BREW_PAYMENT_GATEWAY_PASSWORD}@postgres:5432/payment_gateway
 
-# For every container.
+# Settings for every container.
 x-any: &any
   security_opt: [no-new-privileges:true]
   cap_drop: [ALL]
@@ -23,7 +23,7 @@ x-any: &any
     driver: json-file
     options: { max-size: 10m, max-file: "3" }
 
-# For what runs on; together these may take 2 GB, without `obs`.
+# Settings for long-running containers. Their memory limits total 2 GB, without the `obs` profile.
 x-server: &server
   <<: *any
   restart: unless-stopped
@@ -58,12 +58,12 @@ x-no-proxy: &no-proxy { http_proxy: "", HTTP_PROXY: "", all_proxy: "", ALL_PROXY
 x-service-env: &service-env
   <<: *no-proxy
   BREW__ADMIN__ADDRESS: 0.0.0.0:9100
-  # Nobody waits for it: spans that it does not take are dropped.
+  # Services never wait for Jaeger. They drop the spans that it does not accept.
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4317
-  # Fewer heaps for freed memory to lie about in.
+  # Fewer malloc arenas retain less freed memory.
   MALLOC_ARENA_MAX: 2
 
-# Brings one database to this version's schema. Does nothing the second time.
+# Migrates one database to this version's schema. A second run changes nothing.
 x-migration: &migration
   <<: [*any, *ours]
   command: [migrate]
@@ -75,20 +75,20 @@ x-migration: &migration
 x-cli: &cli
   <<: [*any, *ours]
   image: ${BREW_REGISTRY:-brew}/brew:${BREW_VERSION:-dev}
-  # So that Ctrl-C ends it.
+  # The init process forwards signals, so that Ctrl-C stops the command.
   init: true
   restart: "no"
   mem_limit: 256m
 
 x-cli-env: &cli-env
   <<: *no-proxy
-  # `verify` looks at every database, so it is the superuser.
+  # `brewctl verify` reads every database, so it logs in as the superuser.
   DATABASE_URL: postgres://brew:${BREW_POSTGRES_PASSWORD}@postgres:5432/postgres
   KAFKA_BROKERS: kafka:9092
   BREW_ORDER_SERVICE: http://order-service:50051
   BREW_INVENTORY_SERVICE: http://inventory-service:50052
   JAEGER_URL: http://jaeger:16686
-  # What a person opens.
+  # The address in printed trace links, for a browser on the host.
   JAEGER_LINK: http://127.0.0.1:${BREW_JAEGER_PORT}
   OTEL_EXPORTER_OTLP_ENDPOINT: http://jaeger:4317
 
@@ -148,7 +148,7 @@ services:
     healthcheck:
       <<: *health
       test: [CMD, payment-service, healthcheck]
-    # Not on the gateway: a provider is somebody else's, and may be away.
+    # The gateway is not a dependency, because a real payment provider is external and may be down.
     depends_on:
       postgres: { condition: service_healthy }
       kafka: { condition: service_healthy }
@@ -172,7 +172,7 @@ services:
       postgres: { condition: service_healthy }
       migrate-gateway: { condition: service_completed_successfully }
 
-  # Without a port outside, so that there may be any number.
+  # The publisher has no host port, so it can scale to any number of replicas.
   outbox-publisher:
     <<: *service
     image: ${BREW_REGISTRY:-brew}/outbox-publisher:${BREW_VERSION:-dev}
@@ -283,9 +283,9 @@ services:
       - ./deploy/postgres:/checkout/postgres:ro,z
     healthcheck:
       <<: *health
-      # Over TCP: during the first start the server listens on its socket only.
+      # The check uses TCP, because the server listens only on its Unix socket while it initialises the database.
       test: [CMD, pg_isready, --host=127.0.0.1, --username=brew, --dbname=postgres]
-    # Its start script gives the volume to the user that it then becomes.
+    # The image's entrypoint changes the volume's owner to postgres, then switches to that user.
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, SETGID, SETUID]
     read_only: true
     tmpfs: [/tmp, /var/run/postgresql, /docker-entrypoint-initdb.d]
@@ -296,7 +296,7 @@ services:
     <<: *server
     image: apache/kafka:4.1.0
     environment:
-      # Giving any of these drops the image's defaults, so all are here.
+      # Setting any of these variables discards the image's default configuration, so all are listed.
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@localhost:9093
@@ -316,7 +316,7 @@ services:
       KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: 1
       KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR: 1
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
-      # Half of the limit: the rest is the JVM's own, and the page cache's.
+      # The heap is half of the memory limit. The rest is for the JVM itself and the page cache.
       KAFKA_HEAP_OPTS: -Xms256m -Xmx384m
     ports:
       - "127.0.0.1:${BREW_KAFKA_PORT}:9094"
@@ -324,7 +324,7 @@ services:
       - kafka:/var/lib/kafka/data
     healthcheck:
       <<: *health
-      # Which requests it knows, asked in Kafka's own protocol: each of its tools would start a JVM.
+      # Sends a raw ApiVersions request, because each of Kafka's command-line tools would start a JVM.
       test:
         - CMD
         - bash
@@ -333,14 +333,15 @@ services:
           exec 3<>/dev/tcp/127.0.0.1/9092
           && printf '\0\0\0\12\0\22\0\0\0\0\0\1\0\0' >&3
           && [ "$$(head -c 4 <&3 | wc -c)" -eq 4 ]
-    # The root file system stays writable: its start script writes settings beside the program. These two are volumes of the
-    # image's, not used here, that `down -v` would forget once the container was made anew.
+    # The root file system stays writable, because the entrypoint writes its configuration next to the program. The
+    # image declares these two unused volumes. Without tmpfs, `down -v` would leave them behind once the container was
+    # recreated.
     tmpfs: [/etc/kafka/secrets, /mnt/shared/config]
     mem_limit: ${BREW_KAFKA_MEMORY:-768m}
 
   jaeger:
     <<: *server
-    # Its built-in settings, in memory, but for fewer traces.
+    # Uses Jaeger's built-in configuration, with in-memory storage, but keeps fewer traces.
     image: jaegertracing/jaeger:2.13.0
     command: [--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=2000]
     environment:
@@ -407,7 +408,7 @@ services:
     environment:
       <<: *no-proxy
       GOMEMLIMIT: 200MiB
-      # Whoever can reach it may look.
+      # Anyone who can reach the port can view the dashboard.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
       GF_SECURITY_ADMIN_PASSWORD: ${BREW_GRAFANA_PASSWORD}
@@ -433,11 +434,12 @@ services:
     profiles: [load]
     command: [load, --rate, "${BREW_LOAD_RATE}", --duration, "${BREW_LOAD_DURATION}"]
     environment: *cli-env
-    # Orders that are placed before the others are there wait. `run` would bring the publishers' number back to one.
+    # Orders wait until the other services are up. If `load` depended on the publishers, `run` would scale them back to
+    # one.
     depends_on:
       order-service: { condition: service_healthy }
 
-  # On a stack that runs, so that what was stopped on purpose stays so.
+  # Needs a running stack. It has no dependencies, so that it does not start a container that was stopped on purpose.
   brew:
     <<: *cli
     profiles: [tools]

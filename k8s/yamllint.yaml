@@ -1,4 +1,4 @@
-# `make manifests`
+# The yamllint rules for `make manifests`.
 extends: default
 rules:
   braces:

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Kafka Connect standalone with Debezium's Postgres connector and its outbox router, as jars (`make debezium`). -->
+<!-- Kafka Connect standalone with Debezium's Postgres connector and its outbox router, as jars (`make test-debezium`). -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>brew</groupId>
@@ -8,7 +8,7 @@
   <packaging>pom</packaging>
   <properties>
     <debezium.version>3.6.1.Final</debezium.version>
-    <!-- What this Debezium is built against. -->
+    <!-- The version that this Debezium release is built against. -->
     <kafka.version>4.3.0</kafka.version>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>

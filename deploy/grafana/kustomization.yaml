@@ -1,4 +1,4 @@
-# The dashboard for Kubernetes: Grafana's sidecar loads ConfigMaps with this label.
+# Packages the dashboard for Kubernetes. Grafana's sidecar loads ConfigMaps with this label.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 configMapGenerator:

@@ -1,5 +1,5 @@
 # Severity `page` needs an immediate response. Severity `ticket` can wait for working hours.
-# Each alert has an entry in docs/operations/runbook.md and a test in alerts_test.yml (`make alerts`).
+# Each alert has an entry in docs/operations/runbook.md and a test in alerts_test.yml (`make test-alerts`).
 # After a change, regenerate prometheus-rule.yaml with the command at the top of that file.
 groups:
   - name: outbox

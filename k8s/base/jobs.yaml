@@ -1,8 +1,8 @@
-# What is done once a release, before its pods can be ready: each service's database is brought to this version's schema, and
-# the topics are made. All of it may run again, and two at once wait for each other.
+# These Jobs run once per release, before its pods can become ready. They migrate each service's database and create the
+# topics. Every Job can be run again, and concurrent runs wait for each other.
 #
-# The names end with the release's (release.yaml): a Job's pods cannot be changed, and an old one is kept for a day to be
-# looked at.
+# Each Job's name ends with the release name (release.yaml), because a Job's pod template is immutable. A finished Job
+# is kept for a day, for inspection.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -57,7 +57,7 @@ spec:
                 secretKeyRef:
                   name: order-service-database
                   key: uri
-            # Postgres may come up only now: try for a minute before this pod counts as failed.
+            # Postgres may still be starting, so the pod tries to connect for a minute before it fails.
             - name: BREW__DATABASE__ACQUIRE_TIMEOUT_MS
               value: "60000"
           securityContext:
@@ -214,7 +214,7 @@ spec:
           image: brew/brew:dev
           imagePullPolicy: IfNotPresent
           args: [topics, --wait=5min]
-          # Passes on the Kafka client settings.
+          # Supplies the Kafka client settings.
           envFrom:
             - configMapRef:
                 name: brew-config

@@ -1,8 +1,8 @@
-# Brew's own parts, for any cluster: nothing in here needs a custom resource.
+# Brew's workloads. They run on any cluster, because they need no custom resources.
 #
-# What an overlay brings: Postgres and Kafka as `brew-postgres` and `brew-kafka` (or other names, in brew-config and the
-# Secrets), whose pods have the label `brew/part`, and a Secret for each service. Who may talk to whom is a table in
-# network-policies.yaml.
+# An overlay supplies Postgres, Kafka and a Secret for each service. The servers' pods need the label `brew/part`. Their
+# Services are named `brew-postgres` and `brew-kafka`, unless brew-config and the Secrets give other names.
+# network-policies.yaml lists the allowed connections.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: brew
@@ -21,11 +21,12 @@ labels:
       app.kubernetes.io/managed-by: kustomize
     includeTemplates: true
 configMapGenerator:
-  # For the four services, the topics Job and the tools pod. A service does not start with a BREW__ setting that it lacks.
+  # Shared by the four services, the topics Job and the tools pod. A service refuses to start with an unknown BREW__
+  # setting.
   - name: brew-config
     literals:
       - BREW__KAFKA__BROKERS=brew-kafka:9092
-      # Fewer heaps for freed memory to lie about in.
+      # Fewer malloc arenas retain less freed memory.
       - MALLOC_ARENA_MAX=2
   - name: payment-service-config
     literals:

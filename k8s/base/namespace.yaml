@@ -3,7 +3,7 @@ kind: Namespace
 metadata:
   name: brew
   labels:
-    # A pod that asks for more than `restricted` allows is refused.
+    # Rejects any pod that violates the `restricted` Pod Security Standard.
     pod-security.kubernetes.io/enforce: restricted
     pod-security.kubernetes.io/warn: restricted
     pod-security.kubernetes.io/audit: restricted

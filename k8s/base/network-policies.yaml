@@ -1,5 +1,5 @@
-# Nobody talks to anybody (default-deny), but for this. Answers need no rule of their own, and the kubelet's probes come from
-# the node, which may always reach its pods.
+# default-deny blocks all traffic except the connections below. Responses need no rule. Neither do the kubelet's probes,
+# because a node can always reach its own pods.
 #
 # | from | to | port |
 # | --- | --- | --- |
@@ -12,9 +12,9 @@
 # | topics | kafka | 9092 |
 # | payment-service | provider | 8080 |
 #
-# postgres, kafka, provider and client are pods with the label `brew/part` of that value: whatever an overlay puts there. The
-# others are named by `app.kubernetes.io/name`. Each edge is two rules, one at each end. Overlays and components add
-# edges, in tables like this one.
+# postgres, kafka, provider and client are values of the pod label `brew/part`, which an overlay assigns. The other
+# names are values of `app.kubernetes.io/name`. Each connection needs an egress rule and an ingress rule. Overlays and
+# components list their additional connections in tables like this one.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -23,7 +23,7 @@ spec:
   podSelector: {}
   policyTypes: [Ingress, Egress]
 ---
-# A cluster with a DNS cache on each node has its own label or address for it.
+# A cluster with a node-local DNS cache needs that cache's label or address here.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -42,7 +42,7 @@ spec:
       ports:
         - port: 53
           protocol: UDP
-        # For answers that are too long for a datagram.
+        # DNS uses TCP for responses that do not fit in a UDP datagram.
         - port: 53
           protocol: TCP
 ---

@@ -1,4 +1,4 @@
-# order-service: accepts orders over gRPC, and joins the answers of stock and payment.
+# order-service accepts orders over gRPC, and combines their stock and payment results.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -17,7 +17,7 @@ spec:
   selector:
     app.kubernetes.io/name: order-service
   ports:
-    # A gRPC client keeps its connection, and so its pod: spread them in the client, or by a mesh.
+    # A gRPC connection stays with one pod, so balance calls in the client or with a service mesh.
     - name: grpc
       port: 50051
       targetPort: grpc
@@ -31,12 +31,12 @@ metadata:
     app.kubernetes.io/name: order-service
     app.kubernetes.io/component: service
 spec:
-  # No replicas: the autoscaler below says how many.
+  # `replicas` is omitted, because the autoscaler below sets it.
   revisionHistoryLimit: 5
   strategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod is ready before an old one goes.
+      # A new pod becomes ready before an old one stops.
       maxSurge: 1
       maxUnavailable: 0
   selector:
@@ -50,7 +50,7 @@ spec:
     spec:
       serviceAccountName: order-service
       automountServiceAccountToken: false
-      # Or each Service of the namespace puts variables into each container, some of which a program may take for its own.
+      # Service links add environment variables for every Service, which a program could mistake for its own settings.
       enableServiceLinks: false
       # Must exceed preStop (5 s) plus drain_grace_ms (10 s), within which the process exits.
       terminationGracePeriodSeconds: 30
@@ -61,7 +61,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
-        # Wishes only: on a cluster with one node they all run there.
+        # These constraints are only preferences, so that a single node can run all pods.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -77,7 +77,8 @@ spec:
               app.kubernetes.io/name: order-service
           matchLabelKeys: [pod-template-hash]
       initContainers:
-        # Only waits: the Job migrate-orders migrates, once a release and not once a pod.
+        # This container only waits. The Job migrate-orders runs the migrations, once per release instead of once per
+        # pod.
         - name: await-schema
           image: brew/order-service:dev
           imagePullPolicy: IfNotPresent
@@ -122,7 +123,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # So that a span tells its pod.
+            # Adds the pod's name to every span.
             - name: OTEL_RESOURCE_ATTRIBUTES
               value: k8s.pod.name=$(POD_NAME)
           ports:
@@ -136,14 +137,14 @@ spec:
               port: admin
             periodSeconds: 1
             failureThreshold: 60
-          # Only that the process answers: a restart brings no database back.
+          # Checks only that the process responds, because a restart cannot fix a database outage.
           livenessProbe:
             httpGet:
               path: /livez
               port: admin
             periodSeconds: 10
             timeoutSeconds: 5
-          # Says what the service waits for.
+          # The response names any dependency that the service is waiting for.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -152,7 +153,7 @@ spec:
             timeoutSeconds: 2
           lifecycle:
             preStop:
-              # Until every node knows that the pod takes no calls any more; needs no shell.
+              # Waits until every node has stopped routing calls to this pod. The sleep action needs no shell.
               sleep:
                 seconds: 5
           securityContext:
@@ -160,17 +161,17 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # No CPU limit: a process that has used it up stands still for the rest of each tenth of a second, with its rows
-          # locked. What the neighbours are sure of is their requests.
+          # There is no CPU limit, because a throttled process stalls for the rest of each 100 ms period while it holds
+          # row locks. Other pods are protected by their CPU requests.
           resources:
             requests:
               cpu: 100m
               memory: 64Mi
               ephemeral-storage: 16Mi
             limits:
-              # Measured at 50 orders a second: 18 MB at most.
+              # The measured peak is 18 MB at 50 orders a second.
               memory: 128Mi
-              # Logs are most of it.
+              # Logs use most of this space.
               ephemeral-storage: 256Mi
 ---
 apiVersion: policy/v1
@@ -181,7 +182,7 @@ metadata:
     app.kubernetes.io/name: order-service
 spec:
   maxUnavailable: 1
-  # A pod that is not ready holds no drain of a node up.
+  # An unready pod does not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
@@ -205,7 +206,7 @@ spec:
       resource:
         name: cpu
         target:
-          # In CPUs and not in per cent of the request, so that the one may change without the other.
+          # The target is in CPUs instead of a percentage of the request, so that each can change independently.
           type: AverageValue
           averageValue: 500m
   behavior:

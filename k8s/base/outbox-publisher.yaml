@@ -1,4 +1,4 @@
-# outbox-publisher: moves outbox rows to Kafka. Any number of them keep the order of each aggregate.
+# outbox-publisher moves outbox rows to Kafka. Each aggregate stays in order with any number of replicas.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: outbox-publisher
 automountServiceAccountToken: false
 ---
-# Nobody calls a publisher: the name is for those who look, one address for each pod.
+# A publisher has no clients. This headless Service gives monitoring tools one address per pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -31,13 +31,13 @@ metadata:
     app.kubernetes.io/name: outbox-publisher
     app.kubernetes.io/component: worker
 spec:
-  # Two, so that one is there while the other is replaced. The component keda scales them by the age of the oldest row.
+  # One replica runs while the other is replaced. The keda component scales them by the age of the oldest pending row.
   replicas: 2
   revisionHistoryLimit: 5
   strategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod is ready before an old one goes.
+      # A new pod becomes ready before an old one stops.
       maxSurge: 1
       maxUnavailable: 0
   selector:
@@ -51,7 +51,7 @@ spec:
     spec:
       serviceAccountName: outbox-publisher
       automountServiceAccountToken: false
-      # Or each Service of the namespace puts variables into each container, some of which a program may take for its own.
+      # Service links add environment variables for every Service, which a program could mistake for its own settings.
       enableServiceLinks: false
       # Must exceed drain_grace_ms (15 s), within which the process exits. A publisher has no clients, so it needs no preStop.
       terminationGracePeriodSeconds: 30
@@ -62,7 +62,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
-        # Wishes only: on a cluster with one node they all run there.
+        # These constraints are only preferences, so that a single node can run all pods.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -78,7 +78,7 @@ spec:
               app.kubernetes.io/name: outbox-publisher
           matchLabelKeys: [pod-template-hash]
       initContainers:
-        # Only waits: the Jobs of the services migrate, once a release and not once a pod.
+        # This container only waits. The services' Jobs run the migrations, once per release instead of once per pod.
         - name: await-schema
           image: brew/outbox-publisher:dev
           imagePullPolicy: IfNotPresent
@@ -141,7 +141,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # So that a span tells its pod.
+            # Adds the pod's name to every span.
             - name: OTEL_RESOURCE_ATTRIBUTES
               value: k8s.pod.name=$(POD_NAME)
           ports:
@@ -153,14 +153,14 @@ spec:
               port: admin
             periodSeconds: 1
             failureThreshold: 60
-          # Only that the process answers: a restart brings no database back.
+          # Checks only that the process responds, because a restart cannot fix a database outage.
           livenessProbe:
             httpGet:
               path: /livez
               port: admin
             periodSeconds: 10
             timeoutSeconds: 5
-          # Says what the service waits for.
+          # The response names any dependency that the service is waiting for.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -172,17 +172,17 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # No CPU limit: a process that has used it up stands still for the rest of each tenth of a second, with its rows
-          # locked. What the neighbours are sure of is their requests.
+          # There is no CPU limit, because a throttled process stalls for the rest of each 100 ms period while it holds
+          # row locks. Other pods are protected by their CPU requests.
           resources:
             requests:
               cpu: 100m
               memory: 64Mi
               ephemeral-storage: 16Mi
             limits:
-              # Measured at 50 orders a second: 18 MB at most.
+              # The measured peak is 18 MB at 50 orders a second.
               memory: 128Mi
-              # Logs are most of it.
+              # Logs use most of this space.
               ephemeral-storage: 256Mi
 ---
 apiVersion: policy/v1
@@ -193,7 +193,7 @@ metadata:
     app.kubernetes.io/name: outbox-publisher
 spec:
   maxUnavailable: 1
-  # A pod that is not ready holds no drain of a node up.
+  # An unready pod does not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

@@ -1,5 +1,5 @@
-# The name of the release: the end of its Jobs' names. A Job cannot be changed once it is there, so each release has Jobs of
-# its own. An overlay gives its name and puts it in place (`replacements`); this object itself never reaches the cluster.
+# The release name is the suffix of the Jobs' names. A Job is immutable, so each release needs its own Jobs. An overlay
+# sets the name and inserts it with `replacements`. This object is never applied to the cluster.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,5 +7,5 @@ metadata:
   annotations:
     config.kubernetes.io/local-config: "true"
 data:
-  # Letters, digits and dashes: it becomes a part of pods' host names.
+  # Use only letters, digits and hyphens, because the name becomes part of the pods' host names.
   name: dev

@@ -4,21 +4,21 @@ metadata:
   name: brew-postgres
   labels:
     app.kubernetes.io/name: brew-postgres
-# YOURS: a backup is missing (spec.plugins, and a ScheduledBackup); where it goes is not for this file to say. And the sizes.
+# YOURS: add a backup to your own storage (spec.plugins and a ScheduledBackup), and set the sizes.
 spec:
   instances: 3
   imageName: ghcr.io/cloudnative-pg/postgresql:17.6
   inheritedMetadata:
     labels:
       app.kubernetes.io/part-of: brew
-      # What network-policies.yaml of base knows Postgres by.
+      # The network policies in the base select Postgres by this label.
       brew/part: postgres
   postgresql:
     parameters:
       # A service pod uses up to 10 connections. A publisher holds up to 12 for three outboxes, and at times 21.
       # A rolling update adds one pod of each.
       max_connections: "300"
-      # A slot that nobody reads must not fill the disk: it is lost then, and the publisher makes it anew.
+      # An unread slot must not fill the disk. At this size Postgres invalidates it, and the publisher recreates it.
       max_slot_wal_keep_size: 10GB
       # Slot synchronization needs both.
       hot_standby_feedback: "on"
@@ -32,7 +32,7 @@ spec:
       - hostssl postgres brew_tools all scram-sha-256
       - host all all all reject
     synchronous:
-      # A commit is on one standby, too, before it is told: an event that Kafka has must not vanish with the primary.
+      # A commit waits for one standby, so that a failover cannot lose an event that is already in Kafka.
       method: any
       number: 1
       dataDurability: required
@@ -42,7 +42,7 @@ spec:
       # Copies the CDC slots to the standbys. The operator also lists every standby in synchronized_standby_slots, so CDC
       # never publishes a commit that a standby lacks. The operator rejects that setting under `parameters`.
       synchronizeLogicalDecoding: true
-  # The operator's pods are `restricted` as they come.
+  # The operator's pods meet the `restricted` Pod Security Standard by default.
   managed:
     # The same roles as in deploy/postgres/production/roles.sql. A role must be listed before its members.
     roles:
@@ -82,7 +82,7 @@ spec:
           name: outbox-publisher-databases
         # These roles own only the outbox tables. Partition maintenance needs ownership.
         inRoles: [order_service_outbox, inventory_service_outbox, payment_service_outbox]
-        # For CDC. Given by hand, the operator takes it back.
+        # CDC needs this attribute. If it were granted manually, the operator would revoke it.
         replication: true
       - name: brew_tools
         login: true

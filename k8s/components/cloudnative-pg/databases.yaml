@@ -1,4 +1,4 @@
-# Not deleted with the resource: an outbox may hold what nobody else has yet.
+# Deleting these resources keeps the databases, because an outbox may hold unpublished events.
 apiVersion: postgresql.cnpg.io/v1
 kind: Database
 metadata:

@@ -14,7 +14,7 @@ spec:
   policyTypes: [Ingress, Egress]
   ingress:
     - from:
-        # Replication, and each instance's word on its state.
+        # Allows replication and status requests between instances.
         - podSelector:
             matchLabels:
               cnpg.io/cluster: brew-postgres
@@ -35,7 +35,8 @@ spec:
       ports:
         - port: 5432
         - port: 8000
-    # The instances ask the API server who is the primary. Its address is another one in each cluster: name yours here.
+    # The instances query the API server for the current primary. Its address differs between clusters, so add yours
+    # here.
     - ports:
         - port: 443
         - port: 6443

@@ -7,13 +7,13 @@ metadata:
 spec:
   scaleTargetRef:
     name: outbox-publisher
-  # Two, so that one is there while the other is replaced.
+  # One replica runs while the other is replaced.
   minReplicaCount: 2
   # Replicas divide a backlog among themselves. Each holds up to four Postgres connections per outbox, and at times seven
   # (docs/operations/configuration.md).
   maxReplicaCount: 6
   pollingInterval: 15
-  # Prometheus is away: three are enough for most days.
+  # Applies while Prometheus is unreachable. Three replicas are enough for most loads.
   fallback:
     failureThreshold: 3
     replicas: 3
@@ -24,13 +24,13 @@ spec:
           stabilizationWindowSeconds: 300
   triggers:
     - type: prometheus
-      # Divided by the threshold: 4 publishers when the oldest row has waited for 20 s.
+      # The replica count is the metric divided by the threshold, so a row that has waited 20 s gives 4 publishers.
       metricType: AverageValue
       metadata:
         serverAddress: http://prometheus-operated.monitoring.svc:9090
-        # A row counts until it is marked, so also while a publisher has it: a drain in progress does not scale down. Every
-        # replica tells the same of an outbox.
+        # A row counts until it is marked, even while it is being sent, so KEDA does not scale down during a drain.
+        # Every replica reports the same value for an outbox.
         query: max(brew_outbox_oldest_pending_age_seconds{namespace="brew"})
         threshold: "5"
-        # No figure is no zero.
+        # A missing metric is an error, and does not count as zero.
         ignoreNullValues: "false"

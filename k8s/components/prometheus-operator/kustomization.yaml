@@ -1,10 +1,10 @@
-# What the Prometheus operator and Grafana's sidecar read: where the metrics are, the alerts, the dashboard.
+# Scrape targets and alerts for the Prometheus operator, and the dashboard for Grafana's sidecar.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources:
   - pod-monitors.yaml
   - network-policies.yaml
-  # The same alerts as without the operator, and the same dashboard.
+  # Deployments without the operator use the same alerts and dashboard.
   - ../../../deploy/prometheus
   - ../../../deploy/grafana
 patches:

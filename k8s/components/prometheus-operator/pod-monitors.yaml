@@ -3,7 +3,7 @@ kind: PodMonitor
 metadata:
   name: brew
 spec:
-  # The alerts know the services by job="brew".
+  # The alerts select the services by job="brew".
   jobLabel: app.kubernetes.io/part-of
   selector:
     matchExpressions:
@@ -15,7 +15,7 @@ spec:
       path: /metrics
       interval: 15s
 ---
-# Of CloudNativePG's instances; matches nothing without the component.
+# Scrapes CloudNativePG's instances. It matches nothing without the cloudnative-pg component.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

@@ -6,7 +6,7 @@ metadata:
     strimzi.io/cluster: brew
 spec:
   replicas: 3
-  # Both in one, for a small cluster. A larger one has a pool of controllers.
+  # Combined roles suit a small cluster. A larger cluster should have a separate pool of controllers.
   roles: [controller, broker]
   storage:
     type: jbod
@@ -22,7 +22,7 @@ spec:
   resources:
     requests:
       cpu: 500m
-      # What is not heap is for the page cache.
+      # The memory beyond the heap is for the page cache.
       memory: 3Gi
     limits:
       memory: 3Gi
@@ -31,12 +31,12 @@ spec:
       metadata:
         labels:
           app.kubernetes.io/part-of: brew
-          # What network-policies.yaml of base knows Kafka by.
+          # The network policies in the base select Kafka by this label.
           brew/part: kafka
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
-        # The group of the image's user, who so may write to the claims.
+        # The image's user belongs to this group, and can therefore write to the volumes.
         fsGroup: 0
         seccompProfile:
           type: RuntimeDefault
@@ -75,7 +75,7 @@ spec:
         tls: true
         authentication:
           type: scram-sha-512
-        # Without these the operator's own policy lets everybody in.
+        # Without this list, the operator's own network policy admits every pod.
         networkPolicyPeers:
           - podSelector:
               matchExpressions:

@@ -4,7 +4,7 @@
 # | entity-operator | kafka | 9091 |
 # | kafka, entity-operator | the API server | 443, 6443 |
 #
-# The other ends, and the operator's own way to its pods (from its namespace), are policies that Strimzi makes itself.
+# Strimzi creates the policies for the other end of each connection, and for access from the operator's namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -22,7 +22,7 @@ spec:
       ports:
         - port: 9090
         - port: 9091
-    # Topics and certificates are kept there. Its address is another one in each cluster: name yours here.
+    # The API server stores the topics and certificates. Its address differs between clusters, so add yours here.
     - ports:
         - port: 443
         - port: 6443

@@ -1,5 +1,6 @@
-# As `brewctl topics` would make them. The number of partitions stays as it is: it says which order goes where, and services are not
-# ready when it is another than theirs (docs/operations/runbook.md has the way to more).
+# The same topics as `brewctl topics` creates. Do not simply edit a partition count, because it determines each order's
+# partition. A service whose configured count differs does not become ready. docs/operations/runbook.md describes how to
+# add partitions.
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaTopic
 metadata:
@@ -10,7 +11,7 @@ spec:
   partitions: 6
   replicas: 3
   config:
-    # A week; what services remember of events (inbox.retention_ms) must be longer, by segment.ms besides.
+    # One week. The services' inbox.retention_ms must exceed this value plus segment.ms.
     retention.ms: 604800000
     max.message.bytes: 1000000
     min.insync.replicas: 2
@@ -53,8 +54,8 @@ spec:
   partitions: 6
   replicas: 3
   config:
-    # Room for the reason beside a record that is itself as large as can be.
     retention.ms: 604800000
+    # The size limit leaves room for the dead letter headers on a record of the maximum size.
     max.message.bytes: 1065536
     min.insync.replicas: 2
 ---
@@ -110,7 +111,7 @@ spec:
   partitions: 4
   replicas: 3
   config:
-    # The newest record of each lane stays for ever, all of them for a week.
+    # Compaction keeps each lane's newest record forever, and every record for at least a week.
     cleanup.policy: compact
     min.compaction.lag.ms: 604800000
     min.insync.replicas: 2
@@ -125,7 +126,7 @@ spec:
   partitions: 4
   replicas: 3
   config:
-    # The newest record of each lane stays for ever, all of them for a week.
+    # Compaction keeps each lane's newest record forever, and every record for at least a week.
     cleanup.policy: compact
     min.compaction.lag.ms: 604800000
     min.insync.replicas: 2
@@ -140,7 +141,7 @@ spec:
   partitions: 4
   replicas: 3
   config:
-    # The newest record of each lane stays for ever, all of them for a week.
+    # Compaction keeps each lane's newest record forever, and every record for at least a week.
     cleanup.policy: compact
     min.compaction.lag.ms: 604800000
     min.insync.replicas: 2

@@ -1,4 +1,4 @@
-# A pod to run `brew` in, since nothing of the cluster is reached from outside:
+# A pod for running `brewctl`, because nothing in the cluster is reachable from outside:
 #
 #   kubectl --namespace brew exec deployment/brew-tools -- brewctl order place latte=2
 apiVersion: v1
@@ -40,17 +40,17 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
-        # Without probes: it does nothing, and listens nowhere.
+        # The container has no probes, because it is idle and listens on no port.
         - name: brew
           image: brew/brew:dev
           imagePullPolicy: IfNotPresent
           args: [wait]
-          # Passes on the Kafka client settings.
+          # Supplies the Kafka client settings.
           envFrom:
             - configMapRef:
                 name: brew-config
           env:
-            # A role that may read and change the tables of all services: `brewctl outbox`, `brewctl dlq`.
+            # `brewctl outbox` and `brewctl dlq` need a role that can read and change every service's tables.
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef:

@@ -1,4 +1,4 @@
-# Jaeger, with traces in memory: a restart forgets them.
+# Jaeger with in-memory storage. A restart loses all traces.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -32,7 +32,7 @@ metadata:
     app.kubernetes.io/name: jaeger
     app.kubernetes.io/component: traces
 spec:
-  # Two would have half of the spans each.
+  # With two replicas, each would hold only half of the spans.
   replicas: 1
   revisionHistoryLimit: 5
   strategy:
@@ -59,7 +59,7 @@ spec:
         - name: jaeger
           image: jaegertracing/jaeger:2.13.0
           imagePullPolicy: IfNotPresent
-          # Its built-in settings, but for fewer traces.
+          # Uses Jaeger's built-in configuration, but keeps fewer traces.
           args:
             - --set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=2000
           env:
@@ -84,7 +84,7 @@ spec:
               port: health
             periodSeconds: 10
             timeoutSeconds: 5
-          # The page and the API, and so the storage behind them.
+          # Checks the port of the UI and the API, which also covers their storage.
           readinessProbe:
             httpGet:
               path: /api/services

@@ -1,4 +1,4 @@
-# Kafka, one pod that is broker and controller, with a claim.
+# Kafka as one pod that is both broker and controller, with a persistent volume.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,8 +7,8 @@ metadata:
     app.kubernetes.io/name: brew-kafka
 automountServiceAccountToken: false
 ---
-# Not `kafka`: where service links are on, that would put KAFKA_PORT=tcp://... into every container, and Kafka's own start
-# script takes each KAFKA_* for a setting.
+# A Service named `kafka` would put KAFKA_PORT=tcp://... into every container that has service links enabled. Kafka's
+# entrypoint treats every KAFKA_* variable as a setting.
 apiVersion: v1
 kind: Service
 metadata:
@@ -16,7 +16,7 @@ metadata:
   labels:
     app.kubernetes.io/name: brew-kafka
 spec:
-  # The pod's own address: the broker, too, talks to itself by this name.
+  # The name resolves to the pod's own address, because the broker also connects to itself by this name.
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
@@ -52,7 +52,7 @@ spec:
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
-        # The image's own user; by number, or the kubelet cannot tell that it is not root.
+        # The image's user. The kubelet can only verify that a user is not root if the id is numeric.
         runAsUser: 1000
         runAsGroup: 1000
         fsGroup: 1000
@@ -64,7 +64,7 @@ spec:
           image: apache/kafka:4.1.0
           imagePullPolicy: IfNotPresent
           env:
-            # Giving any of these drops the image's defaults, so all are here.
+            # Setting any of these variables discards the image's default configuration, so all are listed.
             - name: KAFKA_NODE_ID
               value: "1"
             - name: KAFKA_PROCESS_ROLES
@@ -81,7 +81,7 @@ spec:
               value: INSIDE
             - name: KAFKA_CONTROLLER_LISTENER_NAMES
               value: CONTROLLER
-            # Below the claim's root: Kafka takes each folder there for a partition, lost+found, too.
+            # A subfolder of the volume, because Kafka treats every folder here as a partition, including lost+found.
             - name: KAFKA_LOG_DIRS
               value: /var/lib/kafka/data/log
             - name: KAFKA_AUTO_CREATE_TOPICS_ENABLE
@@ -98,13 +98,13 @@ spec:
               value: "1"
             - name: KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS
               value: "0"
-            # Half of the limit: the rest is the JVM's own, and the page cache's.
+            # The heap is half of the memory limit. The rest is for the JVM itself and the page cache.
             - name: KAFKA_HEAP_OPTS
               value: -Xms256m -Xmx384m
           ports:
             - name: kafka
               containerPort: 9092
-          # Which requests it knows, asked in Kafka's own protocol: each of its tools would start a JVM.
+          # Sends a raw ApiVersions request, because each of Kafka's command-line tools would start a JVM.
           startupProbe:
             exec:
               command:
@@ -150,7 +150,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/kafka/data
-            # Its start script writes settings beside the program, and the JVM its own log.
+            # The entrypoint writes its configuration next to the program, and the JVM writes its log there.
             - name: config
               mountPath: /opt/kafka/config
             - name: logs

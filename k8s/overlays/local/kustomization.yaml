@@ -1,12 +1,12 @@
-# The whole stack in a cluster of one's own: kind, minikube, k3d, one node, with nothing installed in it. `make k8s-up` builds the
-# images, loads them, and applies this. Postgres, Kafka and Jaeger are one pod each, and passwords can be read by everybody:
-# for development only.
+# The whole stack for a local single-node cluster, such as kind, minikube or k3d. It needs no add-ons. `make k8s-up`
+# builds and loads the images, then applies this overlay. Use it only for development: Postgres, Kafka and Jaeger have
+# one pod each, and the passwords are public.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: brew
 resources:
   - ../../base
-  # roles.sql as the ConfigMap postgres-init
+  # Provides roles.sql as the ConfigMap postgres-init.
   - ../../../deploy/postgres
   - postgres.yaml
   - kafka.yaml
@@ -24,10 +24,10 @@ configMapGenerator:
   - name: brew-config
     behavior: merge
     literals:
-      # Nobody waits for it: spans that it does not take are dropped.
+      # Services never wait for Jaeger. They drop the spans that it does not accept.
       - OTEL_EXPORTER_OTLP_ENDPOINT=http://jaeger:4317
 secretGenerator:
-  # Postgres takes the passwords when its volume is made; later ones must be told to it by hand.
+  # Postgres reads the passwords only when its volume is created. Apply later changes to it manually.
   - name: brew-postgres
     literals:
       - POSTGRES_USER=brew
@@ -54,7 +54,7 @@ secretGenerator:
       - orders-uri=postgres://outbox_publisher:outbox-publisher@brew-postgres:5432/order_service
       - inventory-uri=postgres://outbox_publisher:outbox-publisher@brew-postgres:5432/inventory_service
       - payments-uri=postgres://outbox_publisher:outbox-publisher@brew-postgres:5432/payment_service
-  # The superuser: `brewctl verify` looks at every database, the provider's, too.
+  # This is the superuser, because `brewctl verify` reads every database, including the provider's.
   - name: brew-tools-database
     literals:
       - uri=postgres://brew:brew@brew-postgres:5432/postgres
@@ -68,7 +68,7 @@ patches:
         value:
           name: JAEGER_URL
           value: http://jaeger:16686
-      # What a person opens, with a port-forward.
+      # The address in printed trace links. It needs a port forward.
       - op: add
         path: /spec/template/spec/containers/0/env/-
         value:
@@ -79,7 +79,7 @@ patches:
         value:
           name: OTEL_EXPORTER_OTLP_ENDPOINT
           value: http://jaeger:4317
-  # A laptop has few cores to give away.
+  # Lowers the CPU requests to fit the few cores of a laptop.
   - target:
       kind: Deployment
       labelSelector: app.kubernetes.io/component in (service, worker)

@@ -1,4 +1,4 @@
-# What base and components/tools allow, and for what is here alone:
+# This overlay allows these connections, in addition to those of the base and components/tools:
 #
 # | from | to | port |
 # | --- | --- | --- |

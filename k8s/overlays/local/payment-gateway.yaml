@@ -1,4 +1,4 @@
-# payment-gateway: a sandbox of the payment provider. A real one is somewhere else, so this is no part of base.
+# payment-gateway simulates the payment provider. It is not in the base, because a real provider is external.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -89,7 +89,7 @@ spec:
   strategy:
     type: RollingUpdate
     rollingUpdate:
-      # The new pod is ready before an old one goes.
+      # A new pod becomes ready before an old one stops.
       maxSurge: 1
       maxUnavailable: 0
   selector:
@@ -104,7 +104,7 @@ spec:
     spec:
       serviceAccountName: payment-gateway
       automountServiceAccountToken: false
-      # Or each Service of the namespace puts variables into each container, some of which a program may take for its own.
+      # Service links add environment variables for every Service, which a program could mistake for its own settings.
       enableServiceLinks: false
       # Must exceed preStop (5 s) plus drain_grace_ms (5 s), within which the process exits.
       terminationGracePeriodSeconds: 30
@@ -115,7 +115,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:
-        # Wishes only: on a cluster with one node they all run there.
+        # These constraints are only preferences, so that a single node can run all pods.
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
@@ -131,7 +131,8 @@ spec:
               app.kubernetes.io/name: payment-gateway
           matchLabelKeys: [pod-template-hash]
       initContainers:
-        # Only waits: the Job migrate-gateway migrates, once a release and not once a pod.
+        # This container only waits. The Job migrate-gateway runs the migrations, once per release instead of once per
+        # pod.
         - name: await-schema
           image: brew/payment-gateway:dev
           imagePullPolicy: IfNotPresent
@@ -175,7 +176,7 @@ spec:
                   fieldPath: metadata.name
             - name: OTEL_EXPORTER_OTLP_ENDPOINT
               value: http://jaeger:4317
-            # So that a span tells its pod.
+            # Adds the pod's name to every span.
             - name: OTEL_RESOURCE_ATTRIBUTES
               value: k8s.pod.name=$(POD_NAME)
             - name: MALLOC_ARENA_MAX
@@ -191,14 +192,14 @@ spec:
               port: admin
             periodSeconds: 1
             failureThreshold: 60
-          # Only that the process answers: a restart brings no database back.
+          # Checks only that the process responds, because a restart cannot fix a database outage.
           livenessProbe:
             httpGet:
               path: /livez
               port: admin
             periodSeconds: 10
             timeoutSeconds: 5
-          # Says what the service waits for.
+          # The response names any dependency that the service is waiting for.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -207,7 +208,7 @@ spec:
             timeoutSeconds: 2
           lifecycle:
             preStop:
-              # Until every node knows that the pod takes no calls any more; needs no shell.
+              # Waits until every node has stopped routing calls to this pod. The sleep action needs no shell.
               sleep:
                 seconds: 5
           securityContext:
@@ -215,17 +216,17 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # No CPU limit: a process that has used it up stands still for the rest of each tenth of a second, with its rows
-          # locked. What the neighbours are sure of is their requests.
+          # There is no CPU limit, because a throttled process stalls for the rest of each 100 ms period while it holds
+          # row locks. Other pods are protected by their CPU requests.
           resources:
             requests:
               cpu: 100m
               memory: 64Mi
               ephemeral-storage: 16Mi
             limits:
-              # Measured at 50 orders a second: 5 MB at most.
+              # The measured peak is 5 MB at 50 orders a second.
               memory: 128Mi
-              # Logs are most of it.
+              # Logs use most of this space.
               ephemeral-storage: 256Mi
 ---
 apiVersion: policy/v1
@@ -236,7 +237,7 @@ metadata:
     app.kubernetes.io/name: payment-gateway
 spec:
   maxUnavailable: 1
-  # A pod that is not ready holds no drain of a node up.
+  # An unready pod does not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

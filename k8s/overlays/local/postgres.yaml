@@ -1,4 +1,4 @@
-# Postgres, one pod with a claim: a database and a role for each service (deploy/postgres/roles.sql).
+# Postgres as one pod with a persistent volume. Each service has a database and a role (deploy/postgres/roles.sql).
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: brew-postgres
 automountServiceAccountToken: false
 ---
-# Not `postgres`: where service links are on, that would put POSTGRES_PORT=tcp://... into every container.
+# A Service named `postgres` would put POSTGRES_PORT=tcp://... into every container that has service links enabled.
 apiVersion: v1
 kind: Service
 metadata:
@@ -66,13 +66,13 @@ spec:
           env:
             - name: POSTGRES_DB
               value: postgres
-            # Below the claim's root, where some file systems keep files of their own.
+            # A subfolder of the volume, because some file systems keep their own files in its root.
             - name: PGDATA
               value: /var/lib/postgresql/data/pgdata
           ports:
             - name: postgres
               containerPort: 5432
-          # Over TCP: during the first start the server listens on its socket only.
+          # The check uses TCP, because the server listens only on its Unix socket while it initialises the database.
           startupProbe:
             exec:
               command: [pg_isready, --host=127.0.0.1, --username=brew, --dbname=postgres]
@@ -84,7 +84,7 @@ spec:
               command: [pg_isready, --host=127.0.0.1, --username=brew, --dbname=postgres]
             periodSeconds: 5
             timeoutSeconds: 5
-          # A server that recovers refuses, and is alive.
+          # Checks only the port, because a server in recovery is alive but rejects logins.
           livenessProbe:
             tcpSocket:
               port: postgres
@@ -125,7 +125,7 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
-        # Instead of the 64 MB that a container has by default; it counts as the container's memory.
+        # Replaces the default 64 MB of shared memory. It counts towards the container's memory limit.
         - name: shm
           emptyDir:
             medium: Memory

@@ -30,7 +30,7 @@ labels:
       - path: spec/template/metadata/labels
         kind: Deployment
         create: true
-# YOURS, with each release: the registry, and better a `digest` than a tag.
+# YOURS, with each release: set the registry, and prefer a `digest` to a tag.
 images:
   - name: brew/order-service
     newName: registry.example.com/brew/order-service
@@ -51,7 +51,8 @@ configMapGenerator:
   - name: brew-config
     behavior: merge
     literals:
-      # YOURS: where spans go. One trace in ten; the decision is the caller's where there is one.
+      # YOURS: the trace collector. One trace in ten is sampled, unless the caller has already made the sampling
+      # decision.
       - OTEL_EXPORTER_OTLP_ENDPOINT=http://otel-collector.observability.svc:4317
       - OTEL_TRACES_SAMPLER=parentbased_traceidratio
       - OTEL_TRACES_SAMPLER_ARG=0.1
@@ -61,7 +62,7 @@ configMapGenerator:
       # YOURS: the payment provider.
       - BREW__GATEWAY__URL=https://payments.example.com
 patches:
-  # YOURS, with each release: the end of its Jobs' names.
+  # YOURS, with each release: the suffix of the Jobs' names.
   - patch: |
       apiVersion: v1
       kind: ConfigMap
@@ -69,7 +70,7 @@ patches:
         name: release
       data:
         name: 0-1-0
-  # The provider is outside (network-policies.yaml), so these lead nowhere.
+  # The provider is outside the cluster (network-policies.yaml), so these policies would match no provider pod.
   - target:
       kind: NetworkPolicy
       name: provider|to-provider
@@ -79,7 +80,7 @@ patches:
       kind: NetworkPolicy
       metadata:
         name: any
-  # YOURS: how many at least.
+  # YOURS: the minimum replica count.
   - target:
       kind: HorizontalPodAutoscaler
       name: order-service

@@ -1,4 +1,4 @@
-# What base and the components allow, and:
+# This overlay allows these connections, in addition to those of the base and the components:
 #
 # | from | to | port |
 # | --- | --- | --- |
@@ -17,7 +17,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
-        # YOURS: whoever brings calls from outside.
+        # YOURS: the ingress controller or gateway that forwards external calls.
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: ingress
@@ -35,7 +35,7 @@ spec:
   policyTypes: [Egress]
   egress:
     - to:
-        # YOURS: the provider's addresses, if it tells them. This is everywhere but in here.
+        # YOURS: the provider's addresses, if it publishes them. This allows any public address.
         - ipBlock:
             cidr: 0.0.0.0/0
             except: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 169.254.0.0/16]
