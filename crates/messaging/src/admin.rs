@@ -1,4 +1,4 @@
-//! Topics: making, counting, deleting.
+//! Creates, inspects and deletes topics.
 
 use std::{
     collections::BTreeMap,
@@ -13,55 +13,57 @@ use rdkafka::{
     metadata::Metadata,
 };
 
-use crate::{Error, KafkaOptions, client_log::Plain, dead_letter::EXTRA_BYTES};
+use crate::{Error, KafkaOptions, client_log::LogContext, dead_letter::EXTRA_BYTES};
 
-/// Before a partition without a leader is asked again.
-const LEADER_PAUSE: Duration = Duration::from_millis(50);
+/// The wait before a request to a leaderless partition is retried.
+const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Apache Kafka's default of one week. A longer broker default would keep records beyond the inbox's retention.
 const SEGMENT_MS: &str = "604800000";
 
-/// A topic as it should be.
+/// The configuration of a topic to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSpec {
-    /// Its name.
+    /// The topic's name.
     pub name: String,
-    /// How many partitions; frozen once made.
+    /// The partition count, which must not change after the topic is created.
     pub partitions: usize,
-    /// How many copies.
+    /// The replication factor.
     pub replication: i32,
-    /// How many of them must have a record before it is acknowledged, its leader's among them.
+    /// `min.insync.replicas`: the number of replicas, including the leader, that must store a record before its ack.
     pub min_in_sync: i32,
-    /// How long records are kept.
+    /// The retention time in milliseconds.
     pub retention_ms: i64,
-    /// Room on top of [`KafkaOptions::max_message_bytes`], in bytes.
+    /// The number of bytes by which the topic's size limit exceeds [`KafkaOptions::max_message_bytes`].
     pub extra_bytes: usize,
-    /// Whether the newest record of each key stays for ever; `retention_ms` then says how long all of them do.
+    /// Whether the topic is compacted, which retains the newest record of each key indefinitely. `retention_ms` then
+    /// sets `min.compaction.lag.ms`, the time for which all records are retained.
     pub compacted: bool,
 }
 
 impl TopicSpec {
-    /// The same for dead letters: with room for the reason beside a record that is itself as large as can be.
+    /// Raises the size limit for a dead-letter topic, so that a record of maximum size fits with the added headers.
     #[must_use]
     pub fn of_dead_letters(self) -> Self {
         Self { extra_bytes: EXTRA_BYTES, ..self }
     }
 }
 
-/// What [`create`] found.
+/// The result of [`create`] for one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Created {
-    /// It was not there.
+    /// The topic was created.
     New,
-    /// It was there, with the right number of partitions.
+    /// The topic already existed with the expected partition count.
     Existed,
 }
 
-/// Makes the topics that are not there, and returns what was found for each. A broker that cannot make topics (the
-/// embedded one) must have them.
+/// Creates the missing topics, and returns one result per spec. The embedded broker cannot create topics on request, so
+/// it must already have them.
 ///
 /// # Errors
-/// The broker is away or refuses; a topic is there with another number of partitions.
+/// Returns an error if the broker is unreachable or refuses the request, or if a topic exists with a different
+/// partition count.
 pub async fn create(
     options: &KafkaOptions,
     specs: &[TopicSpec],
@@ -70,35 +72,37 @@ pub async fn create(
     let before = topics(options, timeout).await?;
     let missing: Vec<&TopicSpec> = specs.iter().filter(|spec| !before.contains_key(&spec.name)).collect();
     if !missing.is_empty() {
-        make(options, &missing, timeout).await?;
+        create_topics(options, &missing, timeout).await?;
     }
     let mut found = Vec::with_capacity(specs.len());
     for spec in specs {
-        let partitions = appears(options, &spec.name, timeout).await?;
+        let partitions = wait_until_listed(options, &spec.name, timeout).await?;
         if partitions != spec.partitions {
             let (topic, declared) = (spec.name.clone(), spec.partitions);
             return Err(Error::PartitionCount { topic, found: partitions, declared });
         }
         let existed = before.contains_key(&spec.name);
         if !existed {
-            // The broker tells of a topic before it leads its partitions: what is sent at once would be refused.
-            ends_of(options, &spec.name, partitions, timeout).await?;
+            // A new topic is listed before its partitions have leaders. Wait for them, or the first records would be
+            // refused.
+            offset_ranges(options, &spec.name, partitions, timeout).await?;
         }
         found.push(if existed { Created::Existed } else { Created::New });
     }
     Ok(found)
 }
 
-/// Checks that each of `names` is there with the partitions that `options` declare: what is keyed by aggregate must
-/// not be spread anew.
+/// Checks that each topic in `names` exists with the partition count in `options`. A different count would move
+/// aggregates between partitions.
 ///
 /// # Errors
-/// The broker is away, a topic is not there, or it has another number of partitions.
+/// Returns an error if the broker is unreachable, or if a topic is missing, is denied by an ACL or has a different
+/// partition count.
 pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) -> Result<(), Error> {
     let found = topics(options, timeout).await?;
     for name in names {
         match found.get(name) {
-            None => return Err(unlisted(options, name, timeout).await),
+            None => return Err(unlisted_topic_error(options, name, timeout).await),
             Some(count) if *count != options.partitions => {
                 let (topic, declared) = (name.clone(), options.partitions);
                 return Err(Error::PartitionCount { topic, found: *count, declared });
@@ -109,7 +113,7 @@ pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) 
     Ok(())
 }
 
-async fn make(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -> Result<(), Error> {
+async fn create_topics(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -> Result<(), Error> {
     let limits: Vec<(String, String, String)> = specs
         .iter()
         .map(|spec| {
@@ -123,12 +127,12 @@ async fn make(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -
         .map(|(spec, (retention, max_bytes, min_in_sync))| {
             let partitions = i32::try_from(spec.partitions).unwrap_or(i32::MAX);
             let topic = NewTopic::new(&spec.name, partitions, TopicReplication::Fixed(spec.replication));
-            let kept = if spec.compacted {
+            let topic = if spec.compacted {
                 topic.set("cleanup.policy", "compact").set("min.compaction.lag.ms", retention)
             } else {
                 topic.set("retention.ms", retention).set("segment.ms", SEGMENT_MS)
             };
-            kept.set("max.message.bytes", max_bytes).set("min.insync.replicas", min_in_sync)
+            topic.set("max.message.bytes", max_bytes).set("min.insync.replicas", min_in_sync)
         })
         .collect();
     let admin = admin_client(options)?;
@@ -154,8 +158,8 @@ async fn make(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Duration) -
     Ok(())
 }
 
-/// Waits until the broker tells of a topic that was just made.
-async fn appears(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<usize, Error> {
+/// Waits until the broker's metadata lists a new topic, and returns its partition count.
+async fn wait_until_listed(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<usize, Error> {
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
         if let Some(partitions) = topics(options, timeout).await?.get(topic) {
@@ -168,10 +172,10 @@ async fn appears(options: &KafkaOptions, topic: &str, timeout: Duration) -> Resu
     }
 }
 
-/// Deletes those of `names` that are there.
+/// Deletes the topics in `names`, and ignores any that do not exist.
 ///
 /// # Errors
-/// The broker is away or refuses.
+/// Returns an error if the broker is unreachable or refuses the request.
 pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -> Result<(), Error> {
     let admin = admin_client(options)?;
     let results = admin
@@ -190,10 +194,11 @@ pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -
     Ok(())
 }
 
-/// Every topic, with its number of partitions.
+/// Lists all topics with their partition counts.
 ///
 /// # Errors
-/// [`Error::BrokerAway`] after `timeout`.
+/// Returns [`Error::BrokerAway`] if no broker responds within `timeout`, or [`Error::Kafka`] if the settings are
+/// invalid or SASL or TLS fails.
 pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMap<String, usize>, Error> {
     let metadata = metadata(options, None, timeout).await?;
     let usable =
@@ -204,7 +209,7 @@ pub async fn topics(options: &KafkaOptions, timeout: Duration) -> Result<BTreeMa
 /// The number of live brokers.
 ///
 /// # Errors
-/// [`Error::BrokerAway`] after `timeout`.
+/// Returns the same errors as [`topics`].
 pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<usize, Error> {
     Ok(metadata(options, None, timeout).await?.brokers().len())
 }
@@ -212,7 +217,7 @@ pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<u
 /// Whether the ACLs hide `topic` from this login. The list of all topics omits such a topic without an error.
 ///
 /// # Errors
-/// As [`topics`].
+/// Returns the same errors as [`topics`].
 pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
     let metadata = metadata(options, Some(topic.to_owned()), timeout).await?;
     let mut errors = metadata.topics().iter().filter_map(|topic| topic.error());
@@ -222,7 +227,7 @@ pub async fn is_denied(options: &KafkaOptions, topic: &str, timeout: Duration) -
 /// Deletes the records of a partition below `offset`, as retention would. For tests.
 ///
 /// # Errors
-/// The broker is unreachable or refuses.
+/// Returns an error if the broker is unreachable or refuses the request.
 #[doc(hidden)]
 pub async fn delete_records(
     options: &KafkaOptions,
@@ -239,7 +244,7 @@ pub async fn delete_records(
 }
 
 /// Explains why [`topics`] does not list `topic`.
-async fn unlisted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Error {
+async fn unlisted_topic_error(options: &KafkaOptions, topic: &str, timeout: Duration) -> Error {
     match is_denied(options, topic, timeout).await {
         Ok(true) => Error::Configuration {
             topic: topic.to_owned(),
@@ -268,49 +273,49 @@ async fn metadata(
     .await?
 }
 
-/// First and next offset of each partition of `topic`, by partition number, also of what is not decided. A
-/// partition that has no leader just now, as right after it was made, is asked again until `timeout`.
+/// Returns the range from the first offset to the end offset for each partition of `topic`, indexed by partition. The
+/// ranges include open transactions. Retries until `timeout` while a partition has no leader, as happens just after its
+/// creation.
 ///
 /// # Errors
-/// The broker is away, or there is no such topic.
+/// Returns an error if the broker is unreachable, or if the topic does not exist or is denied by an ACL.
 pub async fn offsets(
     options: &KafkaOptions,
     topic: &str,
     timeout: Duration,
 ) -> Result<Vec<Range<i64>>, Error> {
     match topics(options, timeout).await?.get(topic) {
-        Some(partitions) => ends_of(options, topic, *partitions, timeout).await,
-        None => Err(unlisted(options, topic, timeout).await),
+        Some(partitions) => offset_ranges(options, topic, *partitions, timeout).await,
+        None => Err(unlisted_topic_error(options, topic, timeout).await),
     }
 }
 
-async fn ends_of(
+async fn offset_ranges(
     options: &KafkaOptions,
     topic: &str,
     partitions: usize,
     timeout: Duration,
 ) -> Result<Vec<Range<i64>>, Error> {
-    of_leaders(timeout, || {
+    retry_while_leaderless(timeout, || {
         let (options, topic) = (options.clone(), topic.to_owned());
-        let asked = tokio::task::spawn_blocking(move || watermarks(&options, &topic, partitions, timeout));
-        async { asked.await? }
+        let task = tokio::task::spawn_blocking(move || watermarks(&options, &topic, partitions, timeout));
+        async { task.await? }
     })
     .await
 }
 
-/// What partitions' leaders answer; asked again until `timeout` where there is none just now, as right after a topic
-/// was made.
-pub(crate) async fn of_leaders<T, Answer: Future<Output = Result<T, Error>>>(
+/// Runs `request`, and retries it until `timeout` while a partition has no leader.
+pub(crate) async fn retry_while_leaderless<T, Response: Future<Output = Result<T, Error>>>(
     timeout: Duration,
-    ask: impl Fn() -> Answer,
+    request: impl Fn() -> Response,
 ) -> Result<T, Error> {
     let deadline = Instant::now() + timeout;
     loop {
-        match ask().await {
+        match request().await {
             Err(Error::Kafka { source, .. }) if has_no_leader_yet(&source) && Instant::now() < deadline => {
-                tokio::time::sleep(LEADER_PAUSE).await;
+                tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -332,7 +337,7 @@ fn watermarks(
         .collect()
 }
 
-/// A broker that has made a topic may not lead its partitions yet; so also while leaders change.
+/// Whether `error` means that a partition has no leader. That happens after topic creation and during a leader change.
 fn has_no_leader_yet(error: &KafkaError) -> bool {
     matches!(
         error.rdkafka_error_code(),
@@ -344,17 +349,16 @@ fn has_no_leader_yet(error: &KafkaError) -> bool {
     )
 }
 
-pub(crate) fn admin_client(options: &KafkaOptions) -> Result<AdminClient<Plain>, Error> {
+pub(crate) fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogContext>, Error> {
     options
         .client("brew-admin")
-        .create_with_context(Plain)
+        .create_with_context(LogContext)
         .map_err(Error::kafka("failed to create an admin client"))
 }
 
-fn metadata_client(options: &KafkaOptions) -> Result<BaseConsumer<Plain>, Error> {
+fn metadata_client(options: &KafkaOptions) -> Result<BaseConsumer<LogContext>, Error> {
     let mut config = options.client("brew-admin");
-    // An end is behind all that is written, also by transactions that are not decided; the client would say where the
-    // first of those begins.
+    // End offsets must include open transactions. With `read_committed`, they would stop at the first open one.
     config.set("isolation.level", "read_uncommitted");
-    config.create_with_context(Plain).map_err(Error::kafka("failed to create a metadata client"))
+    config.create_with_context(LogContext).map_err(Error::kafka("failed to create a metadata client"))
 }

@@ -1,12 +1,13 @@
-//! What the client library says, in our log.
+//! Forwards librdkafka's log lines and errors to `tracing`.
 
 use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext, error::KafkaError};
 
-/// Expected warnings. Brew needs that setting, and `kafka.client` applies to producers and consumers alike.
+/// Warnings that are not logged. Brew needs `enable.gapless.guarantee`. `kafka.client` applies to producers and
+/// consumers alike, so each client ignores some of its properties.
 const EXPECTED: [&str; 2] =
     ["enable.gapless.guarantee is experimental", "property and will be ignored by this"];
 
-/// One line of the library's log.
+/// Logs one line from librdkafka at the matching level.
 pub(crate) fn line(level: RDKafkaLogLevel, facility: &str, message: &str) {
     if EXPECTED.iter().any(|expected| message.contains(expected)) {
         return;
@@ -24,15 +25,16 @@ pub(crate) fn line(level: RDKafkaLogLevel, facility: &str, message: &str) {
     }
 }
 
-/// An error that concerns no request. The library writes a line about each, too, and whoever waits hears of it.
+/// Logs a client-level error. The debug level is enough, because librdkafka logs the error too and a waiting caller
+/// gets its own error.
 pub(crate) fn error(error: &KafkaError, reason: &str) {
     tracing::debug!(target: "librdkafka", %error, "{reason}");
 }
 
-/// Of clients that have nothing else to tell.
-pub(crate) struct Plain;
+/// The context for clients that need only the logging callbacks.
+pub(crate) struct LogContext;
 
-impl ClientContext for Plain {
+impl ClientContext for LogContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         line(level, facility, message);
     }
@@ -42,4 +44,4 @@ impl ClientContext for Plain {
     }
 }
 
-impl ConsumerContext for Plain {}
+impl ConsumerContext for LogContext {}

@@ -1,7 +1,11 @@
-//! The consumer loop: batches in, effects applied by the caller, then the offsets.
+//! The consumer loop: collect a batch, let the caller apply it, store its offsets.
+//!
+//! A record is **settled** once it has been applied, skipped as a duplicate or dead-lettered. Only the offsets of
+//! settled records are committed. A **member** is one Kafka client in the consumer group, and handles one batch at a
+//! time.
 
 mod apply;
-mod lag;
+mod context;
 mod source;
 
 use std::{fmt::Display, future::Future, num::NonZeroUsize, ops::Add, sync::Arc, time::Duration};
@@ -14,46 +18,46 @@ use tokio_util::sync::CancellationToken;
 use crate::{DeadLetters, Error, KafkaOptions, Received, admin};
 
 pub use apply::ApplyError;
-use apply::{Applied, Ends};
+use apply::{Applied, BatchIo};
 use source::{Collected, Source};
 
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(5);
-const TOPICS_AGAIN: Duration = Duration::from_secs(1);
+const TOPICS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How a consumer reads.
+/// The settings of a [`Consumer`].
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConsumerOptions {
-    /// The group that shares the topics' partitions.
+    /// The id of the Kafka consumer group.
     pub group: String,
-    /// What to read.
+    /// The topics to subscribe to.
     pub topics: Vec<String>,
-    /// How many members of the group this is: so many transactions at once, each of other partitions. One that reads
-    /// until idle is always one.
+    /// The number of group members to run. Each has its own partitions and applies one transaction at a time.
+    /// [`ConsumeMode::UntilIdle`] always runs one member.
     pub members: NonZeroUsize,
-    /// At most so many records become one transaction.
+    /// The maximum number of records to apply in one transaction.
     pub batch_max_records: usize,
-    /// The longest wait for more records after the first of a batch. A quiet consumer does not wait.
+    /// The longest wait for more records after the first record of a batch. A consumer under light load does not wait.
     pub batch_wait_ms: u64,
-    /// Whether the later records of an aggregate wait behind its dead letter; false: they are applied without it.
+    /// Whether a dead letter blocks the later records of its aggregate. If false, those records are still applied.
     pub dead_letter_aggregates_wait: bool,
 }
 
-/// When to stop.
+/// Determines when a consumer stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConsumeMode {
-    /// At shutdown only.
+    /// Runs until shutdown.
     Forever,
-    /// When every assigned partition is read to its end.
+    /// Stops when every assigned partition has been read to its end.
     UntilIdle,
 }
 
-/// What a run of a consumer came to.
+/// The totals of one run of a consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Consumption {
-    /// Records taken from the topics and settled one way or the other.
+    /// The number of records that were applied, skipped as duplicates or dead-lettered.
     pub records: u64,
-    /// Of these, written to a dead letter topic.
+    /// How many of those records were dead-lettered.
     pub dead_letters: u64,
 }
 
@@ -65,20 +69,21 @@ impl Add for Consumption {
     }
 }
 
-/// A record of a batch that was not applied because it waits behind a dead letter of its aggregate.
+/// A record that was not applied, because an earlier dead letter blocks its aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldBack {
-    /// Which one of the batch.
+    /// The record's index in the batch.
     pub position: usize,
-    /// Behind what.
+    /// The reason for the record's own dead letter. It names the blocking record.
     pub reason: String,
 }
 
 impl HeldBack {
-    /// Those of a batch that wait; `reasons` says of each one, in order, behind what, or nothing.
+    /// Collects a batch's blocked records. `reasons` has one entry per record, which is `None` unless the record is
+    /// blocked.
     pub fn of(reasons: impl IntoIterator<Item = Option<String>>) -> Vec<Self> {
-        let told = reasons.into_iter().enumerate();
-        told.filter_map(|(position, reason)| Some(Self { position, reason: reason? })).collect()
+        let reasons = reasons.into_iter().enumerate();
+        reasons.filter_map(|(position, reason)| Some(Self { position, reason: reason? })).collect()
     }
 }
 
@@ -91,16 +96,17 @@ pub struct Consumer {
 
 struct Member {
     source: Source,
-    dead: DeadLetters,
+    writer: DeadLetters,
 }
 
 impl Consumer {
-    /// Makes the members of the group; they read when [run](Self::run). `name` says who reads, as to the inbox: what
-    /// cannot be applied goes to `<topic>.<name>.dlq`, which must be there, or the first such record holds its
-    /// partition.
+    /// Creates the group members, which start consuming in [`run`](Self::run).
+    ///
+    /// `name` is the consumer's name in the inbox. Records that cannot be applied go to the topic `<topic>.<name>.dlq`.
+    /// If that topic does not exist, the first such record blocks its partition.
     ///
     /// # Errors
-    /// Settings that make no consumer.
+    /// Returns an error if librdkafka rejects the settings or the subscription.
     pub fn new(
         kafka: &KafkaOptions,
         options: &ConsumerOptions,
@@ -109,38 +115,43 @@ impl Consumer {
     ) -> Result<Self, Error> {
         let members = match mode {
             ConsumeMode::Forever => options.members.get(),
-            // The last of several would have to wait until the group has given it what the others have left.
+            // With several members, the last one would have to wait for a rebalance to receive the partitions of the
+            // members that had already stopped.
             ConsumeMode::UntilIdle => 1,
         };
         let member = |_| {
-            let (source, dead) = (Source::new(kafka, options, name)?, DeadLetters::new(kafka, name));
-            Ok(Member { source, dead })
+            let (source, writer) = (Source::new(kafka, options, name)?, DeadLetters::new(kafka, name));
+            Ok(Member { source, writer })
         };
         let members = (0..members).map(member).collect::<Result<_, Error>>()?;
         Ok(Self { members, aggregates_wait: options.dead_letter_aggregates_wait, mode })
     }
 
-    /// Reads batches until its mode or `shutdown` says stop. `decode` turns a record into something to apply, or says
-    /// why it never can be (the record becomes a dead letter). `apply` applies decoded records, all or none, in one
-    /// transaction that also remembers that they were applied; only then may the offsets be committed, so after a
-    /// crash it meets some of them again.
+    /// Consumes batches until `shutdown`, or until the topics are drained in [`ConsumeMode::UntilIdle`].
     ///
-    /// A [conflict](ApplyError::Conflict) repeats the batch; an [unavailable](ApplyError::Unavailable) database
-    /// does so with pauses, without losing the partitions; [bad data](ApplyError::Data) splits the batch until
-    /// the bad record stands alone and becomes a dead letter.
+    /// `decode` parses a record. If it fails, the record is dead-lettered with that error as the reason. `apply` must
+    /// apply all records of a batch or none, in one transaction that also records them as applied. Offsets are
+    /// committed after that transaction, so `apply` receives some records again after a crash.
     ///
-    /// With `dead_letter_aggregates_wait`, `gave_up` hears of each such record, and notes it durably, before anything
-    /// later of its aggregate is given to `apply`. What `apply` then returns as held back, and has noted in its
-    /// transaction, becomes dead letters too.
+    /// An error from `apply` is handled according to its kind:
+    ///
+    /// * After a [conflict](ApplyError::Conflict), or while the database is [unavailable](ApplyError::Unavailable), the
+    ///   batch is retried with backoff. The member keeps its partitions meanwhile.
+    /// * After [bad data](ApplyError::Data), the batch is split until the bad record is isolated and dead-lettered.
+    ///
+    /// With `dead_letter_aggregates_wait`, `on_dead_letter` is called for each record that was invalid, and must store
+    /// durably that its aggregate is blocked. It completes before `apply` receives a later record of that aggregate.
+    /// `apply` must then store the blocked records in its transaction and return them as [`HeldBack`]. They are
+    /// dead-lettered too.
     ///
     /// # Errors
-    /// The client's fatal ones, of the first member that has one; the others have ended then, too. A record that is
-    /// neither applied nor a dead letter is never committed.
+    /// Returns an error if a member gets a fatal librdkafka error. The other members have stopped by then. A record's
+    /// offset is never committed unless the record was applied or dead-lettered.
     pub async fn run<T, E, A, F, G, H>(
         self,
         decode: impl Fn(&Received) -> Result<T, E>,
         apply: A,
-        gave_up: G,
+        on_dead_letter: G,
         shutdown: CancellationToken,
     ) -> Result<Consumption, Error>
     where
@@ -150,19 +161,19 @@ impl Consumer {
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
-        let gave_up = self.aggregates_wait.then_some(&gave_up);
+        let on_dead_letter = self.aggregates_wait.then_some(&on_dead_letter);
         let (mode, shutdown) = (self.mode, shutdown.child_token());
-        let run = async |Member { mut source, mut dead }: Member| {
-            // If one ends all do: nobody would read its partitions until the group knows.
-            let _ends_all = shutdown.clone().drop_guard();
+        let run = async |Member { mut source, mut writer }: Member| {
+            // Stop all members when one stops. Otherwise its partitions would go unread until the group noticed.
+            let _stop_all_members = shutdown.clone().drop_guard();
             let mut total = Consumption::default();
             loop {
                 let records = match source.collect(mode, &shutdown).await? {
                     Collected::Records(records) => records,
                     Collected::End => break,
                 };
-                let ends = Ends { source: &mut source, dead: &mut dead, shutdown: &shutdown };
-                match apply::batch(&records, (&decode, &apply, gave_up), ends).await {
+                let io = BatchIo { source: &mut source, writer: &mut writer, shutdown: &shutdown };
+                match apply::batch(&records, &decode, &apply, on_dead_letter, io).await {
                     Ok(Applied::All { dead_letters }) => {
                         total.records += records.len() as u64;
                         total.dead_letters += dead_letters;
@@ -176,31 +187,31 @@ impl Consumer {
             source.leave().await;
             Ok::<_, Error>(total)
         };
-        let ended = join_all(self.members.into_iter().map(run)).await;
-        ended.into_iter().try_fold(Consumption::default(), |sum, one| Ok(sum + one?))
+        let results = join_all(self.members.into_iter().map(run)).await;
+        results.into_iter().try_fold(Consumption::default(), |sum, result| Ok(sum + result?))
     }
 }
 
-/// Waits until the consumer's topics are there with as many partitions as declared, or for `shutdown`; `told`
-/// hears of each look, for the service's readiness.
+/// Waits until the consumer's topics exist with the configured partition count, or until `shutdown`. `on_check`
+/// receives each check's error, or `None` on success, so that the service can report its readiness.
 pub async fn wait_for_topics(
     kafka: &KafkaOptions,
     options: &ConsumerOptions,
-    told: impl Fn(Option<&Error>),
+    on_check: impl Fn(Option<&Error>),
     shutdown: &CancellationToken,
 ) {
     while let Err(error) = admin::check(kafka, &options.topics, TOPICS_TIMEOUT).await {
         tracing::warn!(error = telemetry::chain(&error), "topic check failed; not consuming yet");
-        told(Some(&error));
+        on_check(Some(&error));
         tokio::select! {
-            () = tokio::time::sleep(TOPICS_AGAIN) => {}
+            () = tokio::time::sleep(TOPICS_RETRY_INTERVAL) => {}
             () = shutdown.cancelled() => return,
         }
     }
-    told(None);
+    on_check(None);
 }
 
-/// Waits between tries: from 100 ms doubling to 5 s, with jitter, without end.
+/// An endless sequence of retry delays that doubles from 100 ms to 5 s, with jitter.
 pub(crate) fn backoff() -> impl Iterator<Item = Duration> + Send {
     ExponentialBuilder::default()
         .with_min_delay(Duration::from_millis(100))

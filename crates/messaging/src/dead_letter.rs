@@ -1,4 +1,4 @@
-//! Dead letters: records that a consumer cannot read or apply, kept with the reason.
+//! Writes dead letters: copies of the records that a consumer cannot decode or apply, with the reason.
 
 use std::{
     sync::LazyLock,
@@ -11,12 +11,12 @@ use telemetry::{catalogue, metrics, spans};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
 
-use crate::{Ack, Error, Headers, KafkaOptions, Producer, Received, Record, processing::tried_again};
+use crate::{Ack, Error, Headers, KafkaOptions, Producer, Received, Record, processing::count_retry};
 
-/// Room for the reason beside a record that is itself as large as can be; dead letter topics are declared with it.
+/// The space for the dead-letter headers on a record of maximum size. Dead-letter topics add it to their size limit.
 pub(crate) const EXTRA_BYTES: usize = 64 * 1024;
 
-static DEAD: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_DEAD));
+static DEAD_LETTERS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_DEAD));
 
 const CLIENT_ID: &str = "brew-dead-letters";
 
@@ -30,35 +30,39 @@ pub struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// Connects at the first dead letter.
+    /// Creates the writer. It connects when it writes the first dead letter.
     #[must_use]
     pub fn new(options: &KafkaOptions, consumer: &str) -> Self {
-        // There from the start, so that the first letter is seen to be one more.
-        DEAD.add(0, &[KeyValue::new("group", consumer.to_owned())]);
+        // Create the series at zero, so that the first dead letter shows as an increase.
+        DEAD_LETTERS.add(0, &[KeyValue::new("group", consumer.to_owned())]);
         let mut options = options.clone();
         options.max_message_bytes += EXTRA_BYTES;
         Self { options, consumer: consumer.to_owned(), producer: None }
     }
 
-    /// Writes records to their dead letter topics, each with its reason: same key, value and headers, plus why, when,
-    /// whence and who. What the broker has leaves `letters`. Of one aggregate they are written in the order given.
+    /// Writes each record to its dead-letter topic, and removes the acknowledged ones from `letters`.
+    ///
+    /// A dead letter has the record's key, value and headers, plus headers for the reason, the time, the record's
+    /// position and the consumer. An aggregate's dead letters are written in the given order.
     ///
     /// # Errors
-    /// [`Error::DeadLetter`] when some are left: none of all must then be committed before they are written, too.
+    /// Returns [`Error::DeadLetter`] if any remain in `letters`. The caller must write those before it commits the
+    /// offset of any of the records.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
-        let all = letters.len();
+        let total = letters.len();
         let failure = self.try_write(letters).await;
-        DEAD.add((all - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
+        DEAD_LETTERS.add((total - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
         let Some((record, reason)) = letters.first() else { return Ok(()) };
         let (place, failure) = (record.place().to_string(), failure.unwrap_or_default());
         tracing::error!(place, reason, failure, left = letters.len(), "failed to write a dead letter");
-        tried_again(&self.consumer, "dead_letter");
+        count_retry(&self.consumer, "dead_letter");
         Err(Error::DeadLetter(place))
     }
 
-    /// Takes out of `left` what the broker has; returns why there is a rest.
-    async fn try_write(&mut self, left: &mut Vec<(&Received, String)>) -> Option<String> {
-        if left.is_empty() {
+    /// Sends the dead letters once and removes the acknowledged ones from `unwritten`. Returns the reason for a
+    /// failure.
+    async fn try_write(&mut self, unwritten: &mut Vec<(&Received, String)>) -> Option<String> {
+        if unwritten.is_empty() {
             return None;
         }
         let mut producer = match self.producer.take() {
@@ -69,33 +73,33 @@ impl DeadLetters {
             },
         };
         let topics: Vec<String> =
-            left.iter().map(|(record, _)| topic::dead_letter(&record.topic, &self.consumer)).collect();
-        let letters: Vec<Record<'_>> = left
+            unwritten.iter().map(|(record, _)| topic::dead_letter(&record.topic, &self.consumer)).collect();
+        let records: Vec<Record<'_>> = unwritten
             .iter()
             .zip(&topics)
-            .map(|((record, reason), topic)| letter(record, topic, reason, &self.consumer))
+            .map(|((record, reason), topic)| build_record(record, topic, reason, &self.consumer))
             .collect();
-        let began = SystemTime::now();
-        let sent = producer.send(letters, Instant::now() + ACK_TIMEOUT).await;
+        let started = SystemTime::now();
+        let outcome = producer.send(records, Instant::now() + ACK_TIMEOUT).await;
         let sender = spans::Sender::new(CLIENT_ID, self.options.first_broker());
-        let mut acks = sent.acks.iter().zip(&topics);
-        left.retain(|(record, reason)| {
+        let mut acks = outcome.acks.iter().zip(&topics);
+        unwritten.retain(|(record, reason)| {
             let Some((Some(ack), topic)) = acks.next() else { return true };
             tracing::warn!(place = %record.place(), reason, "record sent to the dead-letter topic");
-            tell(record, topic, *ack, &sender, began);
+            record_span(record, topic, *ack, &sender, started);
             false
         });
-        if left.is_empty() && sent.failure.is_none() {
+        if unwritten.is_empty() && outcome.failure.is_none() {
             self.producer = Some(producer);
             return None;
         }
         producer.retire().await;
-        sent.why()
+        outcome.why()
     }
 }
 
-/// The letter is a span in the trace of what became one.
-fn tell(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender, began: SystemTime) {
+/// Records the sending of a dead letter as a span in the failed record's trace.
+fn record_span(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender, started: SystemTime) {
     let created = header::trace(|name| record.header(name));
     if !spans::sampled(&created) {
         return;
@@ -108,10 +112,10 @@ fn tell(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender, began:
         event_id: record.header(header::EVENT_ID).unwrap_or_default(),
     };
     let send = spans::Send { message, created: &created, sender, waited: None, error: None };
-    spans::send(&send, began);
+    spans::send(&send, started);
 }
 
-fn letter<'a>(record: &'a Received, topic: &'a str, reason: &str, consumer: &'a str) -> Record<'a> {
+fn build_record<'a>(record: &'a Received, topic: &'a str, reason: &str, consumer: &'a str) -> Record<'a> {
     let now = OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default();
     let reason: String = reason.chars().take(1000).collect();
     let headers = record

@@ -1,5 +1,7 @@
-//! A broker in this process, for machines without a real one: librdkafka's mock cluster. It speaks the protocol and
-//! keeps records in memory (5 MiB a partition); it proves nothing about durability or idempotence.
+//! An in-process broker for machines without Kafka, based on librdkafka's mock cluster.
+//!
+//! It speaks the Kafka protocol and keeps up to 5 MiB per partition in memory. It cannot test durability or
+//! idempotence.
 
 use std::time::Duration;
 
@@ -11,14 +13,14 @@ use rdkafka::{
 
 use crate::Error;
 
-/// A running embedded broker; ends when dropped.
+/// A running embedded broker. Dropping it stops the broker.
 pub struct EmbeddedBroker(MockCluster<'static, DefaultProducerContext>);
 
 impl EmbeddedBroker {
-    /// Starts a broker on a free port of the loopback, with these topics.
+    /// Starts a broker on a free loopback port. `topics` lists each topic's name and partition count.
     ///
     /// # Errors
-    /// The client's.
+    /// Returns an error if librdkafka cannot start the mock cluster or create a topic.
     pub fn start(topics: &[(String, usize)]) -> Result<Self, Error> {
         let cluster = MockCluster::new(1).map_err(Error::kafka("failed to start the embedded broker"))?;
         for (topic, partitions) in topics {
@@ -30,33 +32,33 @@ impl EmbeddedBroker {
         Ok(Self(cluster))
     }
 
-    /// `host:port`.
+    /// The broker's address as `host:port`.
     #[must_use]
     pub fn brokers(&self) -> String {
         self.0.bootstrap_servers()
     }
 
-    /// Answers the next request to write as one whose sequence numbers do not fit, and writes nothing of it; for tests.
+    /// Fails the next produce request with `OUT_OF_ORDER_SEQUENCE_NUMBER`, without storing its records. For tests.
     pub fn refuse_as_out_of_order(&self) {
         let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER;
         self.0.request_errors(RDKafkaApiKey::Produce, &[error]);
     }
 
-    /// Takes a partition's leader away, or gives it back; for tests.
+    /// Removes or restores a partition's leader. For tests.
     ///
     /// # Errors
-    /// The client's.
-    pub fn set_leader(&self, topic: &str, partition: usize, there: bool) -> Result<(), Error> {
+    /// Returns an error if the mock cluster rejects the change.
+    pub fn set_leader(&self, topic: &str, partition: usize, has_leader: bool) -> Result<(), Error> {
         let partition = i32::try_from(partition).unwrap_or(i32::MAX);
         self.0
-            .partition_leader(topic, partition, there.then_some(1))
+            .partition_leader(topic, partition, has_leader.then_some(1))
             .map_err(Error::kafka("failed to change a partition leader on the embedded broker"))
     }
 
-    /// From now on each answer takes `latency`; for tests.
+    /// Delays every later response by `latency`. For tests.
     ///
     /// # Errors
-    /// The client's.
+    /// Returns an error if the mock cluster rejects the change.
     pub fn delay(&self, latency: Duration) -> Result<(), Error> {
         self.0
             .broker_round_trip_time(1, latency)

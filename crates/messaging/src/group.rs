@@ -9,7 +9,7 @@ use rdkafka::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, KafkaOptions, client_log::Plain};
+use crate::{Error, KafkaOptions, client_log::LogContext};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -79,7 +79,7 @@ impl<'a> FromIterator<(&'a str, i32, i64)> for Offsets {
     }
 }
 
-/// What a group has committed.
+/// A consumer group's committed offsets and their metadata.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Committed {
@@ -91,7 +91,7 @@ pub struct Committed {
 
 /// A client for one group's offsets. Topics that do not exist are left out of every result.
 pub struct Group {
-    client: Arc<BaseConsumer<Plain>>,
+    client: Arc<BaseConsumer<LogContext>>,
     /// Dropping this closes the client off the runtime's threads. It must stay the last field.
     _alive: tokio::sync::oneshot::Sender<()>,
 }
@@ -100,7 +100,7 @@ impl Group {
     /// Creates the client, which connects in the background. Needs a tokio runtime.
     ///
     /// # Errors
-    /// Invalid client settings.
+    /// Returns an error if the client settings are invalid.
     pub fn new(options: &KafkaOptions, group: &str) -> Result<Self, Error> {
         let mut config = options.client("brew-offsets");
         config
@@ -110,8 +110,9 @@ impl Group {
             .set("session.timeout.ms", TIMEOUT.as_millis().to_string())
             // End offsets include open transactions.
             .set("isolation.level", "read_uncommitted");
-        let client =
-            Arc::new(config.create_with_context(Plain).map_err(Error::kafka("create an offsets client"))?);
+        let client = Arc::new(
+            config.create_with_context(LogContext).map_err(Error::kafka("create an offsets client"))?,
+        );
         let (alive, dropped) = tokio::sync::oneshot::channel();
         let last_owner = Arc::clone(&client);
         tokio::spawn(async move {
@@ -124,7 +125,7 @@ impl Group {
     /// The oldest offsets that Kafka still has.
     ///
     /// # Errors
-    /// Kafka is unreachable or refuses the request.
+    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn starts(&self, topics: &[String]) -> Result<Offsets, Error> {
         self.list_offsets(topics, Offset::Beginning).await
     }
@@ -132,7 +133,7 @@ impl Group {
     /// The offsets that the next records will get.
     ///
     /// # Errors
-    /// Kafka is unreachable or refuses the request.
+    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn ends(&self, topics: &[String]) -> Result<Offsets, Error> {
         self.list_offsets(topics, Offset::End).await
     }
@@ -140,7 +141,7 @@ impl Group {
     /// The first offsets at or after a Unix time in milliseconds, or `i64::MAX` where all records are older.
     ///
     /// # Errors
-    /// Kafka is unreachable or refuses the request.
+    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn at_time(&self, topics: &[String], unix_ms: i64) -> Result<Offsets, Error> {
         self.list_offsets(topics, Offset::Offset(unix_ms.max(0))).await
     }
@@ -148,7 +149,7 @@ impl Group {
     /// The group's committed offsets.
     ///
     /// # Errors
-    /// Kafka is unreachable or refuses the request.
+    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn committed(&self, topics: &[String]) -> Result<Committed, Error> {
         self.request("read committed offsets", topics, |client, partitions| {
             let list = client.committed_offsets(partitions, TIMEOUT)?;
@@ -161,7 +162,7 @@ impl Group {
     /// Whether the group `name` has members and is not rebalancing.
     ///
     /// # Errors
-    /// Kafka is unreachable or refuses the request.
+    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn is_stable(&self, name: &str) -> Result<bool, Error> {
         let (client, name) = (Arc::clone(&self.client), name.to_owned());
         let describe = move || {
@@ -177,7 +178,7 @@ impl Group {
     /// Commits `offsets` with `metadata`. The group must have no members.
     ///
     /// # Errors
-    /// Kafka is unreachable or refuses the request.
+    /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn commit(&self, offsets: Offsets, metadata: String) -> Result<(), Error> {
         let topics: Vec<String> = offsets.0.keys().cloned().collect();
         self.request("commit offsets", &topics, move |client, partitions| {
@@ -203,7 +204,7 @@ impl Group {
         &self,
         context: &'static str,
         topics: &[String],
-        request: impl FnOnce(&BaseConsumer<Plain>, TopicPartitionList) -> KafkaResult<T> + Send + 'static,
+        request: impl FnOnce(&BaseConsumer<LogContext>, TopicPartitionList) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T, Error> {
         let (client, topics) = (Arc::clone(&self.client), topics.to_owned());
         tokio::task::spawn_blocking(move || {
@@ -219,10 +220,10 @@ impl Group {
     }
 }
 
-fn partitions(client: &BaseConsumer<Plain>, topics: &[String]) -> Result<TopicPartitionList, Error> {
+fn partitions(client: &BaseConsumer<LogContext>, topics: &[String]) -> Result<TopicPartitionList, Error> {
     let mut list = TopicPartitionList::new();
     for name in topics {
-        // Requested by name, because the list of all topics silently omits those that an ACL denies.
+        // Request each topic by name, because the list of all topics silently omits the topics that an ACL denies.
         let metadata =
             client.fetch_metadata(Some(name), TIMEOUT).map_err(Error::kafka("fetch topic metadata"))?;
         for topic in metadata.topics() {

@@ -1,11 +1,12 @@
-//! A record's headers, as the client takes them.
+//! Record headers in librdkafka's representation.
 
 use rdkafka::message::{Header, OwnedHeaders};
 
-/// As many as a relay sends; more find room, too.
-const USUAL: usize = 8;
+/// The number of headers that the relay usually sends. The list grows if there are more.
+const INITIAL_CAPACITY: usize = 8;
 
-/// A record's headers, in order. Copied once, when they are added, since a batch has tens of thousands.
+/// A record's headers, in order. Each is copied only once, when it is added, because a batch has tens of thousands of
+/// headers.
 #[derive(Debug, Clone, Default)]
 pub struct Headers {
     list: Option<OwnedHeaders>,
@@ -15,11 +16,11 @@ pub struct Headers {
 }
 
 impl Headers {
-    /// The same, and one more at the end.
+    /// Appends a header.
     #[must_use]
     pub fn with(self, name: &str, value: impl AsRef<[u8]>) -> Self {
         let value = value.as_ref();
-        let list = self.list.unwrap_or_else(|| OwnedHeaders::new_with_capacity(USUAL));
+        let list = self.list.unwrap_or_else(|| OwnedHeaders::new_with_capacity(INITIAL_CAPACITY));
         Self {
             list: Some(list.insert(Header { key: name, value: Some(value) })),
             bytes: self.bytes + name.len() + value.len(),
@@ -27,7 +28,7 @@ impl Headers {
         }
     }
 
-    /// How long names and values are together.
+    /// The total size of the names and values in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

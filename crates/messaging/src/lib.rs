@@ -1,12 +1,19 @@
-//! Kafka: the only room that names the client library. Knows no Postgres.
+//! Brew's Kafka clients. This is the only crate that depends on librdkafka, and it never uses Postgres.
+//!
+//! * [`Producer`] sends batches. An acknowledged record is stored, and no record overtakes a failed one with its key.
+//! * [`Consumer`] runs the consume loop of a group. It commits an offset only after the record is applied or
+//!   dead-lettered.
+//! * [`DeadLetters`] writes dead letters, [`dead_letters`] lists them and [`redrive()`] returns them to their topics.
+//! * [`read_all`], [`RangeReader`] and [`Group`] read records and offsets without joining a group.
+//! * [`admin`] creates, checks and deletes topics.
 
 pub mod admin;
 mod client_log;
+mod compat;
 mod consumer;
 mod dead_letter;
-mod delivery;
 mod embedded;
-mod ends;
+mod end_offsets;
 mod group;
 mod headers;
 mod options;
@@ -17,36 +24,38 @@ mod reader;
 mod received;
 mod redrive;
 mod retention;
+mod tally;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
+pub use compat::*;
 pub use consumer::{
     ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, HeldBack, wait_for_topics,
 };
 pub use dead_letter::DeadLetters;
-pub use delivery::{Delivery, Tally};
 pub use embedded::EmbeddedBroker;
-pub use ends::Ends;
+pub use end_offsets::Ends;
 pub use group::{Committed, Group, Offsets};
 pub use headers::Headers;
 pub use options::{KafkaOptions, parse_brokers};
 pub use partition::partition_of;
 pub use processing::Processing;
 pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReason, SendOutcome};
-pub use reader::{Piece, RangeReader, fold, follow, read_all, read_from};
+pub use reader::{PartitionChunk, RangeReader, fold, follow, read_all, read_from};
 pub use received::Received;
-pub use redrive::{Letter, dead_letters, redrive};
-pub use retention::{RetentionFuture, is_compacted, retention_asker, retentions};
+pub use redrive::{DeadLetter, dead_letters, redrive};
+pub use retention::{RetentionFuture, is_compacted, retention_fetcher, retentions};
+pub use tally::Tally;
 
-/// What went wrong with Kafka.
+/// An error from a Kafka operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The client's word.
+    /// An error from librdkafka.
     #[error("kafka: {context}")]
     Kafka {
-        /// What was being done.
+        /// The operation that failed.
         context: &'static str,
-        /// The client's word.
+        /// The error that librdkafka returned.
         source: KafkaError,
     },
     /// The broker did not answer a metadata request in time.
@@ -58,36 +67,36 @@ pub enum Error {
          be open"
     )]
     EndNotReached {
-        /// Which topic.
+        /// The topic's name.
         topic: String,
-        /// Those that have more.
+        /// The partitions that still have unread records.
         partitions: Vec<i32>,
     },
-    /// A topic is not as declared.
+    /// A topic's partition count differs from the configured one.
     #[error("topic `{topic}` has {found} partition(s), expected {declared}")]
     PartitionCount {
-        /// Which topic.
+        /// The topic's name.
         topic: String,
-        /// What the broker says.
+        /// The partition count that the broker reports.
         found: usize,
-        /// What the settings say.
+        /// The configured partition count.
         declared: usize,
     },
-    /// A topic's configuration could not be read.
+    /// A topic's configuration or metadata could not be read, or access to the topic was denied.
     #[error("topic `{topic}`: {problem}")]
     Configuration {
-        /// Which topic.
+        /// The topic's name.
         topic: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// A topic that should be there is not.
+    /// A required topic does not exist.
     #[error("topic `{0}` does not exist")]
     NoTopic(String),
-    /// A dead letter could not be written, and the record it is about must not be lost.
+    /// A dead letter could not be written. The offset of the original record must not be committed.
     #[error("dead letter for {0} could not be written")]
     DeadLetter(String),
-    /// A background thread of this room panicked: a fault of the program.
+    /// A background thread of this crate panicked, which indicates a bug.
     #[error("a Kafka call panicked")]
     Panicked(#[from] tokio::task::JoinError),
 }
@@ -109,9 +118,9 @@ impl Error {
     pub(crate) fn kafka(context: &'static str) -> impl FnOnce(KafkaError) -> Self {
         move |source| {
             let source = match source {
-                // It may be a password.
-                KafkaError::ClientConfig(result, why, name, _) => {
-                    KafkaError::ClientConfig(result, why, name, "...".to_owned())
+                // Redact the setting's value, because it may be a password.
+                KafkaError::ClientConfig(result, description, name, _) => {
+                    KafkaError::ClientConfig(result, description, name, "...".to_owned())
                 }
                 other => other,
             };

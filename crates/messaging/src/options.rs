@@ -1,4 +1,4 @@
-//! How to reach Kafka.
+//! Kafka connection settings, and the librdkafka configuration that Brew derives from them.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,26 @@ use rdkafka::ClientConfig;
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-/// How to reach Kafka, for producers, consumers and administration alike.
+/// The connection settings that producers, consumers and admin clients share.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KafkaOptions {
-    /// `host:port`, several separated by commas.
+    /// The bootstrap brokers, as comma-separated `host:port` entries.
     #[serde(deserialize_with = "checked_brokers")]
     pub brokers: String,
-    /// Largest record, key, value and headers together, in bytes; the topics are declared with it.
+    /// The maximum size of a record in bytes, including its key and headers. Topics are created with this limit.
     pub max_message_bytes: usize,
-    /// How many partitions each event topic has. Frozen: a change moves aggregates between partitions.
+    /// The partition count of every event topic. It must not change, because that would move aggregates between
+    /// partitions.
     pub partitions: usize,
-    /// librdkafka properties, with `_` for `.`: `security_protocol`, `sasl_username`, `compression_type`. Those that
-    /// Brew's guarantees rest on cannot be set.
+    /// Additional librdkafka properties, with `_` in place of `.`, such as `security_protocol`, `sasl_username` or
+    /// `compression_type`. The properties that Brew's guarantees depend on cannot be set.
     #[serde(deserialize_with = "checked_properties")]
     pub client: BTreeMap<String, SecretString>,
 }
 
-/// Properties, with their aliases, that ordering, acks, offsets and size limits depend on.
+/// The properties that cannot be overridden, with their aliases. Ordering, acks, offsets and size limits depend on
+/// them.
 const FIXED: &str = "
     acks request.required.acks enable.idempotence enable.gapless.guarantee max.in.flight
     max.in.flight.requests.per.connection retries message.send.max.retries message.timeout.ms delivery.timeout.ms
@@ -51,7 +53,7 @@ fn checked_properties<'de, D: Deserializer<'de>>(
 ) -> Result<BTreeMap<String, SecretString>, D::Error> {
     let settings = BTreeMap::<String, SecretString>::deserialize(settings)?;
     for (key, value) in &settings {
-        let refuse = |why| D::Error::custom(format!("`{key}` {why}"));
+        let refuse = |problem| D::Error::custom(format!("`{key}` {problem}"));
         let name =
             property(key).ok_or_else(|| refuse("cannot be changed, because Brew's guarantees rest on it"))?;
         let accepted = ClientConfig::new().set(name, value.expose_secret()).create_native_config();
@@ -63,7 +65,7 @@ fn checked_properties<'de, D: Deserializer<'de>>(
 /// Turns a list of brokers into librdkafka's form. Commas, semicolons and spaces all separate.
 ///
 /// # Errors
-/// The list is empty, or an entry is not `host` or `host:port`.
+/// Returns an error if the list is empty, or if an entry is not `host` or `host:port`.
 pub fn parse_brokers(text: &str) -> Result<String, &'static str> {
     const RULE: &str =
         "expected host:port, or several separated by commas; TLS and logins go in `kafka.client`";
@@ -89,14 +91,14 @@ fn checked_brokers<'de, D: Deserializer<'de>>(setting: D) -> Result<String, D::E
 }
 
 impl KafkaOptions {
-    /// Brokers that ask for no login, with topics as Brew's own are.
+    /// Settings for brokers without authentication, with Brew's default size limit and partition count.
     #[must_use]
     pub fn new(brokers: impl Into<String>) -> Self {
         let (brokers, client) = (brokers.into(), BTreeMap::new());
         Self { brokers, max_message_bytes: 1_000_000, partitions: 6, client }
     }
 
-    /// The first of `brokers`: what a span calls the server.
+    /// The first entry of `brokers`. Spans report it as the server address.
     #[must_use]
     pub fn first_broker(&self) -> &str {
         self.brokers.split(',').next().unwrap_or_default()
@@ -109,7 +111,7 @@ impl KafkaOptions {
             .set("bootstrap.servers", parse_brokers(&self.brokers).as_ref().unwrap_or(&self.brokers))
             .set("client.id", client_id)
             .set("allow.auto.create.topics", "false")
-            // Else each request is entered into histograms for brokers that might ask (docs/decisions/0021).
+            // Otherwise librdkafka records every request in histograms, in case a broker requests client metrics.
             .set("enable.metrics.push", "false")
             .set("socket.keepalive.enable", "true")
             .set("socket.nagle.disable", "true")
@@ -127,7 +129,7 @@ impl KafkaOptions {
         config
     }
 
-    /// docs/design/producer.md explains why an ack is true and nothing overtakes a failed record with these settings.
+    /// The producer's configuration. `docs/design/producer.md` explains how it prevents false acks and reordering.
     pub(crate) fn producer(&self, client_id: &str) -> ClientConfig {
         let mut config = self.client(client_id);
         let fixed: BTreeMap<&str, String> = BTreeMap::from([
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broker_lists_are_accepted_where_they_are_unambiguous() {
+    fn only_unambiguous_broker_lists_are_accepted() {
         for text in ["a:1 b", "a:1;b", "kafka://a:1, kafka://b/\n"] {
             assert_eq!(parse_brokers(text).as_deref(), Ok("a:1,b"));
         }
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn any_property_can_be_set_except_those_behind_the_guarantees() {
+    fn client_properties_are_applied_unless_fixed_or_invalid() {
         let checked = |key: &str, value: &str| -> Result<_, value::Error> {
             checked_properties(BTreeMap::from([(key, value)]).into_deserializer())
         };

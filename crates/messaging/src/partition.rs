@@ -1,8 +1,9 @@
-//! Which partition a key belongs to: murmur2, as in Kafka's Java client and librdkafka's `murmur2_random`.
+//! Maps a key to its partition with murmur2, like Kafka's Java client and librdkafka's `murmur2_random`.
 
-/// The partition of `key` among `partitions`. Equal to what the broker's clients compute, which each ack checks.
+/// Returns the partition of `key` in a topic with `partitions` partitions. The result matches librdkafka's, and the
+/// producer verifies that with every ack.
 ///
-/// Algorithm: MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and
+/// The algorithm is MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and
 /// `toPositive`.
 #[must_use]
 pub fn partition_of(key: &[u8], partitions: usize) -> usize {
@@ -35,9 +36,9 @@ fn murmur2(data: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// The values of `UtilsTest.testMurmur2` in apache/kafka.
+    /// The expected values come from `UtilsTest.testMurmur2` in apache/kafka.
     #[test]
-    fn hashes_as_kafka_does() {
+    fn murmur2_matches_kafka_test_vectors() {
         let cases: [(&[u8], i32); 6] = [
             (b"21", -973_932_308),
             (b"foobar", -790_332_482),

@@ -1,7 +1,7 @@
-//! What a try to apply a batch tells: a span for each event, in the event's trace, and a measurement.
+//! Telemetry and the timeout for applying a batch. Each event gets a span in its own trace.
 
 use std::{
-    sync::{Arc, LazyLock},
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
@@ -13,66 +13,64 @@ use opentelemetry::{
 use telemetry::{catalogue, context, metrics, spans};
 use tracing::{Instrument, Span};
 
-use crate::{ApplyError, Delivery};
+use crate::ApplyError;
 
 static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_EVENTS));
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
 static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::CONSUMER_BATCH));
 
-/// A batch that takes longer will never end: the database is gone without a word, and nothing tells the driver, whose
-/// sockets have no keepalive. Well below the five minutes after which the group gives the partitions to others.
-pub(crate) const LONGEST: Duration = Duration::from_secs(60);
+/// The time limit for applying one batch. The database driver's sockets have no keepalive, so it would wait
+/// indefinitely for a server that has vanished. The limit is well below `max.poll.interval.ms` (five minutes), after
+/// which the group reassigns the partitions.
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One try to apply a batch.
+/// One attempt to apply a batch.
 pub struct Processing {
     group: &'static str,
-    began: Instant,
+    started: Instant,
     spans: Vec<Span>,
 }
 
 impl Processing {
-    /// Begins a span for each event of `batch`, if spans are sent anywhere; the events' trace context is then
-    /// that span's, so that what follows from an event is its child.
-    #[must_use]
-    pub fn begin(group: &'static str, batch: &mut [Arc<Delivery>]) -> Self {
-        Self::of(group, batch.iter_mut().map(Arc::make_mut).map(|one| (&mut one.envelope, &one.place)))
-    }
-
-    /// Like [`Self::begin`], for events of any type.
+    /// Starts a span for each event, if spans are exported. Each envelope's trace context is replaced with its span's,
+    /// so that the work caused by the event becomes a child of that span.
     #[must_use]
     pub fn of<'a>(group: &'static str, events: impl Iterator<Item = (&'a mut Envelope, &'a Place)>) -> Self {
-        let spans = if spans::on() {
-            events.map(|(envelope, place)| begin(group, envelope, place)).collect()
+        let spans = if spans::enabled() {
+            events.map(|(envelope, place)| start_span(group, envelope, place)).collect()
         } else {
             Vec::new()
         };
-        Self { group, began: Instant::now(), spans }
+        Self { group, started: Instant::now(), spans }
     }
 
-    /// Applies the batch by `apply`, whose statements are one each for the whole batch and belong to the first event's
-    /// span. `is_new` says of what became of an event whether it took effect now, or nothing if it was held back.
+    /// Awaits `apply` and records its outcome in the spans and metrics. Each SQL statement of `apply` covers the whole
+    /// batch, so the statements are traced under the first event's span.
+    ///
+    /// `is_new` maps an event's result to true if the event was applied, to false if it was a duplicate, and to `None`
+    /// if a dead letter blocks it.
     ///
     /// # Errors
-    /// What `apply` fails with, and [`ApplyError::Unavailable`] when it does not end within a minute; nothing of the
-    /// batch has any effect then, unless its commit was under way.
+    /// Returns the error of `apply`, or [`ApplyError::Unavailable`] if `apply` takes more than a minute. The batch then
+    /// has no effect, unless its commit was already in progress.
     pub async fn run<A, E: Into<ApplyError>>(
         self,
         apply: impl Future<Output = Result<Vec<A>, E>>,
         is_new: impl Fn(&A) -> Option<bool>,
     ) -> Result<Vec<A>, ApplyError> {
         let first = self.spans.first().cloned().unwrap_or_else(Span::none);
-        let applied = match tokio::time::timeout(LONGEST, apply.instrument(first)).await {
-            Ok(ended) => ended.map_err(Into::into),
-            Err(_) => Err(ApplyError::Unavailable(format!("timed out after {} s", LONGEST.as_secs()))),
+        let applied = match tokio::time::timeout(APPLY_TIMEOUT, apply.instrument(first)).await {
+            Ok(result) => result.map_err(Into::into),
+            Err(_) => Err(ApplyError::Unavailable(format!("timed out after {} s", APPLY_TIMEOUT.as_secs()))),
         };
         match &applied {
-            Ok(applied) => self.applied(applied.iter().map(is_new)),
-            Err(error) => self.failed(error),
+            Ok(applied) => self.record_success(applied.iter().map(is_new)),
+            Err(error) => self.record_failure(error),
         }
         applied
     }
 
-    fn applied(self, new: impl IntoIterator<Item = Option<bool>>) {
+    fn record_success(self, new: impl IntoIterator<Item = Option<bool>>) {
         let (mut inserted, mut skipped, mut held) = (0, 0, 0);
         for (position, new) in new.into_iter().enumerate() {
             match new {
@@ -90,10 +88,10 @@ impl Processing {
         for (outcome, count) in [("inserted", inserted), ("skipped", skipped), ("held", held)] {
             EVENTS.add(count, &[KeyValue::new("group", self.group), KeyValue::new("outcome", outcome)]);
         }
-        BATCHES.record(self.began.elapsed().as_secs_f64(), &[KeyValue::new("group", self.group)]);
+        BATCHES.record(self.started.elapsed().as_secs_f64(), &[KeyValue::new("group", self.group)]);
     }
 
-    fn failed(self, error: &ApplyError) {
+    fn record_failure(self, error: &ApplyError) {
         let reason = match error {
             ApplyError::Conflict(_) => "conflict",
             ApplyError::Unavailable(_) => "unavailable",
@@ -102,16 +100,16 @@ impl Processing {
         for span in &self.spans {
             spans::failed(span, reason);
         }
-        tried_again(self.group, reason);
+        count_retry(self.group, reason);
     }
 }
 
-/// Something of `group` is to be tried again, for `reason`.
-pub(crate) fn tried_again(group: &str, reason: &'static str) {
+/// Increments the retry counter of `group`.
+pub(crate) fn count_retry(group: &str, reason: &'static str) {
     RETRIES.add(1, &[KeyValue::new("group", group.to_owned()), KeyValue::new("reason", reason)]);
 }
 
-fn begin(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
+fn start_span(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
     let event_id = envelope.event_id.0.to_string();
     let message = spans::Message {
         topic: &place.topic,
@@ -130,9 +128,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_database_that_never_answers_is_away() {
-        let silent = std::future::pending::<Result<Vec<()>, ApplyError>>();
-        let applied = Processing::begin("tester", &mut []).run(silent, |()| Some(true)).await;
+    async fn hanging_batch_times_out_as_unavailable() {
+        let hanging = std::future::pending::<Result<Vec<()>, ApplyError>>();
+        let applied = Processing::of("tester", std::iter::empty()).run(hanging, |()| Some(true)).await;
         assert!(matches!(applied, Err(ApplyError::Unavailable(_))), "{applied:?}");
     }
 }

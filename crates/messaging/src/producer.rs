@@ -1,14 +1,21 @@
-//! The relay's producer: an ack is true, and nothing overtakes a record that failed.
+//! A producer whose acknowledged records are stored, and in which no record overtakes a failed record with its key.
 //!
-//! librdkafka gives neither by default. What it takes (measured, `docs/decisions/0003`): the settings in
-//! [`crate::KafkaOptions`], and here: the first record of each partition goes alone and is acknowledged before the
-//! next, one batch at a time, own deadlines, and after any error this producer is [retired](Producer::retire) and a
-//! new one made.
+//! librdkafka guarantees neither by default. A broker accepts any first sequence number from a new producer, so a later
+//! request can succeed after the first one failed, and librdkafka then reports both as written. Brew prevents this with
+//! the settings in `KafkaOptions::producer` and four rules:
+//!
+//! 1. The first record for each partition is sent alone, and is acknowledged before the next one is sent. A batch is
+//!    therefore sent in **phases**, each of which waits for its acks.
+//! 2. Only one batch is in flight at a time.
+//! 3. The caller's deadline replaces librdkafka's message timeout.
+//! 4. After any failure, the caller [retires](Producer::retire) the producer and creates a new one.
+//!
+//! `docs/design/producer.md` has the details.
 
 mod acks;
 mod failure;
+mod partition_backoff;
 mod phase;
-mod silent;
 mod topics;
 mod transaction;
 
@@ -29,54 +36,55 @@ use crate::{Error, Headers, KafkaOptions};
 pub use acks::Ack;
 use acks::Acks;
 pub use failure::{ProducerFailure, RefusedReason};
-pub use silent::Avoided;
-use silent::{SLOWER, Silence};
+pub use partition_backoff::Avoided;
+use partition_backoff::{AckTimeout, Backoff, SLOWDOWN_FACTOR};
 use topics::{TopicPartition, Topics};
 
 /// How often delivery reports are polled. Tokio rounds this up to 1 ms. A polling thread would cost a fifth more CPU at
 /// low load.
 const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// A batch goes in two phases at most, unless a partition falls silent, or its records go one by one.
-const PHASES: usize = 32;
+/// The maximum number of phases per batch. A batch needs at most two, unless a partition is unresponsive or the records
+/// are sent one by one.
+const MAX_PHASES: usize = 32;
 
 /// How long requests in flight may take to finish after an error.
-const ENDING: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A record to send.
 #[derive(Debug, Clone)]
 pub struct Record<'a> {
-    /// Where it goes.
+    /// The destination topic.
     pub topic: &'a str,
-    /// Decides the partition.
+    /// The key, which determines the partition.
     pub key: &'a [u8],
-    /// The value.
+    /// The record's value.
     pub payload: &'a [u8],
-    /// Headers, in order.
+    /// The record's headers, in order.
     pub headers: Headers,
 }
 
 impl Record<'_> {
-    /// How large it is, without what the broker adds.
+    /// The size of the key, value and headers in bytes, without protocol overhead.
     pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.payload.len() + self.headers.bytes()
     }
 }
 
-/// What became of a batch.
+/// The result of sending a batch.
 #[derive(Debug)]
 pub struct SendOutcome {
-    /// Position by position: where the record is, if the broker has it for certain.
+    /// One entry per record, in batch order. An entry is `Some` only if the broker has certainly stored the record.
     pub acks: Vec<Option<Ack>>,
-    /// Records that were not sent by their own fault, each with its reason. Later records of the same key were held
+    /// The index and the reason of each record that was refused individually. Later records with the same key were held
     /// back.
     pub refused: Vec<(usize, RefusedReason)>,
-    /// Set: this producer must be retired. Records without an ack may have been written or not.
+    /// If this is set, the producer must be retired. Records without an ack may or may not have been written.
     pub failure: Option<ProducerFailure>,
 }
 
 impl SendOutcome {
-    /// Why not all records were sent, in words; the first reason of several.
+    /// Describes the producer's failure, or else the first refused record's reason. Returns `None` if there is neither.
     #[must_use]
     pub fn why(&self) -> Option<String> {
         let refused = self.refused.first().map(|(_, reason)| reason.to_string());
@@ -84,50 +92,50 @@ impl SendOutcome {
     }
 }
 
-/// One producer, for one batch at a time.
+/// A Kafka producer that sends one batch at a time.
 pub struct Producer {
     client: Arc<BaseProducer<Acks>>,
-    /// Lives as long as this producer; see [`close_when_dropped`].
+    /// Dropping this sender makes [`close_when_dropped`] close the client.
     _alive: oneshot::Sender<()>,
-    ended: JoinHandle<()>,
+    close_task: JoinHandle<()>,
     acks: Acks,
     options: KafkaOptions,
     topics: Topics,
-    silent: Vec<Silence>,
+    backoffs: Vec<Backoff>,
     one_by_one: bool,
 }
 
 impl Producer {
-    /// Makes a producer and asks the broker for its topics, within `timeout`.
+    /// Creates a producer and fetches the topic metadata within `timeout`.
     ///
     /// # Errors
-    /// The broker is away, or the settings make no producer.
+    /// Returns an error if the settings are invalid, or if the broker is unreachable or refuses the connection.
     pub async fn connect(options: &KafkaOptions, client_id: &str, timeout: Duration) -> Result<Self, Error> {
         let mut producer = Self::create(options, &options.producer(client_id))?;
         let ready = producer.refresh_topics(timeout).await;
-        producer.if_ready(ready).await
+        producer.retire_on_error(ready).await
     }
 
-    /// One that has not seen the broker yet.
+    /// Creates a producer without waiting for the broker.
     fn create(options: &KafkaOptions, config: &ClientConfig) -> Result<Self, Error> {
         let acks = Acks::default();
         let client = BaseProducer::from_config_and_context(config, acks.clone());
         let client = Arc::new(client.map_err(Error::kafka("failed to create a producer"))?);
-        let (alive, gone) = oneshot::channel();
+        let (alive, dropped) = oneshot::channel();
         Ok(Self {
-            ended: tokio::spawn(close_when_dropped(client.clone(), gone)),
+            close_task: tokio::spawn(close_when_dropped(client.clone(), dropped)),
             client,
             _alive: alive,
             acks,
             options: options.clone(),
             topics: Topics::default(),
-            silent: Vec::new(),
+            backoffs: Vec::new(),
             one_by_one: false,
         })
     }
 
-    /// Itself, or why it is not `ready`; retired then.
-    async fn if_ready(self, ready: Result<(), Error>) -> Result<Self, Error> {
+    /// Returns the producer if `ready` is `Ok`. Otherwise retires it and returns the error.
+    async fn retire_on_error(self, ready: Result<(), Error>) -> Result<Self, Error> {
         match ready {
             Ok(()) => Ok(self),
             Err(error) => {
@@ -137,102 +145,105 @@ impl Producer {
         }
     }
 
-    /// Asks the broker which topics there are, and how many partitions each has.
+    /// Fetches the list of topics and their partition counts again.
     ///
     /// # Errors
-    /// The broker does not answer within `timeout`.
+    /// Returns an error if the broker refuses the connection or does not respond within `timeout`.
     pub async fn refresh_topics(&mut self, timeout: Duration) -> Result<(), Error> {
         let client = self.client.clone();
-        let asked = tokio::task::spawn_blocking(move || {
+        let request = tokio::task::spawn_blocking(move || {
             let metadata = client.client().fetch_metadata(None, timeout)?;
-            let there = metadata.topics().iter().filter(|topic| topic.error().is_none());
-            let counted = there.map(|topic| (topic.name().to_owned(), topic.partitions().len()));
+            let available = metadata.topics().iter().filter(|topic| topic.error().is_none());
+            let counted = available.map(|topic| (topic.name().to_owned(), topic.partitions().len()));
             Ok::<Vec<_>, rdkafka::error::KafkaError>(counted.collect())
         });
-        let found = asked.await?.map_err(|_| {
-            self.tend();
+        let found = request.await?.map_err(|_| {
+            self.poll_events();
             self.acks
                 .take_refused_connection()
                 .unwrap_or_else(|| Error::BrokerAway(self.options.brokers.clone()))
         })?;
-        self.topics.found(found);
+        self.topics.update(found);
         Ok(())
     }
 
-    /// How many partitions a topic has, as last asked; none if there is no such topic.
+    /// The partition count of `topic` at the last metadata fetch, or `None` if the topic did not exist.
     #[must_use]
     pub fn partitions(&self, topic: &str) -> Option<usize> {
         self.topics.partitions(topic)
     }
 
-    /// From now on every record goes alone in its request, or not: then the broker's refusal says which is the bad one.
-    /// A batch is sent in part, up to 32 records of each partition.
+    /// Sets whether each record is sent in its own request, so that a rejection identifies the invalid record. In this
+    /// mode, [`send`](Self::send) sends at most 32 records per partition and leaves the rest of the batch unsent.
     pub fn send_one_by_one(&mut self, one_by_one: bool) {
         self.one_by_one = one_by_one;
     }
 
-    /// Sends `records` and waits for their acks, or the first error, or `deadline`. Records of one key are written in
-    /// the order given, or not at all from the first that fails on. A partition that takes no writes holds up no other.
+    /// Sends `records` and waits for their acks, the first error or `deadline`.
     ///
-    /// Not cancellation safe: a producer whose send was cancelled must be retired.
+    /// Records with the same key are written in the given order. If one fails, its successors are not written. A
+    /// partition that accepts no writes does not block the other partitions.
+    ///
+    /// This method is not cancellation safe. If it is cancelled, the producer must be retired.
     pub async fn send(&mut self, records: Vec<Record<'_>>, deadline: Instant) -> SendOutcome {
-        self.send_but(BTreeMap::new(), records, deadline).await
+        self.send_except(BTreeMap::new(), records, deadline).await
     }
 
     /// Like [`send`](Self::send), but skips the positions in `faults` and later records with their keys.
-    pub async fn send_but(
+    pub async fn send_except(
         &mut self,
         mut faults: BTreeMap<usize, RefusedReason>,
         mut records: Vec<Record<'_>>,
         deadline: Instant,
     ) -> SendOutcome {
-        let places = self.topics.places(records.iter().map(|record| (record.topic, record.key)));
-        self.extend_leaderless_backoff(&places).await;
-        let (began, known) = (Instant::now(), faults.len());
+        let targets = self.topics.locate(records.iter().map(|record| (record.topic, record.key)));
+        self.extend_leaderless_backoff(&targets).await;
+        let (started, initial_faults) = (Instant::now(), faults.len());
         let acks = vec![None; records.len()];
         let mut outcome = SendOutcome { acks, refused: Vec::new(), failure: None };
-        let mut silent = None;
+        let mut unresponsive = None;
         self.acks.begin(records.len());
-        for left in (0..=PHASES).rev() {
-            let phase = self.next_phase(&records, &places, (&outcome.acks, &faults), began);
+        for phases_left in (0..=MAX_PHASES).rev() {
+            let phase = self.next_phase(&records, &targets, &outcome.acks, &faults, started);
             outcome.refused = phase.refused;
-            if phase.positions.is_empty() || outcome.failure.is_some() || left == 0 {
+            if phase.positions.is_empty() || outcome.failure.is_some() || phases_left == 0 {
                 break;
             }
-            let sent = phase.positions.iter().filter_map(|position| places[*position]);
-            let patience = phase.alone.then(|| self.patience(sent));
+            let sent = phase.positions.iter().filter_map(|position| targets[*position]);
+            let ack_timeout = phase.alone.then(|| self.ack_timeout(sent));
             let enqueued = self.enqueue(&mut records, &phase.positions, &mut faults);
-            let waited = self.wait_for_acks(deadline, patience).await;
-            outcome.acks = self.acks.so_far();
-            outcome.failure = self.check(&places, &outcome.acks, enqueued.and(waited).err());
-            if outcome.failure.is_none() && !phase.alone && faults.len() == known {
+            let waited = self.wait_for_acks(deadline, ack_timeout).await;
+            outcome.acks = self.acks.snapshot();
+            outcome.failure = self.check_phase(&targets, &outcome.acks, enqueued.and(waited).err());
+            if outcome.failure.is_none() && !phase.alone && faults.len() == initial_faults {
                 break;
             }
             if phase.alone && outcome.failure.is_none() {
-                silent = silent.or(self.left_behind(&phase.positions, &places, &outcome.acks));
+                unresponsive =
+                    unresponsive.or(self.back_off_unresponsive(&phase.positions, &targets, &outcome.acks));
             }
-            self.blame(&places, &mut faults);
+            self.attribute_failures(&targets, &mut faults);
         }
-        outcome.failure = outcome.failure.or(silent);
+        outcome.failure = outcome.failure.or(unresponsive);
         outcome
     }
 
-    /// Waits for all delivery reports, the first error or `deadline`. With `patience`, it stops waiting for slow
-    /// partitions after that duration, if another partition has answered or the flag says that all were silent before.
+    /// Waits for all delivery reports, the first error or `deadline`. With `ack_timeout`, it also stops waiting for
+    /// unresponsive partitions, at the latest after three quarters of the time until `deadline`.
     async fn wait_for_acks(
         &mut self,
         deadline: Instant,
-        patience: Option<(Duration, bool)>,
+        ack_timeout: Option<AckTimeout>,
     ) -> Result<(), ProducerFailure> {
-        let began = Instant::now();
-        let longest = deadline.saturating_duration_since(began) * 3 / 4;
+        let started = Instant::now();
+        let max_wait = deadline.saturating_duration_since(started) * 3 / 4;
         // The number of missing reports at the last poll, and when the latest report arrived.
-        let (mut left, mut last) = (self.acks.outstanding(), Duration::ZERO);
+        let (mut missing, mut last_report) = (self.acks.outstanding(), Duration::ZERO);
         loop {
             tokio::time::sleep_until(deadline.min(Instant::now() + ACK_POLL_INTERVAL)).await;
-            self.tend();
+            self.poll_events();
             if let Some(failure) = self.acks.failure() {
-                self.let_others_end(deadline).await;
+                self.drain_in_flight(deadline).await;
                 return Err(failure);
             }
             let outstanding = self.acks.outstanding();
@@ -242,47 +253,49 @@ impl Producer {
             if Instant::now() >= deadline {
                 return Err(ProducerFailure::Deadline);
             }
-            if outstanding < left {
-                (left, last) = (outstanding, began.elapsed());
+            if outstanding < missing {
+                (missing, last_report) = (outstanding, started.elapsed());
             }
-            if patience.is_some_and(|(patience, all)| {
-                began.elapsed() >= patience.max(last * SLOWER).min(longest) && (all || !last.is_zero())
+            if ack_timeout.is_some_and(|AckTimeout { duration, all_backed_off }| {
+                started.elapsed() >= duration.max(last_report * SLOWDOWN_FACTOR).min(max_wait)
+                    && (all_backed_off || !last_report.is_zero())
             }) {
                 return Ok(());
             }
         }
     }
 
-    /// After an error: what the broker has of the rest need not be sent again.
-    async fn let_others_end(&self, deadline: Instant) {
+    /// Purges the queue after an error and waits briefly for the requests in flight. Records that are acknowledged
+    /// meanwhile need not be sent again.
+    async fn drain_in_flight(&self, deadline: Instant) {
         self.client.purge(PurgeConfig::default().queue().non_blocking());
-        let until = deadline.min(Instant::now() + ENDING);
-        self.tend();
+        let until = deadline.min(Instant::now() + DRAIN_TIMEOUT);
+        self.poll_events();
         while self.acks.outstanding() > 0 && Instant::now() < until {
             tokio::time::sleep(ACK_POLL_INTERVAL).await;
-            self.tend();
+            self.poll_events();
         }
     }
 
     /// Polls the client's events. [`send`](Self::send) does this itself, but connection events pile up in an idle
     /// producer.
-    pub fn tend(&self) {
+    pub fn poll_events(&self) {
         loop {
-            let before = self.acks.reports();
-            // Takes in one report, if there is one; an ack's is that of a request.
+            let before = self.acks.event_count();
+            // Each poll handles at most one event. One delivery event covers all records of a request.
             self.client.poll(Duration::ZERO);
-            if self.acks.reports() == before {
+            if self.acks.event_count() == before {
                 break;
             }
         }
     }
 
-    /// Ends this producer, dropping what is not sent. Takes up to a quarter of a second, off the runtime's threads.
+    /// Closes the producer and discards its unsent records. This takes up to 250 ms and does not block the runtime.
     pub async fn retire(self) {
-        let Self { client, _alive: alive, ended, .. } = self;
+        let Self { client, _alive: alive, close_task, .. } = self;
         drop((client, alive));
-        // Joining cannot fail but by a panic in the client's destructor, of which the hook tells.
-        let _ended = ended.await;
+        // The join fails only if the client's destructor panics, which the panic hook reports.
+        let _joined = close_task.await;
     }
 
     fn enqueue(
@@ -292,22 +305,22 @@ impl Producer {
         faults: &mut BTreeMap<usize, RefusedReason>,
     ) -> Result<(), ProducerFailure> {
         self.acks.expect(positions.len());
-        let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let at_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
-        let mut held: BTreeSet<&[u8]> = BTreeSet::new();
+        let timestamp_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let timestamp_ms = i64::try_from(timestamp_ms).unwrap_or(i64::MAX);
+        let mut blocked_keys: BTreeSet<&[u8]> = BTreeSet::new();
         for (enqueued, position) in positions.iter().enumerate() {
             let record = &mut records[*position];
-            if !held.is_empty() && held.contains(record.key) {
-                self.acks.give_up(*position);
+            if !blocked_keys.is_empty() && blocked_keys.contains(record.key) {
+                self.acks.abandon(*position);
                 continue;
             }
-            let Err((error, _)) = self.client.send(base_record(record, *position, at_ms)) else {
+            let Err((error, _)) = self.client.send(base_record(record, *position, timestamp_ms)) else {
                 fail::fail_point!("producer-enqueued", |_| std::process::abort());
                 continue;
             };
-            self.acks.give_up(*position);
-            held.insert(record.key);
-            match failure::of_enqueue(&error, self.options.max_message_bytes) {
+            self.acks.abandon(*position);
+            blocked_keys.insert(record.key);
+            match failure::from_enqueue_error(&error, self.options.max_message_bytes) {
                 Ok(reason) => drop(faults.insert(*position, reason)),
                 Err(failure) => {
                     self.acks.expect_fewer(positions.len() - enqueued - 1);
@@ -319,25 +332,26 @@ impl Producer {
         Ok(())
     }
 
-    /// What only shows after a phase: fatal errors that no record tells of, and records in another partition than
-    /// reckoned (then "alone in its partition" was not true).
-    fn check(
+    /// Marks the partitions that acknowledged a record as warm, and checks for two failures that show only after a
+    /// phase. One is a fatal error that no delivery report carried. The other is an ack from an unexpected partition,
+    /// which means that a first record may not have been alone in its partition.
+    fn check_phase(
         &mut self,
-        places: &[Option<TopicPartition>],
+        targets: &[Option<TopicPartition>],
         acks: &[Option<Ack>],
         mut failure: Option<ProducerFailure>,
     ) -> Option<ProducerFailure> {
         if let Some((code, reason)) = self.client.client().fatal_error()
-            // A refused record is fatal to the producer too, and says more.
+            // A rejected record also causes a fatal error, but the rejection is the more specific failure.
             && !matches!(failure, Some(ProducerFailure::BadRecord(_) | ProducerFailure::Unauthorized(_)))
         {
             failure = Some(ProducerFailure::Fatal(format!("{code:?}: {reason}")));
         }
         let now = Instant::now();
-        for (place, ack) in places.iter().zip(acks) {
+        for (target, ack) in targets.iter().zip(acks) {
             let Some(ack) = ack else { continue };
-            match place {
-                Some(place) if place.holds(*ack) => self.topics.warmed(*place, now),
+            match target {
+                Some(target) if target.matches_ack(*ack) => self.topics.mark_warm(*target, now),
                 _ => {
                     failure.get_or_insert(ProducerFailure::PartitionsChanged);
                 }
@@ -347,25 +361,26 @@ impl Producer {
     }
 }
 
-/// Ends the client when its producer is `gone`, retired or dropped in the middle of a batch: off the runtime, since it
-/// blocks for a while.
-async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, gone: oneshot::Receiver<()>) {
-    // It has nothing to say, but that it is dropped.
-    let _gone = gone.await;
-    let ending = tokio::task::spawn_blocking(move || {
+/// Closes the client once its producer is retired or dropped, even in the middle of a batch. Closing blocks, so it runs
+/// off the runtime's threads.
+async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, dropped: oneshot::Receiver<()>) {
+    // No value is ever sent. The wait ends when the sender is dropped.
+    let _dropped = dropped.await;
+    let closing = tokio::task::spawn_blocking(move || {
         client.purge(PurgeConfig::default().queue().inflight());
         drop(client);
     });
-    let _ended = ending.await;
+    let _joined = closing.await;
 }
 
-/// Takes the headers out of `record`. `at_ms`: when it is sent, since 1970; asked once a batch.
+/// Converts `record` for librdkafka and moves its headers out. `timestamp_ms` is the Unix time, which the caller reads
+/// once for all records that it enqueues together.
 fn base_record<'a>(
     record: &mut Record<'a>,
     position: usize,
-    at_ms: i64,
+    timestamp_ms: i64,
 ) -> BaseRecord<'a, [u8], [u8], usize> {
-    let base = BaseRecord::with_opaque_to(record.topic, position).key(record.key).timestamp(at_ms);
+    let base = BaseRecord::with_opaque_to(record.topic, position).key(record.key).timestamp(timestamp_ms);
     let payload = Some(record.payload).filter(|payload| !(payload.is_empty() && record.headers.is_tombstone));
     BaseRecord { payload, headers: std::mem::take(&mut record.headers).into_list(), ..base }
 }

@@ -1,4 +1,4 @@
-//! Reading topics outside of any group, for checks, measurements and tests: it changes nothing.
+//! Reads topics without joining a consumer group or committing offsets, for checks, benchmarks and tests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,73 +14,75 @@ use rdkafka::{
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Offsets, Received, admin, client_log::Plain};
+use crate::{Error, KafkaOptions, Offsets, Received, admin, client_log::LogContext};
 
-/// Longest that one look for the next record takes.
-const POLL: Duration = Duration::from_millis(20);
+/// The longest wait for a record in one poll.
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
-const READ: &str = "failed to read a partition";
+const READ_FAILED: &str = "failed to read a partition";
 
-/// Reads every record that `topic` has now, partition by partition in offset order. What was written in a transaction
-/// comes when it is committed, and is waited for as long as that is not decided.
+/// Reads every record that `topic` has now, partition by partition in offset order. Returns only committed records, and
+/// waits for open transactions to commit or abort.
 ///
 /// # Errors
-/// The client's, or [`Error::EndNotReached`] after `timeout` without a record.
+/// Returns an error if the topic does not exist or a Kafka request fails. Returns [`Error::EndNotReached`] if no record
+/// arrives for `timeout` before the end is reached.
 pub async fn read_all(
     options: &KafkaOptions,
     topic: &str,
     timeout: Duration,
 ) -> Result<Vec<Received>, Error> {
-    let take = |all: &mut BTreeMap<i32, Vec<Received>>, record: Received| {
+    let visit = |all: &mut BTreeMap<i32, Vec<Received>>, record: Received| {
         all.entry(record.partition).or_default().push(record);
     };
-    let all = fold(options, topic, timeout, BTreeMap::new(), take).await?;
+    let all = fold(options, topic, timeout, BTreeMap::new(), visit).await?;
     Ok(all.into_values().flatten().collect())
 }
 
-/// Gives every record that `topic` has now to `take`, and returns what became of `state`: for topics that are larger
-/// than the memory. Each partition's records come in offset order, the partitions mixed.
+/// Calls `visit` for every record that `topic` has now, and returns the final `state`. Unlike [`read_all`], this works
+/// for topics that do not fit in memory. Each partition is read in offset order, but partitions are interleaved.
 ///
 /// # Errors
-/// As [`read_all`].
+/// Returns the same errors as [`read_all`].
 pub async fn fold<T: Send + 'static>(
     options: &KafkaOptions,
     topic: &str,
     timeout: Duration,
     state: T,
-    mut take: impl FnMut(&mut T, Received) + Send + 'static,
+    mut visit: impl FnMut(&mut T, Received) + Send + 'static,
 ) -> Result<T, Error> {
     let ranges = admin::offsets(options, topic, timeout).await?;
-    let all = move |state: &mut T, record| {
-        take(state, record);
+    let visit_all = move |state: &mut T, record| {
+        visit(state, record);
         ControlFlow::Continue(())
     };
-    fold_ranges((options, topic), ranges, timeout, state, all).await
+    fold_ranges(options, topic, ranges, timeout, state, visit_all).await
 }
 
-/// Some records of a partition, in offset order.
+/// Consecutive records of one partition, as returned by [`read_from`].
 #[derive(Debug, Default)]
-pub struct Piece {
-    /// What there is.
+pub struct PartitionChunk {
+    /// The records, in offset order.
     pub records: Vec<Received>,
-    /// The partition has more behind them.
+    /// Whether reading stopped at the size limit, so that the partition may have more records.
     pub more: bool,
     bytes: usize,
 }
 
-/// Reads what `partition` of `topic` has now from `offset` on; what is committed, if it was written in a transaction.
-/// From its begin if `offset` is behind its end: then the topic was made anew. Ends with the record that makes it
-/// `most_bytes` or more.
+/// Reads the committed records of one partition from `offset` to its current end. Stops early after the record that
+/// brings the total payload size to `max_bytes` or more.
+///
+/// An `offset` beyond the end means that the topic was deleted and created again, so reading starts at the beginning.
 ///
 /// # Errors
-/// As [`read_all`].
+/// Returns the same errors as [`read_all`].
 pub async fn read_from(
     options: &KafkaOptions,
     topic: &str,
     (partition, offset): (usize, i64),
-    most_bytes: usize,
+    max_bytes: usize,
     timeout: Duration,
-) -> Result<Piece, Error> {
+) -> Result<PartitionChunk, Error> {
     let mut ranges = admin::offsets(options, topic, timeout).await?;
     for (number, range) in ranges.iter_mut().enumerate() {
         if number != partition {
@@ -89,19 +91,19 @@ pub async fn read_from(
             range.start = range.start.max(offset);
         }
     }
-    let take = move |piece: &mut Piece, record: Received| {
-        piece.bytes += record.payload.len();
-        piece.records.push(record);
-        piece.more = piece.bytes >= most_bytes;
-        if piece.more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    let visit = move |chunk: &mut PartitionChunk, record: Received| {
+        chunk.bytes += record.payload.len();
+        chunk.records.push(record);
+        chunk.more = chunk.bytes >= max_bytes;
+        if chunk.more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
-    fold_ranges((options, topic), ranges, timeout, Piece::default(), take).await
+    fold_ranges(options, topic, ranges, timeout, PartitionChunk::default(), visit).await
 }
 
 /// Reads the committed records of a topic between two sets of offsets, in bounded memory.
 pub struct RangeReader {
     records: mpsc::Receiver<Received>,
-    /// Ends at its next record once the receiver is dropped.
+    /// The task that reads the topic. It stops at its next record once the receiver is dropped.
     task: Option<JoinHandle<Result<(), Error>>>,
 }
 
@@ -118,14 +120,14 @@ impl RangeReader {
         let send =
             move |record| sender.blocking_send(record).map_or(ControlFlow::Break(()), ControlFlow::Continue);
         let task =
-            tokio::task::spawn_blocking(move || read_to(&options, &topic, &ranges, Self::TIMEOUT, send));
+            tokio::task::spawn_blocking(move || read_ranges(&options, &topic, &ranges, Self::TIMEOUT, send));
         Self { records, task: Some(task) }
     }
 
     /// The next records, in offset order within each partition, or `None` at the end.
     ///
     /// # Errors
-    /// As [`read_all`].
+    /// Returns the same errors as [`read_all`].
     pub async fn next_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
         let mut batch = Vec::new();
         if self.records.recv_many(&mut batch, Self::BATCH).await > 0 {
@@ -138,43 +140,44 @@ impl RangeReader {
     }
 }
 
-/// Gives the records in `ranges`, one for each partition, to `take`, until that has enough; on a thread where it may
-/// block.
+/// Calls `visit` for the records in `ranges` until it breaks. `ranges` has one entry per partition. `visit` runs on a
+/// thread where it may block.
 async fn fold_ranges<T: Send + 'static>(
-    (options, topic): (&KafkaOptions, &str),
+    options: &KafkaOptions,
+    topic: &str,
     ranges: Vec<Range<i64>>,
     timeout: Duration,
     mut state: T,
-    mut take: impl FnMut(&mut T, Received) -> ControlFlow<()> + Send + 'static,
+    mut visit: impl FnMut(&mut T, Received) -> ControlFlow<()> + Send + 'static,
 ) -> Result<T, Error> {
     let (options, topic) = (options.clone(), topic.to_owned());
     let read = move || {
-        read_to(&options, &topic, &ranges, timeout, |record| take(&mut state, record))?;
+        read_ranges(&options, &topic, &ranges, timeout, |record| visit(&mut state, record))?;
         Ok(state)
     };
     tokio::task::spawn_blocking(read).await?
 }
 
-/// Gives `take` what comes to `topic` from now on, as soon as it is there, on a thread of its own until `shutdown`.
-/// What is written after this has returned is not missed.
+/// Calls `visit` for each new record of `topic` as it arrives, on a separate thread, until `shutdown`. No record that
+/// is written after this function returns is missed.
 ///
 /// # Errors
-/// The client's, or [`Error::BrokerAway`] when the topic's ends are not known within `timeout`; the task's are the
-/// client's.
+/// Returns an error if a Kafka request fails, or [`Error::BrokerAway`] if no broker responds within `timeout`. The
+/// returned task fails on a fatal librdkafka error.
 pub async fn follow(
     options: &KafkaOptions,
     topic: &str,
     timeout: Duration,
-    mut take: impl FnMut(Received) + Send + 'static,
+    mut visit: impl FnMut(Received) + Send + 'static,
     shutdown: CancellationToken,
 ) -> Result<JoinHandle<Result<(), Error>>, Error> {
     let ends = admin::offsets(options, topic, timeout).await?;
-    let consumer = assigned(options, topic, ends.iter().map(|range| Some(range.end)))?;
+    let consumer = assigned_consumer(options, topic, ends.iter().map(|range| Some(range.end)))?;
     Ok(tokio::task::spawn_blocking(move || {
         while !shutdown.is_cancelled() {
-            match consumer.poll(POLL) {
-                Some(Ok(message)) => take(Received::from_message(&message)),
-                Some(Err(error)) => passes(error)?,
+            match consumer.poll(POLL_TIMEOUT) {
+                Some(Ok(message)) => visit(Received::from_message(&message)),
+                Some(Err(error)) => fail_if_fatal(error)?,
                 None => {}
             }
         }
@@ -182,12 +185,13 @@ pub async fn follow(
     }))
 }
 
-/// A consumer that begins with partition 0 at the first of `begins`, and so on; without those that are none.
-fn assigned(
+/// Creates a consumer that reads partition `n` from the `n`th offset of `starts`. Partitions with `None` are not
+/// assigned.
+fn assigned_consumer(
     options: &KafkaOptions,
     topic: &str,
-    begins: impl Iterator<Item = Option<i64>>,
-) -> Result<BaseConsumer<Plain>, Error> {
+    starts: impl Iterator<Item = Option<i64>>,
+) -> Result<BaseConsumer<LogContext>, Error> {
     let mut config = options.client("brew-reader");
     config.set("group.id", "brew-reader").set("enable.auto.commit", "false");
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
@@ -198,84 +202,85 @@ fn assigned(
         .set("queued.max.messages.kbytes", "2048")
         .set("fetch.message.max.bytes", "131072")
         .set("fetch.queue.backoff.ms", "5");
-    let consumer: BaseConsumer<Plain> =
-        config.create_with_context(Plain).map_err(Error::kafka("failed to create a topic reader"))?;
+    let consumer: BaseConsumer<LogContext> =
+        config.create_with_context(LogContext).map_err(Error::kafka("failed to create a topic reader"))?;
     let mut list = TopicPartitionList::new();
-    for (partition, begin) in (0_i32..).zip(begins) {
-        let Some(begin) = begin else { continue };
-        list.add_partition_offset(topic, partition, Offset::Offset(begin))
+    for (partition, first_offset) in (0_i32..).zip(starts) {
+        let Some(first_offset) = first_offset else { continue };
+        list.add_partition_offset(topic, partition, Offset::Offset(first_offset))
             .map_err(Error::kafka("failed to assign a partition"))?;
     }
     consumer.assign(&list).map_err(Error::kafka("failed to assign partitions"))?;
     Ok(consumer)
 }
 
-/// All partitions at once: a partition that is waited for alone costs the broker's fetch wait each time.
-fn read_to(
+/// Reads all partitions together. Reading them one by one would cost `fetch.wait.max.ms` for each partition.
+fn read_ranges(
     options: &KafkaOptions,
     topic: &str,
-    ends: &[Range<i64>],
+    ranges: &[Range<i64>],
     timeout: Duration,
-    mut take: impl FnMut(Received) -> ControlFlow<()>,
+    mut visit: impl FnMut(Received) -> ControlFlow<()>,
 ) -> Result<(), Error> {
-    if ends.iter().all(Range::is_empty) {
+    if ranges.iter().all(Range::is_empty) {
         return Ok(());
     }
-    let filled = |range: &Range<i64>| (!range.is_empty()).then_some(range.start);
-    let consumer = assigned(options, topic, ends.iter().map(filled))?;
-    let partitions = (0_i32..).zip(ends).filter(|(_, range)| !range.is_empty());
-    let mut left: BTreeSet<i32> = partitions.map(|(partition, _)| partition).collect();
+    let first_offset_of = |range: &Range<i64>| (!range.is_empty()).then_some(range.start);
+    let consumer = assigned_consumer(options, topic, ranges.iter().map(first_offset_of))?;
+    let partitions = (0_i32..).zip(ranges).filter(|(_, range)| !range.is_empty());
+    let mut unfinished: BTreeSet<i32> = partitions.map(|(partition, _)| partition).collect();
     let end = |partition: i32| {
-        usize::try_from(partition).ok().and_then(|at| ends.get(at)).map_or(0, |range| range.end)
+        usize::try_from(partition).ok().and_then(|index| ranges.get(index)).map_or(0, |range| range.end)
     };
     let mut deadline = Instant::now() + timeout;
-    let mut trouble = None;
-    while !left.is_empty() {
-        match consumer.poll(POLL) {
+    let mut last_error = None;
+    while !unfinished.is_empty() {
+        match consumer.poll(POLL_TIMEOUT) {
             Some(Ok(message)) => {
-                trouble = None;
+                last_error = None;
                 let (partition, offset) = (message.partition(), message.offset());
                 if offset + 1 >= end(partition) {
-                    left.remove(&partition);
+                    unfinished.remove(&partition);
                 }
                 if offset < end(partition) {
-                    if take(Received::from_message(&message)).is_break() {
+                    if visit(Received::from_message(&message)).is_break() {
                         return Ok(());
                     }
                     deadline = Instant::now() + timeout;
                 }
             }
             Some(Err(error)) => {
-                trouble = Some(error.clone());
-                passes(error)?;
+                last_error = Some(error.clone());
+                fail_if_fatal(error)?;
             }
-            // Transaction markers fill offsets that no record has, so the position decides and not the last record.
+            // Transaction markers take up offsets but are not delivered, so check the consumer's position too.
             None => {
                 let positions =
                     consumer.position().map_err(Error::kafka("failed to get consumer positions"))?;
-                left.retain(|partition| {
-                    let at = positions.find_partition(topic, *partition).map(|element| element.offset());
-                    !matches!(at, Some(Offset::Offset(at)) if at >= end(*partition))
+                unfinished.retain(|partition| {
+                    let position =
+                        positions.find_partition(topic, *partition).map(|element| element.offset());
+                    !matches!(position, Some(Offset::Offset(position)) if position >= end(*partition))
                 });
             }
         }
-        if !left.is_empty() && Instant::now() > deadline {
-            return Err(match trouble {
-                Some(source) => Error::Kafka { context: READ, source },
-                None => {
-                    Error::EndNotReached { topic: topic.to_owned(), partitions: left.into_iter().collect() }
-                }
+        if !unfinished.is_empty() && Instant::now() > deadline {
+            return Err(match last_error {
+                Some(source) => Error::Kafka { context: READ_FAILED, source },
+                None => Error::EndNotReached {
+                    topic: topic.to_owned(),
+                    partitions: unfinished.into_iter().collect(),
+                },
             });
         }
     }
     Ok(())
 }
 
-/// What a reader is told of a broker that is away, or of a partition without a leader, is no end: the client goes on by
-/// itself as soon as it can.
-fn passes(error: KafkaError) -> Result<(), Error> {
+/// Ignores errors that librdkafka recovers from by itself, such as an unreachable broker or a leaderless partition.
+fn fail_if_fatal(error: KafkaError) -> Result<(), Error> {
     match error {
-        KafkaError::MessageConsumptionFatal(_) => Err(Error::Kafka { context: READ, source: error }),
+        KafkaError::MessageConsumptionFatal(_) => Err(Error::Kafka { context: READ_FAILED, source: error }),
         _ => Ok(()),
     }
 }

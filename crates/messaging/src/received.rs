@@ -1,4 +1,4 @@
-//! A record as it came, free of the client library.
+//! An owned copy of a consumed record, which exposes no librdkafka type.
 
 use events::{Place, header};
 use rdkafka::{Message, message::BorrowedMessage, message::Headers};
@@ -6,17 +6,17 @@ use rdkafka::{Message, message::BorrowedMessage, message::Headers};
 /// A record that was read from a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Received {
-    /// Where it stood.
+    /// The topic that the record was read from.
     pub topic: String,
-    /// Where it stood.
+    /// The partition that the record was read from.
     pub partition: i32,
-    /// Where it stood.
+    /// The record's offset in its partition.
     pub offset: i64,
-    /// Empty if it has none.
+    /// The record's key. A null key is empty.
     pub key: Vec<u8>,
-    /// Empty if it has none.
+    /// The record's value. A null value is empty.
     pub payload: Vec<u8>,
-    /// In their order; a header without value has an empty one.
+    /// The record's headers, in order. A null header value is empty.
     pub headers: Vec<(String, Vec<u8>)>,
 }
 
@@ -38,12 +38,12 @@ impl Received {
         }
     }
 
-    /// The headers, borrowed, as an envelope reads them.
+    /// Iterates over the headers in the form that `Envelope::from_headers` takes.
     pub fn header_pairs(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.headers.iter().map(|(name, value)| (name.as_str(), value.as_slice()))
     }
 
-    /// The first header of that name, if it is a text.
+    /// The value of the first header called `name`, if it is valid UTF-8.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.header_pairs()
@@ -51,41 +51,42 @@ impl Received {
             .and_then(|(_, value)| std::str::from_utf8(value).ok())
     }
 
-    /// Where it stands.
+    /// The record's position: its topic, partition and offset.
     #[must_use]
     pub fn place(&self) -> Place {
         Place { topic: self.topic.clone(), partition: self.partition, offset: self.offset }
     }
 
-    /// Where it first stood: here, unless it was put back from a dead letter topic. What decides the order within an
-    /// aggregate.
+    /// The record's original position, which determines its order within the aggregate. It differs from [`Self::place`]
+    /// only if the record was redriven from a dead-letter topic.
     #[must_use]
     pub fn first_place(&self) -> Place {
         first_place(&self.headers, self.place())
     }
 
-    /// Its outbox id, if it has one.
+    /// The value of the `outbox-id` header, if it is present and an integer.
     #[must_use]
     pub fn outbox_id(&self) -> Option<i64> {
         self.header(header::OUTBOX_ID)?.parse().ok()
     }
 
-    /// Whose record it is, by its key; none if no aggregate can be named so.
+    /// The record's key as an aggregate id. Returns `None` if the key is empty, is longer than 1,024 bytes, contains a
+    /// NUL or is not UTF-8.
     #[must_use]
     pub fn aggregate(&self) -> Option<&str> {
         let key = std::str::from_utf8(&self.key).ok()?;
-        let good = !key.is_empty() && key.len() <= 1024 && !key.contains('\0');
-        good.then_some(key)
+        let is_valid = !key.is_empty() && key.len() <= 1024 && !key.contains('\0');
+        is_valid.then_some(key)
     }
 }
 
-/// Where a record with these headers first stood that now stands at `here`. A place in another partition says nothing
-/// about the order in this one.
-pub(crate) fn first_place(headers: &[(String, Vec<u8>)], here: Place) -> Place {
-    let told = headers.iter().rfind(|(name, _)| name == header::REDRIVEN_FROM);
-    let told = told.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<Place>().ok());
-    match told {
-        Some(first) if first.topic == here.topic && first.partition == here.partition => first,
-        _ => here,
+/// The position in the `redriven-from` header, or `current` if there is no such header. A position in another partition
+/// is ignored, because offsets of different partitions are not comparable.
+pub(crate) fn first_place(headers: &[(String, Vec<u8>)], current: Place) -> Place {
+    let original = headers.iter().rfind(|(name, _)| name == header::REDRIVEN_FROM);
+    let original = original.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<Place>().ok());
+    match original {
+        Some(first) if first.topic == current.topic && first.partition == current.partition => first,
+        _ => current,
     }
 }

@@ -1,4 +1,4 @@
-//! Dead letters read back, and put again to where they came from.
+//! Reads dead letters and redrives them, which returns their records to the original topics.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,52 +13,54 @@ use crate::{
 };
 
 /// Room for the framing that the client adds to a record.
-const EXTRA_BYTES: usize = 2048;
+const FRAMING_BYTES: usize = 2048;
 
-/// The headers that a dead letter has behind those of its original, in order.
-const ADDED: [&str; 4] = [header::DEAD_REASON, header::DEAD_AT, header::DEAD_ORIGIN, header::DEAD_CONSUMER];
+/// The headers that a dead letter appends to the original record's headers, in order.
+const ADDED_HEADERS: [&str; 4] =
+    [header::DEAD_REASON, header::DEAD_AT, header::DEAD_ORIGIN, header::DEAD_CONSUMER];
 
-/// A dead letter, as it stands in its topic.
+/// A record that was read from a dead-letter topic, with its dead-letter headers parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Letter {
-    /// The whole record.
+pub struct DeadLetter {
+    /// The record in the dead-letter topic.
     pub received: Received,
-    /// Why it was given up.
+    /// The reason why the consumer could not apply the record.
     pub reason: String,
-    /// When, in RFC 3339.
+    /// The time at which the record was dead-lettered, in RFC 3339 format.
     pub at: String,
-    /// Who gave it up.
+    /// The name of the consumer that dead-lettered the record.
     pub consumer: String,
-    /// Where the record stood that was given up.
+    /// The position of the failed record in its topic.
     pub origin: Place,
-    /// Where that record first stood: elsewhere, if it had been put back before.
+    /// The failed record's original position. It differs from `origin` if the record had been redriven before.
     pub first_place: Place,
 }
 
-impl Letter {
-    /// Reads a record of a dead letter topic; none if it is no dead letter of Brew's.
+impl DeadLetter {
+    /// Parses a record of a dead-letter topic. Returns `None` if it lacks Brew's dead-letter headers.
     #[must_use]
     pub fn read(received: Received) -> Option<Self> {
         let (original, added) =
-            received.headers.split_at_checked(received.headers.len().checked_sub(ADDED.len())?)?;
-        if !added.iter().map(|(name, _)| name.as_str()).eq(ADDED) {
+            received.headers.split_at_checked(received.headers.len().checked_sub(ADDED_HEADERS.len())?)?;
+        if !added.iter().map(|(name, _)| name.as_str()).eq(ADDED_HEADERS) {
             return None;
         }
-        let text = |at: usize| added.get(at).map(|(_, value)| String::from_utf8_lossy(value).into_owned());
+        let text =
+            |index: usize| added.get(index).map(|(_, value)| String::from_utf8_lossy(value).into_owned());
         let (reason, at, consumer) = (text(0)?, text(1)?, text(3)?);
         let origin: Place = text(2)?.parse().ok()?;
         let first_place = first_place(original, origin.clone());
         Some(Self { received, reason, at, consumer, origin, first_place })
     }
 
-    /// The headers of the record that was given up, in order.
+    /// The failed record's headers, in order and without the dead-letter headers.
     #[must_use]
     pub fn original_headers(&self) -> &[(String, Vec<u8>)] {
-        &self.received.headers[..self.received.headers.len().saturating_sub(ADDED.len())]
+        &self.received.headers[..self.received.headers.len().saturating_sub(ADDED_HEADERS.len())]
     }
 
-    /// The record that was given up, byte for byte, for the topic that it came from. One header is added: where it
-    /// first stood.
+    /// Rebuilds the failed record byte for byte, addressed to its original topic. Adds a `redriven-from` header with
+    /// the original position, unless the record already has one.
     fn original(&self) -> Record<'_> {
         let original = self.original_headers();
         let mut headers: Headers = original.iter().map(|(name, value)| (name.as_str(), value)).collect();
@@ -70,46 +72,49 @@ impl Letter {
     }
 }
 
-/// The dead letters of `topic` that are still to be dealt with, in the order in which their records first stood. Of
-/// several about one record the last counts: the others are copies of it, or it was put back and given up again.
-/// `settled` are those that were dealt with, by where the letter stands and what it was of.
+/// Reads the open dead letters of `topic`, ordered by the original position of their records.
+///
+/// If a record has several dead letters, only the latest counts. The earlier ones are duplicates, or were redriven
+/// before the record failed again. `settled` lists the dead letters that were already redriven or discarded, each as
+/// its position in `topic` and its [`origin`](DeadLetter::origin).
 ///
 /// # Errors
-/// Those of [`read_all`].
+/// Returns the errors of [`read_all`].
 pub async fn dead_letters(
     options: &KafkaOptions,
     topic: &str,
     settled: &BTreeSet<(Place, Place)>,
     timeout: Duration,
-) -> Result<Vec<Letter>, Error> {
-    let mut last: BTreeMap<Place, Letter> = BTreeMap::new();
+) -> Result<Vec<DeadLetter>, Error> {
+    let mut latest: BTreeMap<Place, DeadLetter> = BTreeMap::new();
     for received in read_all(options, topic, timeout).await? {
         let place = received.place();
-        match Letter::read(received) {
-            Some(letter) => drop(last.insert(letter.first_place.clone(), letter)),
+        match DeadLetter::read(received) {
+            Some(letter) => drop(latest.insert(letter.first_place.clone(), letter)),
             None => tracing::warn!(%place, "skipping a record that is not a Brew dead letter"),
         }
     }
-    let open = |letter: &Letter| !settled.contains(&(letter.received.place(), letter.origin.clone()));
-    Ok(last.into_values().filter(open).collect())
+    let is_open = |letter: &DeadLetter| !settled.contains(&(letter.received.place(), letter.origin.clone()));
+    Ok(latest.into_values().filter(is_open).collect())
 }
 
-/// Puts the records of `letters` again to the topics that they came from, in the order given, and waits for their acks
-/// until `timeout`. Those of one aggregate are written in that order, or not at all from the first that fails on.
-/// Sent again after a crash they are copies, which the consumer's inbox knows.
+/// Sends the failed records of `letters` to their original topics, and waits up to `timeout` for the acks.
+///
+/// An aggregate's records are written in the given order. If one fails, its successors are not written. Repeating a
+/// redrive after a crash creates duplicates, which the consumer's inbox skips.
 ///
 /// # Errors
-/// The broker is away; what else fails is in the outcome.
+/// Returns an error if the producer cannot connect. All other failures are reported in the outcome.
 pub async fn redrive(
     options: &KafkaOptions,
-    letters: &[&Letter],
+    letters: &[&DeadLetter],
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
     let mut options = options.clone();
     let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
     // The topic has accepted these records before, so only the broker's own size limit applies.
     let largest = records.iter().map(Record::bytes).max().unwrap_or_default();
-    options.max_message_bytes = options.max_message_bytes.max(largest) + EXTRA_BYTES;
+    options.max_message_bytes = options.max_message_bytes.max(largest) + FRAMING_BYTES;
     let deadline = Instant::now() + timeout;
     let mut producer = Producer::connect(&options, "brew-redrive", timeout).await?;
 

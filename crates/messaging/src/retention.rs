@@ -1,4 +1,4 @@
-//! How long topics keep their records.
+//! Reads the retention and cleanup policy of topics.
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
 
@@ -8,23 +8,25 @@ use crate::{Error, KafkaOptions, admin::admin_client};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many milliseconds the broker keeps the records of each of `topics` at most; none: for ever. It deletes whole
-/// segments, so a record goes when the last of its segment is old enough: `retention.ms` and `segment.ms` together.
+/// Returns the longest time in milliseconds for which each topic can retain a record, or `None` if there is no limit.
+///
+/// That time is `retention.ms` plus `segment.ms`. The broker deletes whole segments, so a record remains until the last
+/// record of its segment has expired.
 ///
 /// # Errors
-/// The broker does not answer within `timeout`, refuses, or knows no such topic.
+/// Returns an error if the broker does not respond within `timeout`, refuses the request or does not have a topic.
 pub async fn retentions(
     options: &KafkaOptions,
     topics: &[String],
     timeout: Duration,
 ) -> Result<BTreeMap<String, Option<u64>>, Error> {
-    describe(options, topics, timeout, kept_ms).await
+    describe(options, topics, timeout, max_retention_ms).await
 }
 
 /// Whether the broker may remove records of `topic` when later ones have the same key.
 ///
 /// # Errors
-/// As [`retentions`].
+/// Returns the same errors as [`retentions`].
 pub async fn is_compacted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
     let found = describe(options, &[topic.to_owned()], timeout, |topic| has_policy(topic, "compact")).await?;
     Ok(found.into_values().any(|compacted| compacted))
@@ -37,12 +39,12 @@ async fn describe<T>(
     timeout: Duration,
     read: impl Fn(&ConfigResource) -> Result<T, String>,
 ) -> Result<BTreeMap<String, T>, Error> {
-    let asked: Vec<ResourceSpecifier<'_>> =
+    let resources: Vec<ResourceSpecifier<'_>> =
         topics.iter().map(|topic| ResourceSpecifier::Topic(topic)).collect();
-    let how = AdminOptions::new().request_timeout(Some(timeout));
+    let admin_options = AdminOptions::new().request_timeout(Some(timeout));
     let admin = admin_client(options)?;
-    let found = admin.describe_configs(&asked, &how).await;
-    // Ending a client blocks for a while.
+    let found = admin.describe_configs(&resources, &admin_options).await;
+    // Dropping a client blocks the thread.
     tokio::task::spawn_blocking(move || drop(admin)).await?;
     let found = found.map_err(Error::kafka("failed to fetch topic configurations"))?;
     let mut values = BTreeMap::new();
@@ -66,21 +68,21 @@ fn has_policy(topic: &ConfigResource, wanted: &str) -> Result<bool, String> {
     Ok(value(topic, "cleanup.policy")?.split(',').any(|policy| policy.trim() == wanted))
 }
 
-fn kept_ms(topic: &ConfigResource) -> Result<Option<u64>, String> {
-    // Without this policy, records are only ever replaced by later ones of their key.
+fn max_retention_ms(topic: &ConfigResource) -> Result<Option<u64>, String> {
+    // Without the `delete` policy, a record is removed only when a later record with its key replaces it.
     if !has_policy(topic, "delete")? {
         return Ok(None);
     }
     let ms = |name: &str| {
-        let told = value(topic, name)?;
-        told.parse::<i64>().map_err(|_| format!("`{name}` is `{told}`, which is not an integer"))
+        let text = value(topic, name)?;
+        text.parse::<i64>().map_err(|_| format!("`{name}` is `{text}`, which is not an integer"))
     };
     let (retention, segment) = (ms("retention.ms")?, ms("segment.ms")?);
-    Ok(u64::try_from(retention).ok().map(|kept| kept.saturating_add(segment.unsigned_abs())))
+    Ok(u64::try_from(retention).ok().map(|retention| retention.saturating_add(segment.unsigned_abs())))
 }
 
-/// What asks for the [`retentions`] of `topics`, each time it is called, for at most three seconds.
-pub fn retention_asker(options: &KafkaOptions, topics: &[String]) -> impl Fn() -> RetentionFuture + use<> {
+/// Returns a function that fetches the [`retentions`] of `topics` on each call, with a timeout of three seconds.
+pub fn retention_fetcher(options: &KafkaOptions, topics: &[String]) -> impl Fn() -> RetentionFuture + use<> {
     let (options, topics) = (options.clone(), topics.to_owned());
     move || {
         let (options, topics) = (options.clone(), topics.clone());
@@ -88,5 +90,5 @@ pub fn retention_asker(options: &KafkaOptions, topics: &[String]) -> impl Fn() -
     }
 }
 
-/// A question that is under way.
+/// A running request from [`retention_fetcher`].
 pub type RetentionFuture = Pin<Box<dyn Future<Output = Result<BTreeMap<String, Option<u64>>, Error>> + Send>>;

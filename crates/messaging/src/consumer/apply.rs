@@ -1,20 +1,20 @@
-//! One batch: decode, apply, repeat, split.
+//! Applies one batch. Retries it after a transient error, and splits it to isolate a bad record.
 
 use std::{fmt::Display, future::Future, sync::Arc};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{DeadLetters, Error, HeldBack, Received, processing::LONGEST};
+use crate::{DeadLetters, Error, HeldBack, Received, processing::APPLY_TIMEOUT};
 
 use super::{backoff, source::Source};
 
-/// Why a batch was not applied; nothing of it has any effect then.
+/// The reason why a batch was not applied. The batch has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// Lost against another transaction.
+    /// The transaction conflicted with another one, for example in a deadlock.
     #[error("conflict: {0}")]
     Conflict(String),
-    /// What it takes to apply records is away.
+    /// The database or another dependency is unavailable.
     #[error("unavailable: {0}")]
     Unavailable(String),
     /// At least one record can never be applied.
@@ -26,23 +26,25 @@ pub(super) enum Applied {
     All {
         dead_letters: u64,
     },
-    /// Shutdown came first; what was not applied is not committed.
+    /// Shutdown interrupted the batch. Its offsets are not committed.
     Stopped,
 }
 
 type Item<'r, T> = (Arc<T>, &'r Received);
 
-/// Where records come from, and where those go that cannot be applied.
-pub(super) struct Ends<'a> {
+/// The parts of a member that a batch uses to wait for a retry and to write dead letters.
+pub(super) struct BatchIo<'a> {
     pub(super) source: &'a mut Source,
-    pub(super) dead: &'a mut DeadLetters,
+    pub(super) writer: &'a mut DeadLetters,
     pub(super) shutdown: &'a CancellationToken,
 }
 
 pub(super) async fn batch<T, E, A, F, G, H>(
     records: &[Received],
-    (decode, apply, gave_up): (&impl Fn(&Received) -> Result<T, E>, &A, Option<&G>),
-    mut ends: Ends<'_>,
+    decode: &impl Fn(&Received) -> Result<T, E>,
+    apply: &A,
+    on_dead_letter: Option<&G>,
+    mut io: BatchIo<'_>,
 ) -> Result<Applied, Error>
 where
     E: Display,
@@ -58,40 +60,40 @@ where
             Ok(decoded) => items.push((Arc::new(decoded), record)),
             Err(reason) => {
                 dead_letters += 1;
-                if ends.give_up(record, reason.to_string(), gave_up).await? {
+                if io.dead_letter(record, reason.to_string(), on_dead_letter).await? {
                     return Ok(Applied::Stopped);
                 }
             }
         }
     }
-    // Parts still to apply, the next one last.
+    // A stack of the parts that are still to be applied.
     let mut parts: Vec<&[Item<'_, T>]> = vec![&items];
     let mut delays = backoff();
     while let Some(part) = parts.pop() {
         if part.is_empty() {
             continue;
         }
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect()).await {
             Ok(held) => {
                 delays = backoff();
-                dead_letters += ends.hold_back(part, held).await?;
+                dead_letters += io.write_blocked(part, held).await?;
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
                 // A batch that timed out may be too large for a slow handler.
                 let (first, rest) =
-                    part.split_at(if began.elapsed() >= LONGEST { part.len() / 2 } else { 0 });
+                    part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
                 parts.extend([rest, first]);
                 let delay = delays.next().unwrap_or_default();
                 tracing::warn!(%error, records = part.len(), ?delay, "failed to apply the batch; retrying");
-                if ends.source.wait(delay, ends.shutdown).await? {
+                if io.source.wait(delay, io.shutdown).await? {
                     return Ok(Applied::Stopped);
                 }
             }
             Err(ApplyError::Data(reason)) => match part {
                 [(_, record)] => {
                     dead_letters += 1;
-                    if ends.give_up(record, reason, gave_up).await? {
+                    if io.dead_letter(record, reason, on_dead_letter).await? {
                         return Ok(Applied::Stopped);
                     }
                 }
@@ -106,26 +108,28 @@ where
     Ok(Applied::All { dead_letters })
 }
 
-impl Ends<'_> {
-    /// Makes `record` a dead letter, and tells `gave_up` until it knows: nothing later of the aggregate may be applied
-    /// before. In this order, since a letter that is written twice does no harm, and one that is waited for must be
-    /// there. True: shutdown came.
-    async fn give_up<G, H>(
+impl BatchIo<'_> {
+    /// Dead-letters `record`, then retries `on_dead_letter` until it succeeds. No later record of the aggregate may be
+    /// applied before that. Returns true if shutdown interrupted the retries.
+    ///
+    /// The dead letter is written first, because a duplicate is harmless, whereas a blocked aggregate needs its dead
+    /// letter to exist.
+    async fn dead_letter<G, H>(
         &mut self,
         record: &Received,
         reason: String,
-        gave_up: Option<&G>,
+        on_dead_letter: Option<&G>,
     ) -> Result<bool, Error>
     where
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
         self.write(vec![(record, reason)]).await?;
-        let Some(gave_up) = gave_up else { return Ok(false) };
+        let Some(on_dead_letter) = on_dead_letter else { return Ok(false) };
         for delay in backoff() {
-            let noted = tokio::time::timeout(LONGEST, gave_up(record.clone())).await;
-            let noted = noted.unwrap_or_else(|_| Err(ApplyError::Unavailable("timed out".to_owned())));
-            let Err(error) = noted else { return Ok(false) };
+            let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.clone())).await;
+            let recorded = recorded.unwrap_or_else(|_| Err(ApplyError::Unavailable("timed out".to_owned())));
+            let Err(error) = recorded else { return Ok(false) };
             tracing::warn!(%error, place = %record.place(), ?delay, "failed to record the dead letter; retrying");
             if self.source.wait(delay, self.shutdown).await? {
                 break;
@@ -134,11 +138,11 @@ impl Ends<'_> {
         Ok(true)
     }
 
-    /// Writes dead letters, however long it takes. The partitions stay with this member: the next would come no
-    /// further.
+    /// Writes dead letters, and retries until it succeeds or shutdown begins. The member keeps its partitions
+    /// meanwhile, because another member would fail at the same record.
     async fn write(&mut self, mut letters: Vec<(&Received, String)>) -> Result<(), Error> {
         let mut delays = backoff();
-        while let Err(error) = self.dead.write(&mut letters).await {
+        while let Err(error) = self.writer.write(&mut letters).await {
             if self.source.wait(delays.next().unwrap_or_default(), self.shutdown).await? {
                 return Err(error);
             }
@@ -146,15 +150,15 @@ impl Ends<'_> {
         Ok(())
     }
 
-    /// Makes those of `part` dead letters that wait for another one, and returns how many.
-    async fn hold_back<T>(&mut self, part: &[Item<'_, T>], held: Vec<HeldBack>) -> Result<u64, Error> {
-        let waiting: Vec<(&Received, String)> = held
+    /// Dead-letters the records whose aggregate is blocked, and returns their number.
+    async fn write_blocked<T>(&mut self, part: &[Item<'_, T>], held: Vec<HeldBack>) -> Result<u64, Error> {
+        let blocked: Vec<(&Received, String)> = held
             .into_iter()
-            .filter_map(|one| part.get(one.position).map(|(_, record)| (*record, one.reason)))
+            .filter_map(|held| part.get(held.position).map(|(_, record)| (*record, held.reason)))
             .collect();
-        let count = waiting.len() as u64;
+        let count = blocked.len() as u64;
         if count > 0 {
-            self.write(waiting).await?;
+            self.write(blocked).await?;
         }
         Ok(count)
     }

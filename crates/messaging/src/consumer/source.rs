@@ -1,4 +1,4 @@
-//! Where batches come from: one member of a consumer group.
+//! One member of a consumer group, which collects records into batches and stores their offsets.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, KafkaOptions, Received};
 
-use super::{ConsumeMode, ConsumerOptions, lag::Lag};
+use super::{ConsumeMode, ConsumerOptions, context::MemberContext};
 
-/// How often a consumer that runs until idle looks whether it is.
-const IDLE_CHECK: Duration = Duration::from_millis(200);
+/// How long a member waits for a record before it checks whether it has reached the end of its partitions.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A batch waits this long for each record by which recent batches exceeded [`QUIET_BATCH`]. A quiet consumer therefore
@@ -33,11 +33,11 @@ pub(super) enum Collected {
 }
 
 pub(super) struct Source {
-    inner: Arc<StreamConsumer<Lag>>,
+    inner: Arc<StreamConsumer<MemberContext>>,
     options: ConsumerOptions,
-    /// Came while the consumer was waiting and belong to the next batch.
-    ahead: VecDeque<Received>,
-    /// A moving average. `None` before the first batch.
+    /// Records that arrived during a retry delay. They start the next batch.
+    buffered: VecDeque<Received>,
+    /// A moving average of the records per batch. It is `None` before the first batch.
     recent_batch_size: Option<f32>,
 }
 
@@ -46,10 +46,9 @@ impl Source {
         let mut config = kafka.client(name);
         config
             .set("group.id", &options.group)
-            // What was handed out is not yet what was settled: only that is stored, and the client commits what is
-            // stored, again if it failed, also before a partition goes to another member and at the end. Committed by
-            // hand, an offset that failed in a rebalance stays behind, and one of a partition that another member
-            // has by now takes that back.
+            // Store only the offsets of settled records, and let librdkafka commit the stored offsets. It retries a
+            // failed commit, and also commits before a partition is revoked and at close. A manual commit would be lost
+            // if it failed during a rebalance, and could rewind a partition that another member now owns.
             .set("enable.auto.offset.store", "false")
             .set("enable.auto.commit", "true")
             // Commits and heartbeats share a connection. If commits come faster than a busy cluster replicates them,
@@ -57,46 +56,46 @@ impl Source {
             .set("auto.commit.interval.ms", "1000")
             .set("auto.offset.reset", "earliest")
             .set("partition.assignment.strategy", "cooperative-sticky")
-            // A member that was killed holds up its partitions for this long; the default is 45 s.
+            // A killed member blocks its partitions for this long. The default is 45 s.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "3000")
             .set("isolation.level", "read_committed")
             .set("check.crcs", "true")
-            // Memory: a fetch is packed, and many times as large when it is not any more. The limits are looked at
-            // before a fetch, so a larger record comes all the same; when the queue is full it is asked again so
-            // soon, or a small queue runs dry (`docs/decisions/0019`).
+            // These limits bound memory, because a fetch is many times larger once it is decompressed. They are checked
+            // before a fetch, so a larger record still arrives. The short backoff resumes fetching soon after the queue
+            // was full. Otherwise a queue this small would run empty.
             .set("queued.max.messages.kbytes", "1024")
             .set("fetch.message.max.bytes", "32768")
             .set("fetch.queue.backoff.ms", "5")
             .set("fetch.wait.max.ms", "100")
             .set("statistics.interval.ms", "5000");
-        let inner = kafka.with_overrides(config).create_with_context(Lag::new(name));
-        let inner: StreamConsumer<Lag> = inner.map_err(Error::kafka("failed to create a consumer"))?;
+        let inner = kafka.with_overrides(config).create_with_context(MemberContext::new(name));
+        let inner: StreamConsumer<_> = inner.map_err(Error::kafka("failed to create a consumer"))?;
         let topics: Vec<&str> = options.topics.iter().map(String::as_str).collect();
         inner.subscribe(&topics).map_err(Error::kafka("failed to subscribe"))?;
         Ok(Self {
             inner: Arc::new(inner),
             options: options.clone(),
-            ahead: VecDeque::new(),
+            buffered: VecDeque::new(),
             recent_batch_size: None,
         })
     }
 
-    /// The next batch, at least one record.
+    /// Waits for the next batch, which has at least one record.
     pub(super) async fn collect(
         &mut self,
         mode: ConsumeMode,
         shutdown: &CancellationToken,
     ) -> Result<Collected, Error> {
         let first = loop {
-            self.revive();
-            if let Some(record) = self.ahead.pop_front() {
+            self.reassign_stalled_partitions();
+            if let Some(record) = self.buffered.pop_front() {
                 break record;
             }
             tokio::select! {
                 () = shutdown.cancelled() => return Ok(Collected::End),
                 record = self.receive() => if let Some(record) = record? { break record },
-                () = tokio::time::sleep(IDLE_CHECK) => {
+                () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => {
                     self.recent_batch_size = self.recent_batch_size.and(Some(0.0));
                     if mode == ConsumeMode::UntilIdle && self.at_end().await? {
                         return Ok(Collected::End);
@@ -111,7 +110,7 @@ impl Source {
         let wait = wait.min(Duration::from_millis(self.options.batch_wait_ms));
         let until = tokio::time::Instant::now() + wait;
         while records.len() < self.options.batch_max_records {
-            if let Some(record) = self.ahead.pop_front() {
+            if let Some(record) = self.buffered.pop_front() {
                 records.push(record);
                 continue;
             }
@@ -128,8 +127,8 @@ impl Source {
         Ok(Collected::Records(records))
     }
 
-    /// Waits with the partitions paused, polling on, so that the group does not take them away. True: shutdown
-    /// came.
+    /// Waits for `delay` with the partitions paused. Keeps polling, so that the group does not revoke them. Returns
+    /// true if shutdown interrupted the wait.
     pub(super) async fn wait(
         &mut self,
         delay: Duration,
@@ -143,7 +142,7 @@ impl Source {
                 () = tokio::time::sleep_until(until) => break false,
                 record = self.receive() => {
                     let record = record?;
-                    self.ahead.extend(record);
+                    self.buffered.extend(record);
                     // Partitions that were assigned just now are not paused yet.
                     self.set_paused(true);
                 }
@@ -153,16 +152,16 @@ impl Source {
         Ok(stopped)
     }
 
-    /// Lets the client commit behind `records`, which are settled, unless another member has their partitions now. That
-    /// a commit fails is no error: they come again and are known then.
+    /// Stores the offsets of settled `records` for librdkafka to commit, except for partitions that another member now
+    /// owns. A failed commit is harmless, because the inbox skips the redelivered records.
     pub(super) fn settle(&mut self, records: &[Received]) {
         let mut next: BTreeMap<(&str, i32), i64> = BTreeMap::new();
         for record in records {
             next.insert((&record.topic, record.partition), record.offset + 1);
         }
-        for ((topic, partition), behind) in next {
-            // The client takes the offset before the next one to be read.
-            if let Err(error) = self.inner.store_offset(topic, partition, behind - 1) {
+        for ((topic, partition), next_offset) in next {
+            // `store_offset` takes the offset of the last processed record and adds one.
+            if let Err(error) = self.inner.store_offset(topic, partition, next_offset - 1) {
                 tracing::debug!(
                     %error, topic, partition,
                     "offset not committed: the partition is assigned to another group member"
@@ -171,16 +170,16 @@ impl Source {
         }
     }
 
-    /// Commits once more and waits for it, then leaves the group.
+    /// Commits the stored offsets synchronously, then leaves the group.
     pub(super) async fn leave(self) {
         let inner = self.inner;
-        let ended = tokio::task::spawn_blocking(move || {
+        let closing = tokio::task::spawn_blocking(move || {
             if let Err(error) = inner.commit_consumer_state(CommitMode::Sync) {
                 tracing::debug!(%error, "failed to commit offsets at shutdown");
             }
             drop(inner);
         });
-        if ended.await.is_err() {
+        if closing.await.is_err() {
             tracing::warn!("the consumer panicked while closing");
         }
     }
@@ -199,24 +198,25 @@ impl Source {
         }
     }
 
-    /// Takes those partitions anew that are this member's and are not read: the client asks once from where on, and if
-    /// the group's coordinator moves just then, never again (librdkafka's issue 5586).
-    fn revive(&self) {
-        let unread = self.inner.context().take_unread();
-        if unread.is_empty() {
+    /// Assigns again the partitions that this member owns but does not fetch. librdkafka requests a partition's
+    /// committed offset only once. If the group coordinator moves during that request, the partition is never fetched
+    /// (librdkafka issue 5586).
+    fn reassign_stalled_partitions(&self) {
+        let stalled = self.inner.context().take_stalled();
+        if stalled.is_empty() {
             return;
         }
-        tracing::warn!(partitions = ?unread, "assigned partitions are not being fetched; reassigning them");
-        let taken = self.inner.assignment().and_then(|own| {
+        tracing::warn!(partitions = ?stalled, "assigned partitions are not being fetched; reassigning them");
+        let reassigned = self.inner.assignment().and_then(|assignment| {
             let mut list = TopicPartitionList::new();
-            for one in own.elements() {
-                if unread.contains(&(one.topic().to_owned(), one.partition())) {
-                    list.add_partition(one.topic(), one.partition());
+            for element in assignment.elements() {
+                if stalled.contains(&(element.topic().to_owned(), element.partition())) {
+                    list.add_partition(element.topic(), element.partition());
                 }
             }
             self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
         });
-        if let Err(error) = taken {
+        if let Err(error) = reassigned {
             tracing::warn!(%error, "failed to reassign partitions");
         }
     }
@@ -231,7 +231,7 @@ impl Source {
         }
     }
 
-    /// Whether every assigned partition is read to its end. Not while there is none.
+    /// Whether every assigned partition has been read to its end. Returns false while no partition is assigned.
     async fn at_end(&self) -> Result<bool, Error> {
         let inner = Arc::clone(&self.inner);
         let checked = tokio::task::spawn_blocking(move || at_end(&inner)).await?;
@@ -242,7 +242,7 @@ impl Source {
     }
 }
 
-fn at_end(consumer: &StreamConsumer<Lag>) -> Result<bool, KafkaError> {
+fn at_end(consumer: &StreamConsumer<MemberContext>) -> Result<bool, KafkaError> {
     let assignment = consumer.assignment()?;
     if assignment.count() == 0 {
         return Ok(false);
@@ -252,14 +252,14 @@ fn at_end(consumer: &StreamConsumer<Lag>) -> Result<bool, KafkaError> {
     for element in assignment.elements() {
         let (topic, partition) = (element.topic(), element.partition());
         let (low, high) = consumer.fetch_watermarks(topic, partition, WATERMARK_TIMEOUT)?;
-        let at = [&read, &committed]
+        let offset = [&read, &committed]
             .iter()
             .filter_map(|list| list.find_partition(topic, partition))
             .find_map(|element| match element.offset() {
                 Offset::Offset(offset) => Some(offset),
                 _ => None,
             });
-        if at.unwrap_or(low) < high {
+        if offset.unwrap_or(low) < high {
             return Ok(false);
         }
     }

@@ -1,4 +1,4 @@
-//! Counting acks: one shared table a batch, no future a record.
+//! Collects a batch's delivery reports in one shared table, which avoids a future per record.
 
 use std::{
     collections::BTreeSet,
@@ -15,19 +15,19 @@ use rdkafka::{
 use super::failure::{self, ProducerFailure};
 use crate::client_log;
 
-/// Where the broker has a record.
+/// The position at which the broker stored a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ack {
-    /// In which partition.
+    /// The record's partition.
     pub partition: i32,
-    /// At which offset.
+    /// The record's offset in that partition.
     pub offset: i64,
 }
 
 impl Ack {
-    /// What a client's report of success says. Without an offset it is a guess, from a sequence number that the broker
-    /// says it has seen: the broker gives the offset of what it has.
-    pub(super) fn certain(partition: i32, offset: i64) -> Result<Self, ProducerFailure> {
+    /// Accepts a successful delivery report only if it has an offset. The broker returns the offset of every record
+    /// that it has stored. Without one, librdkafka has only inferred success from a duplicate sequence number.
+    pub(super) fn from_report(partition: i32, offset: i64) -> Result<Self, ProducerFailure> {
         if offset < 0 {
             return Err(ProducerFailure::Transient("acknowledged without an offset".to_owned()));
         }
@@ -36,8 +36,8 @@ impl Ack {
     }
 }
 
-/// The batch that is under way. A producer has one at a time and is retired after an error, so a late report never
-/// meets the next batch.
+/// The delivery state of the current batch. A producer sends one batch at a time and is retired after an error, so a
+/// late report is never counted for the next batch.
 #[derive(Clone, Default)]
 pub(super) struct Acks(Arc<Mutex<Batch>>);
 
@@ -46,11 +46,11 @@ struct Batch {
     acks: Vec<Option<Ack>>,
     outstanding: usize,
     failure: Option<ProducerFailure>,
-    /// Records that were not taken, with what the broker says of them.
+    /// The index and the error of each record whose delivery failed.
     failed: Vec<(usize, ProducerFailure)>,
-    /// Nobody waits for a report on these any more.
-    given_up: BTreeSet<usize>,
-    reports: usize,
+    /// The indexes of the records whose reports are no longer awaited.
+    abandoned: BTreeSet<usize>,
+    event_count: usize,
     refused_connection: Option<crate::Error>,
 }
 
@@ -59,53 +59,52 @@ impl Acks {
         *self.batch() = Batch { acks: vec![None; records], ..Batch::default() };
     }
 
-    /// So many more records will be reported on.
+    /// Adds `records` to the number of outstanding reports.
     pub(super) fn expect(&self, records: usize) {
         self.batch().outstanding += records;
     }
 
-    /// So many of them will not, since they were not enqueued.
+    /// Subtracts `records` that were not enqueued from the number of outstanding reports.
     pub(super) fn expect_fewer(&self, records: usize) {
         let mut batch = self.batch();
         batch.outstanding = batch.outstanding.saturating_sub(records);
     }
 
-    /// How many reports are still to come.
+    /// The number of delivery reports that are still awaited.
     pub(super) fn outstanding(&self) -> usize {
         self.batch().outstanding
     }
 
-    /// The first error.
+    /// The batch's first error.
     pub(super) fn failure(&self) -> Option<ProducerFailure> {
         self.batch().failure.clone()
     }
 
-    /// Records that the broker or the client would not take, and why.
+    /// The records that the broker or librdkafka rejected, each with its error.
     pub(super) fn failed(&self) -> Vec<(usize, ProducerFailure)> {
         self.batch().failed.clone()
     }
 
-    /// A report that has not come is not waited for; if it is a good one, it counts all the same. False if it was not
-    /// waited for anyway.
-    pub(super) fn give_up(&self, position: usize) -> bool {
+    /// Stops waiting for a record's report. A late ack still counts. Returns false if the record was already abandoned.
+    pub(super) fn abandon(&self, position: usize) -> bool {
         let mut batch = self.batch();
-        let new = batch.given_up.insert(position);
+        let new = batch.abandoned.insert(position);
         if new {
             batch.outstanding = batch.outstanding.saturating_sub(1);
         }
         new
     }
 
-    /// How many reports came since the batch began, on records, errors and what the clients log.
-    pub(super) fn reports(&self) -> usize {
-        self.batch().reports
+    /// The number of delivery reports, errors and log lines since the batch began.
+    pub(super) fn event_count(&self) -> usize {
+        self.batch().event_count
     }
 
     pub(super) fn take_refused_connection(&self) -> Option<crate::Error> {
         self.batch().refused_connection.take()
     }
 
-    pub(super) fn so_far(&self) -> Vec<Option<Ack>> {
+    pub(super) fn snapshot(&self) -> Vec<Option<Ack>> {
         self.batch().acks.clone()
     }
 
@@ -116,12 +115,12 @@ impl Acks {
 
 impl ClientContext for Acks {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.batch().reports += 1;
+        self.batch().event_count += 1;
         client_log::line(level, facility, message);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        self.batch().reports += 1;
+        self.batch().event_count += 1;
         if let Some(refusal) = crate::Error::refused_connection(&error) {
             self.batch().refused_connection = Some(refusal);
         }
@@ -132,16 +131,16 @@ impl ClientContext for Acks {
 impl ProducerContext<NoCustomPartitioner> for Acks {
     type DeliveryOpaque = usize;
 
-    /// Runs where the client is polled.
+    /// Runs on the thread that polls the client.
     fn delivery(&self, result: &DeliveryResult<'_>, position: usize) {
         let mut batch = self.batch();
-        batch.reports += 1;
-        let given_up = !batch.given_up.is_empty() && batch.given_up.contains(&position);
-        if !given_up {
+        batch.event_count += 1;
+        let abandoned = !batch.abandoned.is_empty() && batch.abandoned.contains(&position);
+        if !abandoned {
             batch.outstanding = batch.outstanding.saturating_sub(1);
         }
         match result {
-            Ok(message) => match Ack::certain(message.partition(), message.offset()) {
+            Ok(message) => match Ack::from_report(message.partition(), message.offset()) {
                 Ok(ack) => {
                     if let Some(slot) = batch.acks.get_mut(position) {
                         *slot = Some(ack);
@@ -149,10 +148,10 @@ impl ProducerContext<NoCustomPartitioner> for Acks {
                 }
                 Err(failure) => drop(batch.failure.get_or_insert(failure)),
             },
-            Err(_) if given_up => {}
+            Err(_) if abandoned => {}
             Err((error, _)) => {
-                let failure = failure::of_delivery(error);
-                // Another record of its request is the bad one.
+                let failure = failure::from_delivery_error(error);
+                // `InvalidDifferentRecord` means that another record in the same request is the invalid one.
                 if error.rdkafka_error_code() != Some(RDKafkaErrorCode::InvalidDifferentRecord) {
                     batch.failed.push((position, failure.clone()));
                 }

@@ -1,65 +1,67 @@
-//! What an error of the client means for a batch (table of `docs/decisions/0003`).
+//! Classifies librdkafka's errors as refusals of one record or failures of the producer.
+//!
+//! `docs/design/producer.md` lists the relay's response to each.
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-/// Why a record was not sent, by its own fault.
+/// The reason why one record was not sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RefusedReason {
-    /// No broker will take it.
+    /// The record exceeds the size limit.
     #[error("record of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Its size.
+        /// The record's size in bytes.
         bytes: usize,
-        /// The largest that is sent.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// The broker has no such topic, as last asked.
+    /// The topic did not exist at the last metadata fetch.
     #[error("unknown topic")]
     UnknownTopic,
-    /// Nor ever will.
+    /// The topic's name is not valid in Kafka, so the topic can never exist.
     #[error("invalid topic name")]
     TopicName,
-    /// The broker will not have it.
+    /// The broker rejected the record as too large or invalid.
     #[error("refused by the broker: {0}")]
     Rejected(String),
-    /// Its partition takes no writes now, and why; nothing is wrong with the record.
+    /// The record is valid, but its partition currently accepts no writes, for the given reason.
     #[error("the partition is not accepting writes: {0}")]
     PartitionAway(&'static str),
-    /// The client's queue has no room; nothing is wrong with the record.
+    /// The record is valid, but librdkafka's queue is full.
     #[error("the producer's queue is full")]
     QueueFull,
 }
 
-/// Why a producer must be retired.
+/// A failure after which the producer must be retired.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerFailure {
-    /// Not all acks came in time. The records may be written or not.
+    /// Some acks did not arrive before the deadline. Their records may or may not have been written.
     #[error("not all records were acknowledged in time")]
     Deadline,
-    /// A partition gave no answer while others did. Its records are refused, the others were sent.
+    /// One partition did not respond while others did. Its records were refused, and the other records were sent.
     #[error("a partition is not responding")]
     Silent,
-    /// A passing fault, or one that nobody knows; never the records' fault.
+    /// A temporary or unrecognised error. It is never attributed to a record.
     #[error("transient error: {0}")]
     Transient(String),
-    /// The broker refused a request for a record in it that is too large or invalid.
+    /// The broker rejected a request because one of its records is too large or invalid.
     #[error("a record was refused: {0}")]
     BadRecord(String),
-    /// A topic or partition went away while records were under way.
+    /// A topic or partition disappeared while records were in flight.
     #[error("topic or partition unavailable: {0}")]
     Topic(String),
-    /// This client may not write there: somebody must grant it.
+    /// The ACLs do not allow this client to write. An operator must grant the permission.
     #[error("not authorized: {0}")]
     Unauthorized(String),
-    /// Fatal to this producer, not to its records.
+    /// The producer is unusable, but a new producer can send the same records.
     #[error("fatal producer error: {0}")]
     Fatal(String),
-    /// A record landed in another partition than its key says: a topic's partition count has changed.
+    /// A record was written to an unexpected partition, which means that the topic's partition count has changed.
     #[error("a topic's partition count has changed")]
     PartitionsChanged,
 }
 
-pub(super) fn of_delivery(error: &KafkaError) -> ProducerFailure {
+pub(super) fn from_delivery_error(error: &KafkaError) -> ProducerFailure {
     let text = error.to_string();
     match error.rdkafka_error_code() {
         Some(
@@ -83,12 +85,12 @@ pub(super) fn of_delivery(error: &KafkaError) -> ProducerFailure {
             | RDKafkaErrorCode::UnknownProducerId
             | RDKafkaErrorCode::Inconsistent,
         ) => ProducerFailure::Fatal(text),
-        // The client has some two hundred codes; one that is not known to be the record's fault is nobody's.
+        // librdkafka has about 200 error codes. Any code that is not listed above counts as transient.
         _ => ProducerFailure::Transient(text),
     }
 }
 
-pub(super) fn of_enqueue(error: &KafkaError, limit: usize) -> Result<RefusedReason, ProducerFailure> {
+pub(super) fn from_enqueue_error(error: &KafkaError, limit: usize) -> Result<RefusedReason, ProducerFailure> {
     match error.rdkafka_error_code() {
         Some(RDKafkaErrorCode::QueueFull) => Ok(RefusedReason::QueueFull),
         Some(RDKafkaErrorCode::MessageSizeTooLarge) => {
@@ -97,6 +99,6 @@ pub(super) fn of_enqueue(error: &KafkaError, limit: usize) -> Result<RefusedReas
         Some(RDKafkaErrorCode::UnknownTopic | RDKafkaErrorCode::UnknownTopicOrPartition) => {
             Ok(RefusedReason::UnknownTopic)
         }
-        _ => Err(of_delivery(error)),
+        _ => Err(from_delivery_error(error)),
     }
 }

@@ -1,4 +1,4 @@
-//! What of a batch is sent together, and what came of it.
+//! Splits a batch into phases, and attributes a phase's failures to records and partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,122 +7,125 @@ use tokio::time::Instant;
 
 use super::{Ack, Producer, ProducerFailure, Record, RefusedReason, TopicPartition};
 
-/// What the broker adds to a record, generously.
+/// A generous estimate of the protocol overhead per record.
 const OVERHEAD_BYTES: usize = 1024;
 
-/// Records that are sent together, and acknowledged before the next.
+/// Records that are sent together. The next phase starts after their acks.
 #[derive(Debug)]
 pub(super) struct Phase {
-    /// Their positions in the batch.
+    /// The records' indexes in the batch.
     pub(super) positions: Vec<usize>,
-    /// Each is alone in its partition, and so in its request.
+    /// Whether each record is the only one for its partition, and therefore the only one in its request.
     pub(super) alone: bool,
-    /// What cannot be sent, in the whole batch.
+    /// The records of the whole batch that cannot be sent.
     pub(super) refused: Vec<(usize, RefusedReason)>,
 }
 
 impl Producer {
-    /// Chooses the records to send next. A partition is **cold** if this producer has had no recent ack from it. The
-    /// first record of each cold partition goes alone, and all others follow once none is cold. A rejected record holds
-    /// back later records with its key, on every topic.
+    /// Chooses the records to send next. A partition is **cold** if this producer has had no recent ack from it, and
+    /// **warm** otherwise. The first record of each cold partition is sent alone. All other records follow once no
+    /// partition is cold. A refused record holds back later records with its key, on every topic.
     pub(super) fn next_phase(
         &self,
         records: &[Record<'_>],
-        places: &[Option<TopicPartition>],
-        (acks, faults): (&[Option<Ack>], &BTreeMap<usize, RefusedReason>),
-        began: Instant,
+        targets: &[Option<TopicPartition>],
+        acks: &[Option<Ack>],
+        faults: &BTreeMap<usize, RefusedReason>,
+        started: Instant,
     ) -> Phase {
-        let mut held: BTreeSet<&[u8]> = BTreeSet::new();
-        let mut going_first: BTreeSet<TopicPartition> = BTreeSet::new();
+        let mut blocked_keys: BTreeSet<&[u8]> = BTreeSet::new();
+        let mut warming: BTreeSet<TopicPartition> = BTreeSet::new();
         let (mut first, mut rest, mut refused) = (Vec::new(), Vec::with_capacity(records.len()), Vec::new());
-        let away = self.away(began);
-        for (position, (record, place)) in records.iter().zip(places).enumerate() {
-            if acks[position].is_some() || !held.is_empty() && held.contains(record.key) {
+        let skipped = self.skipped_partitions(started);
+        for (position, (record, target)) in records.iter().zip(targets).enumerate() {
+            if acks[position].is_some() || !blocked_keys.is_empty() && blocked_keys.contains(record.key) {
                 continue;
             }
-            let known = if faults.is_empty() { None } else { faults.get(&position).cloned() };
-            let sendable = known.map_or_else(|| self.sendable(record, *place), Err).and_then(|place| {
-                match away.get(&(record.topic, place.partition)) {
-                    Some(why) => Err(RefusedReason::PartitionAway(why)),
-                    None => Ok(place),
-                }
-            });
+            let fault = if faults.is_empty() { None } else { faults.get(&position).cloned() };
+            let sendable =
+                fault.map_or_else(|| self.check_sendable(record, *target), Err).and_then(|target| {
+                    match skipped.get(&(record.topic, target.partition)) {
+                        Some(reason) => Err(RefusedReason::PartitionAway(reason)),
+                        None => Ok(target),
+                    }
+                });
             match sendable {
-                Ok(place) if self.is_cold(place, began) && going_first.insert(place) => first.push(position),
+                Ok(target) if self.is_cold(target, started) && warming.insert(target) => first.push(position),
                 Ok(_) => rest.push(position),
                 Err(reason) => {
                     refused.push((position, reason));
-                    held.insert(record.key);
+                    blocked_keys.insert(record.key);
                 }
             }
         }
         if !first.is_empty() {
             return Phase { positions: first, alone: true, refused };
         }
-        // One partition after the other, or it begins with a small request to each. Stable, and a key has one place.
-        rest.sort_by_key(|position| places.get(*position));
+        // Enqueue partition by partition, or librdkafka would start with a small request to each. The sort keeps a
+        // key's order, because it is stable and a key has one partition per topic.
+        rest.sort_by_key(|position| targets.get(*position));
         Phase { positions: rest, alone: false, refused }
     }
 
-    /// Notes which partitions gave no answer to the record that was sent there alone.
-    pub(super) fn left_behind(
+    /// Backs off from the partitions that did not acknowledge their first record, and clears the backoff of the others.
+    pub(super) fn back_off_unresponsive(
         &mut self,
         sent: &[usize],
-        places: &[Option<TopicPartition>],
+        targets: &[Option<TopicPartition>],
         acks: &[Option<Ack>],
     ) -> Option<ProducerFailure> {
-        let mut behind = None;
+        let mut failure = None;
         for position in sent {
-            match (places[*position], acks[*position]) {
-                (Some(place), None) if self.acks.give_up(*position) => {
-                    self.fell_silent(place, "no response");
-                    behind = Some(ProducerFailure::Silent);
+            match (targets[*position], acks[*position]) {
+                (Some(target), None) if self.acks.abandon(*position) => {
+                    self.back_off(target, "no response");
+                    failure = Some(ProducerFailure::Silent);
                 }
-                (Some(place), Some(_)) => self.answered(place),
+                (Some(target), Some(_)) => self.clear_backoff(target),
                 _ => {}
             }
         }
-        behind
+        failure
     }
 
-    /// Finds the records by whose own fault a request failed: it fails whole for one record in it, so that one is known
-    /// where no other of its partition failed with it. A partition where nobody may write is left alone.
-    pub(super) fn blame(
+    /// Adds rejected records to `faults`, and backs off from partitions that denied authorization. One bad record fails
+    /// its whole request, so a record is identified as bad only if it is the only failure in its partition.
+    pub(super) fn attribute_failures(
         &mut self,
-        places: &[Option<TopicPartition>],
+        targets: &[Option<TopicPartition>],
         faults: &mut BTreeMap<usize, RefusedReason>,
     ) {
         let mut failed: BTreeMap<TopicPartition, Vec<(usize, ProducerFailure)>> = BTreeMap::new();
         for (position, failure) in self.acks.failed() {
-            if let Some(place) = places[position] {
-                failed.entry(place).or_default().push((position, failure));
+            if let Some(target) = targets[position] {
+                failed.entry(target).or_default().push((position, failure));
             }
         }
-        for (place, failed) in failed {
+        for (target, failed) in failed {
             match failed.as_slice() {
-                [(position, ProducerFailure::BadRecord(why))] => {
-                    faults.insert(*position, RefusedReason::Rejected(why.clone()));
+                [(position, ProducerFailure::BadRecord(reason))] => {
+                    faults.insert(*position, RefusedReason::Rejected(reason.clone()));
                 }
-                [(_, ProducerFailure::Unauthorized(_)), ..] => self.fell_silent(place, "not authorized"),
+                [(_, ProducerFailure::Unauthorized(_)), ..] => self.back_off(target, "not authorized"),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn is_cold(&self, place: TopicPartition, now: Instant) -> bool {
-        self.one_by_one || !self.topics.is_warm(place, now)
+    fn is_cold(&self, target: TopicPartition, now: Instant) -> bool {
+        self.one_by_one || !self.topics.is_warm(target, now)
     }
 
-    pub(super) fn sendable(
+    fn check_sendable(
         &self,
         record: &Record<'_>,
-        place: Option<TopicPartition>,
+        target: Option<TopicPartition>,
     ) -> Result<TopicPartition, RefusedReason> {
         let bytes = record.bytes() + OVERHEAD_BYTES;
         if bytes > self.options.max_message_bytes {
             return Err(RefusedReason::TooLarge { bytes, limit: self.options.max_message_bytes });
         }
-        place.ok_or_else(|| match topic::is_name(record.topic) {
+        target.ok_or_else(|| match topic::is_name(record.topic) {
             true => RefusedReason::UnknownTopic,
             false => RefusedReason::TopicName,
         })

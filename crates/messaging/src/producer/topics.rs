@@ -1,4 +1,4 @@
-//! The topics that a producer knows, and to which of their partitions it has written.
+//! A producer's topic metadata, and the time of the last ack from each partition.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -7,11 +7,11 @@ use tokio::time::Instant;
 use super::Ack;
 use crate::partition_of;
 
-/// The broker forgets an idle producer after `producer.id.expiration.ms` (one day by default); a partition that was
-/// silent for so long is treated as new.
+/// A partition with no ack for this long is cold again. The broker forgets an idle producer after
+/// `producer.id.expiration.ms`, which is one day by default.
 const WARM_FOR: Duration = Duration::from_secs(3600);
 
-/// A partition of a topic. Good for as long as its [`Topics`].
+/// A partition of a topic. It is valid only for the [`Topics`] that returned it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TopicPartition {
     topic: usize,
@@ -19,40 +19,40 @@ pub(super) struct TopicPartition {
 }
 
 impl TopicPartition {
-    /// Whether a record that belongs here is where it belongs.
-    pub(super) fn holds(self, ack: Ack) -> bool {
+    /// Whether `ack` came from this partition.
+    pub(super) fn matches_ack(self, ack: Ack) -> bool {
         usize::try_from(ack.partition) == Ok(self.partition)
     }
 }
 
 #[derive(Default)]
 pub(super) struct Topics {
-    numbers: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
     topics: Vec<Topic>,
 }
 
 #[derive(Default)]
 struct Topic {
-    /// None: it is not there.
+    /// Zero if the topic does not exist.
     partitions: usize,
-    /// By partition: when the last ack came.
-    warm: Vec<Option<Instant>>,
+    /// The time of the last ack, indexed by partition.
+    last_acks: Vec<Option<Instant>>,
 }
 
 impl Topics {
-    /// What the broker says now: all topics, with how many partitions each has.
-    pub(super) fn found(&mut self, found: Vec<(String, usize)>) {
+    /// Replaces the metadata with `found`, which lists every topic with its partition count.
+    pub(super) fn update(&mut self, found: Vec<(String, usize)>) {
         for topic in &mut self.topics {
             topic.partitions = 0;
         }
         for (name, partitions) in found {
-            let number = *self.numbers.entry(name).or_insert_with(|| {
+            let index = *self.indexes.entry(name).or_insert_with(|| {
                 self.topics.push(Topic::default());
                 self.topics.len() - 1
             });
-            if let Some(topic) = self.topics.get_mut(number) {
+            if let Some(topic) = self.topics.get_mut(index) {
                 topic.partitions = partitions;
-                topic.warm.resize(partitions, None);
+                topic.last_acks.resize(partitions, None);
             }
         }
     }
@@ -61,25 +61,25 @@ impl Topics {
         self.find(name).map(|(_, partitions)| partitions)
     }
 
-    pub(super) fn name(&self, place: TopicPartition) -> Option<&str> {
-        self.numbers.iter().find(|(_, number)| **number == place.topic).map(|(name, _)| name.as_str())
+    pub(super) fn name(&self, target: TopicPartition) -> Option<&str> {
+        self.indexes.iter().find(|(_, index)| **index == target.topic).map(|(name, _)| name.as_str())
     }
 
-    /// A topic's number, and how many partitions it has.
+    /// The index and the partition count of a topic, if it exists.
     fn find(&self, name: &str) -> Option<(usize, usize)> {
-        let number = *self.numbers.get(name)?;
-        let partitions = self.topics.get(number)?.partitions;
-        (partitions > 0).then_some((number, partitions))
+        let index = *self.indexes.get(name)?;
+        let partitions = self.topics.get(index)?.partitions;
+        (partitions > 0).then_some((index, partitions))
     }
 
-    /// Where records of these topics and keys go, where the topic is known.
-    pub(super) fn places<'r>(
+    /// Computes the partition for each topic and key. An entry is `None` if its topic is unknown.
+    pub(super) fn locate<'r>(
         &self,
         records: impl Iterator<Item = (&'r str, &'r [u8])>,
     ) -> Vec<Option<TopicPartition>> {
-        // A batch has few topics, mostly one after the other the same: asked for once.
+        // Consecutive records usually share a topic, so cache the last lookup.
         let mut last: Option<(&str, usize, usize)> = None;
-        let place = |(name, key): (&'r str, &'r [u8])| {
+        let locate = |(name, key): (&'r str, &'r [u8])| {
             if last.is_none_or(|(known, ..)| known != name) {
                 last = self.find(name).map(|(topic, partitions)| (name, topic, partitions));
             }
@@ -88,18 +88,19 @@ impl Topics {
                 partition: partition_of(key, partitions),
             })
         };
-        records.map(place).collect()
+        records.map(locate).collect()
     }
 
-    pub(super) fn is_warm(&self, place: TopicPartition, now: Instant) -> bool {
-        let last = self.topics.get(place.topic).and_then(|topic| *topic.warm.get(place.partition)?);
-        last.is_some_and(|since| now.duration_since(since) < WARM_FOR)
+    pub(super) fn is_warm(&self, target: TopicPartition, now: Instant) -> bool {
+        let acked_at =
+            self.topics.get(target.topic).and_then(|topic| *topic.last_acks.get(target.partition)?);
+        acked_at.is_some_and(|at| now.duration_since(at) < WARM_FOR)
     }
 
-    /// An ack came from there.
-    pub(super) fn warmed(&mut self, place: TopicPartition, now: Instant) {
-        let topic = self.topics.get_mut(place.topic);
-        if let Some(last) = topic.and_then(|topic| topic.warm.get_mut(place.partition)) {
+    /// Records an ack from `target`.
+    pub(super) fn mark_warm(&mut self, target: TopicPartition, now: Instant) {
+        let topic = self.topics.get_mut(target.topic);
+        if let Some(last) = topic.and_then(|topic| topic.last_acks.get_mut(target.partition)) {
             *last = Some(now);
         }
     }

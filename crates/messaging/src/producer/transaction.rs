@@ -1,4 +1,4 @@
-//! A producer whose batches become visible whole or not at all, and that fences whoever had its id before.
+//! Kafka transactions, which make a batch visible atomically and fence the previous producer with the same id.
 
 use std::time::Duration;
 
@@ -9,63 +9,66 @@ use crate::{Error, KafkaOptions};
 use super::{ACK_POLL_INTERVAL, Acks, Producer};
 
 impl Producer {
-    /// As [`connect`](Self::connect), for one `transactional_id`: whoever had the id before can write no more, and
-    /// what that one had begun is decided when this returns. A transaction that is open for longer than
-    /// `longest` is ended by the broker.
+    /// Like [`connect`](Self::connect), but creates a transactional producer. It fences the previous producer with
+    /// `transactional_id`, whose open transaction is committed or aborted by the time this returns. The broker aborts
+    /// any transaction that stays open for longer than `transaction_timeout`.
     ///
     /// # Errors
-    /// The broker is away, refuses, or has not decided within `timeout`.
+    /// Returns an error if the broker is unreachable, refuses the request or does not finish the previous transaction
+    /// within `timeout`.
     pub async fn connect_transactional(
         options: &KafkaOptions,
         client_id: &str,
         transactional_id: &str,
-        (timeout, longest): (Duration, Duration),
+        (timeout, transaction_timeout): (Duration, Duration),
     ) -> Result<Self, Error> {
         let mut config = options.producer(client_id);
-        let longest_ms = longest.as_millis().to_string();
+        let transaction_ms = transaction_timeout.as_millis().to_string();
         config
             .set("transactional.id", transactional_id)
-            .set("transaction.timeout.ms", &longest_ms)
-            // The client wants no more than the above; the deadline of a batch is shorter.
-            .set("message.timeout.ms", &longest_ms);
+            .set("transaction.timeout.ms", &transaction_ms)
+            // librdkafka requires this not to exceed the transaction timeout. A batch's own deadline is shorter.
+            .set("message.timeout.ms", &transaction_ms);
         let mut producer = Self::create(options, &config)?;
-        let begun = producer
+        let initialized = producer
             .blocking("failed to initialize transactions and fence the previous producer", move |client| {
                 client.init_transactions(timeout)
             });
-        let ready = match begun.await {
+        let ready = match initialized.await {
             Ok(()) => producer.refresh_topics(timeout).await,
             Err(error) => Err(error),
         };
-        producer.if_ready(ready).await
+        producer.retire_on_error(ready).await
     }
 
-    /// Begins a transaction: what is sent from now on is seen when it is [committed](Self::commit), or never.
+    /// Begins a transaction. Its records become visible only when it is [committed](Self::commit).
     ///
     /// # Errors
-    /// This producer must be retired.
+    /// Returns an error if the transaction cannot be started. The producer must then be retired.
     pub async fn begin(&self) -> Result<(), Error> {
         self.blocking("failed to begin a transaction", |client| client.begin_transaction()).await
     }
 
-    /// Commits. After an error the batch is visible or will never be; the next producer of the id knows.
+    /// Commits the transaction.
     ///
     /// # Errors
-    /// This producer must be retired.
+    /// Returns an error if the commit fails or times out. The producer must then be retired. The transaction may still
+    /// have committed, which the next producer with the same transactional id can find out.
     pub async fn commit(&self, timeout: Duration) -> Result<(), Error> {
         self.blocking("failed to commit a transaction", move |client| client.commit_transaction(timeout))
             .await
     }
 
-    /// Aborts: nothing of the transaction is ever visible.
+    /// Aborts the transaction, so that its records never become visible.
     ///
     /// # Errors
-    /// This producer must be retired.
+    /// Returns an error if the abort fails or times out. The producer must then be retired.
     pub async fn abort(&self, timeout: Duration) -> Result<(), Error> {
         self.blocking("failed to abort a transaction", move |client| client.abort_transaction(timeout)).await
     }
 
-    /// These calls of the client block, some until all that it has to report is taken in.
+    /// Runs a blocking librdkafka call on another thread. Polls meanwhile, because some calls return only after all
+    /// delivery reports have been handled.
     async fn blocking(
         &self,
         context: &'static str,
@@ -75,8 +78,8 @@ impl Producer {
         let mut call = tokio::task::spawn_blocking(move || call(&client));
         loop {
             tokio::select! {
-                called = &mut call => return called?.map_err(Error::kafka(context)),
-                () = tokio::time::sleep(ACK_POLL_INTERVAL) => self.tend(),
+                result = &mut call => return result?.map_err(Error::kafka(context)),
+                () = tokio::time::sleep(ACK_POLL_INTERVAL) => self.poll_events(),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! How far a topic has come, asked again and again.
+//! Polls the end offsets of a topic.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,28 +7,28 @@ use rdkafka::{
     consumer::{BaseConsumer, Consumer as _},
 };
 
-use crate::{Error, KafkaOptions, admin, client_log::Plain};
+use crate::{Error, KafkaOptions, admin, client_log::LogContext};
 
-/// Asks over one connection, with one request for all partitions: to watch a topic grow costs the broker next to
-/// nothing.
+/// A client that polls one topic's end offsets. It reuses its connection and covers all partitions with one request, so
+/// frequent polling puts little load on the broker.
 pub struct Ends {
-    consumer: Arc<BaseConsumer<Plain>>,
+    consumer: Arc<BaseConsumer<LogContext>>,
     topic: String,
     partitions: i32,
     timeout: Duration,
 }
 
 impl Ends {
-    /// Connects; `timeout` is for this and for each later question.
+    /// Creates a client for `topic`. `timeout` applies to this call and to each later request.
     ///
     /// # Errors
-    /// The broker is away, or there is no such topic.
+    /// Returns an error if the broker is unreachable or the topic does not exist.
     pub async fn of(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<Self, Error> {
         let found = admin::topics(options, timeout).await?.get(topic).copied();
         let partitions = found.ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
         let consumer = options
             .client("brew-ends")
-            .create_with_context(Plain)
+            .create_with_context(LogContext)
             .map_err(Error::kafka("failed to create a metadata client"))?;
         Ok(Self {
             consumer: Arc::new(consumer),
@@ -38,37 +38,38 @@ impl Ends {
         })
     }
 
-    /// Which topic.
+    /// The topic's name.
     #[must_use]
     pub fn topic(&self) -> &str {
         &self.topic
     }
 
-    /// The next offset of each partition, added up: how many records there have been, where nobody writes in
-    /// transactions. A partition without a leader is asked again.
+    /// Returns the sum of the partitions' end offsets. Without transactions, that is the number of records ever written
+    /// to the topic. Retries while a partition has no leader.
     ///
     /// # Errors
-    /// The broker's, or its silence.
+    /// Returns an error if the broker refuses the request or does not respond in time.
     pub async fn sum(&self) -> Result<i64, Error> {
-        admin::of_leaders(self.timeout, || self.ask()).await
+        admin::retry_while_leaderless(self.timeout, || self.fetch_sum()).await
     }
 
-    async fn ask(&self) -> Result<i64, Error> {
+    async fn fetch_sum(&self) -> Result<i64, Error> {
         let (consumer, timeout) = (Arc::clone(&self.consumer), self.timeout);
-        let mut asked = TopicPartitionList::new();
+        let mut request = TopicPartitionList::new();
         for partition in 0..self.partitions {
-            // To the client an offset for a time, of which this one stands for the end.
-            asked
+            // `offsets_for_times` reads this offset as a timestamp, and `Offset::End` selects the end offset.
+            request
                 .add_partition_offset(&self.topic, partition, Offset::End)
                 .map_err(Error::kafka("failed to add a partition to the offset request"))?;
         }
-        let answer = tokio::task::spawn_blocking(move || consumer.offsets_for_times(asked, timeout)).await?;
+        let response =
+            tokio::task::spawn_blocking(move || consumer.offsets_for_times(request, timeout)).await?;
         let mut sum = 0;
-        for partition in answer.map_err(Error::kafka("failed to fetch end offsets"))?.elements() {
+        for partition in response.map_err(Error::kafka("failed to fetch end offsets"))?.elements() {
             partition.error().map_err(Error::kafka("failed to fetch a partition's end offset"))?;
             sum += match partition.offset() {
                 Offset::Offset(end) => end,
-                // No record yet.
+                // The partition has no records yet.
                 _ => 0,
             };
         }

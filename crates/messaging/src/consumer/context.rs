@@ -1,0 +1,196 @@
+//! A group member's librdkafka callbacks, which report lag, detect stalled partitions and resume revoked ones.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        LazyLock, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use opentelemetry::{KeyValue, metrics::Gauge};
+use rdkafka::{
+    ClientContext, Statistics,
+    config::RDKafkaLogLevel,
+    consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance},
+    error::KafkaError,
+};
+use telemetry::{catalogue, metrics};
+
+use crate::client_log;
+
+static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
+
+/// The lag of each member in this process, by group and topic. The gauge reports the sum, because Prometheus scrapes a
+/// process and not a member.
+static MEMBER_LAGS: Mutex<BTreeMap<(String, String), BTreeMap<usize, i64>>> = Mutex::new(BTreeMap::new());
+static NEXT_MEMBER_ID: AtomicUsize = AtomicUsize::new(0);
+
+/// A set of topic names and partition numbers.
+pub(super) type Partitions = BTreeSet<(String, i32)>;
+
+/// Updates the lag gauge and the stalled partitions from librdkafka's statistics, which arrive every five seconds.
+pub(super) struct MemberContext {
+    group: String,
+    member: usize,
+    unfetched: Mutex<Unfetched>,
+}
+
+/// The assigned partitions that librdkafka is not fetching.
+#[derive(Default)]
+struct Unfetched {
+    /// Not fetched according to the latest statistics. This is normal for a newly assigned partition.
+    latest: Partitions,
+    /// Not fetched according to both of the last two statistics.
+    stalled: Partitions,
+}
+
+impl MemberContext {
+    pub(super) fn new(group: &str) -> Self {
+        let member = NEXT_MEMBER_ID.fetch_add(1, Ordering::Relaxed);
+        Self { group: group.to_owned(), member, unfetched: Mutex::default() }
+    }
+
+    /// Stores this member's lag in `topic`, and returns the total lag of the group's members in this process.
+    fn update_lag(&self, topic: &str, records: i64) -> i64 {
+        let mut lags = MEMBER_LAGS.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = lags.entry((self.group.clone(), topic.to_owned())).or_default();
+        members.insert(self.member, records);
+        members.values().sum()
+    }
+
+    /// Returns and clears the assigned partitions that have not been fetched for five seconds.
+    pub(super) fn take_stalled(&self) -> Partitions {
+        std::mem::take(&mut self.unfetched().stalled)
+    }
+
+    fn unfetched(&self) -> MutexGuard<'_, Unfetched> {
+        self.unfetched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for MemberContext {
+    fn drop(&mut self) {
+        let mut lags = MEMBER_LAGS.lock().unwrap_or_else(PoisonError::into_inner);
+        for members in lags.values_mut() {
+            members.remove(&self.member);
+        }
+    }
+}
+
+impl ClientContext for MemberContext {
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        client_log::line(level, facility, message);
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        client_log::error(&error, reason);
+    }
+
+    fn stats(&self, statistics: Statistics) {
+        let latest = unfetched_partitions(&statistics);
+        let mut unfetched = self.unfetched();
+        unfetched.stalled = unfetched.latest.intersection(&latest).cloned().collect();
+        unfetched.latest = latest;
+        drop(unfetched);
+        for (topic, records) in lag_by_topic(&statistics) {
+            LAG.record(
+                self.update_lag(topic, records) as f64,
+                &[KeyValue::new("group", self.group.clone()), KeyValue::new("topic", topic.to_owned())],
+            );
+        }
+    }
+}
+
+impl ConsumerContext for MemberContext {
+    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        // librdkafka keeps a revoked partition paused, so it would not be fetched if it were assigned here again.
+        if let Rebalance::Revoke(partitions) = rebalance
+            && let Err(error) = consumer.resume(partitions)
+        {
+            tracing::warn!(%error, "failed to resume revoked partitions");
+        }
+    }
+}
+
+/// The assigned partitions that librdkafka has not started to fetch, or has stopped fetching.
+fn unfetched_partitions(statistics: &Statistics) -> Partitions {
+    let in_topic = |(name, topic): (&String, &rdkafka::statistics::Topic)| {
+        let idle = |state: &str| matches!(state, "none" | "stopped");
+        let assigned = topic.partitions.values().filter(|stats| stats.desired && idle(&stats.fetch_state));
+        assigned.map(|partition| (name.clone(), partition.partition)).collect::<Vec<_>>()
+    };
+    statistics.topics.iter().flat_map(in_topic).collect()
+}
+
+/// The number of unsettled records per topic. Only this member's partitions count, so the sum over all members is the
+/// group's lag.
+fn lag_by_topic(statistics: &Statistics) -> BTreeMap<&str, i64> {
+    let lag = |topic: &rdkafka::statistics::Topic| {
+        let assigned = topic.partitions.values().filter(|partition| partition.fetch_state == "active");
+        // Use this member's stored offset, or the group's committed offset if none is stored yet. -1 means unknown.
+        assigned
+            .map(|partition| match (partition.consumer_lag_stored, partition.consumer_lag) {
+                (-1, -1) => 0,
+                (-1, committed) => committed,
+                (stored, _) => stored,
+            })
+            .sum()
+    };
+    statistics.topics.iter().map(|(name, topic)| (name.as_str(), lag(topic))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn partition(fetch_state: &str, stored: i64, committed: i64) -> rdkafka::statistics::Partition {
+        rdkafka::statistics::Partition {
+            fetch_state: fetch_state.to_owned(),
+            consumer_lag_stored: stored,
+            consumer_lag: committed,
+            ..Default::default()
+        }
+    }
+
+    fn statistics(partitions: impl IntoIterator<Item = rdkafka::statistics::Partition>) -> Statistics {
+        let partitions = partitions.into_iter().zip(0..);
+        let partitions = partitions
+            .map(|(stats, index)| (index, rdkafka::statistics::Partition { partition: index, ..stats }));
+        let topic = rdkafka::statistics::Topic { partitions: partitions.collect(), ..Default::default() };
+        Statistics { topics: [("orders".to_owned(), topic)].into_iter().collect(), ..Default::default() }
+    }
+
+    #[test]
+    fn assigned_partition_is_stalled_after_two_reports_without_fetching() {
+        let context = MemberContext::new("g");
+        let assigned = |state| rdkafka::statistics::Partition { desired: true, ..partition(state, -1, -1) };
+        let states =
+            || [assigned("none"), assigned("stopped"), assigned("active"), partition("none", -1, -1)];
+        context.stats(statistics(states()));
+        assert_eq!(context.take_stalled(), Partitions::new());
+        context.stats(statistics(states()));
+        assert_eq!(context.take_stalled(), [0, 1].map(|index| ("orders".to_owned(), index)).into());
+    }
+
+    #[test]
+    fn lag_is_summed_over_the_members_of_a_process() {
+        let (first, other) = (MemberContext::new("together"), MemberContext::new("together"));
+        assert_eq!(first.update_lag("orders", 7), 7);
+        assert_eq!(other.update_lag("orders", 0), 7);
+        assert_eq!(other.update_lag("orders", 5), 12);
+        drop(first);
+        assert_eq!(other.update_lag("orders", 5), 5);
+    }
+
+    #[test]
+    fn lag_of_active_partitions_prefers_stored_to_committed_offsets() {
+        let partitions = [
+            partition("active", 3, 9),
+            partition("active", -1, 5),
+            partition("active", -1, -1),
+            partition("none", 100, 100),
+        ];
+        assert_eq!(lag_by_topic(&statistics(partitions)), [("orders", 8)].into());
+    }
+}

@@ -1,0 +1,177 @@
+//! Skips a partition that accepts no writes, so that it does not delay the other partitions.
+//!
+//! A partition is **unresponsive** if the ack for its first record is missing after the [`AckTimeout`]. The producer
+//! then **backs off**: it refuses that partition's records for a while. An authorization failure also starts a backoff.
+
+use std::{collections::HashMap, time::Duration};
+
+use rdkafka::producer::Producer as _;
+use tokio::time::Instant;
+
+use super::{Producer, TopicPartition};
+
+/// How long to wait for a partition's first ack if other partitions have responded. The timeout doubles with each
+/// backoff, so that a partition that is merely slow can recover.
+const INITIAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// An unresponsive partition must also have taken this many times as long as the others. A busy machine or broker makes
+/// all partitions slow.
+pub(super) const SLOWDOWN_FACTOR: u32 = 5;
+
+/// A backoff lasts this many times the ack timeout that was spent on the partition.
+const BACKOFF_FACTOR: u32 = 10;
+
+/// Extends an expired backoff if the partition has no leader. It is also the timeout of that metadata request.
+const LEADERLESS_BACKOFF: Duration = Duration::from_secs(2);
+
+/// The partitions that a producer is skipping. Pass them to [`Producer::avoid`] of its replacement.
+#[derive(Debug, Clone, Default)]
+pub struct Avoided {
+    backoffs: Vec<Backoff>,
+}
+
+/// A partition that accepted no writes. The entry outlives `until`, so that the next ack timeout can be longer.
+#[derive(Debug, Clone)]
+pub(super) struct Backoff {
+    topic: String,
+    partition: usize,
+    reason: &'static str,
+    until: Instant,
+    ack_timeout: Duration,
+}
+
+/// How long a phase waits for the first ack of each of its partitions.
+#[derive(Clone, Copy)]
+pub(super) struct AckTimeout {
+    pub(super) duration: Duration,
+    /// Every partition of the phase has been backed off before, so the timeout applies even if none responds.
+    pub(super) all_backed_off: bool,
+}
+
+impl Producer {
+    /// The partitions that have recently refused writes.
+    #[must_use]
+    pub fn avoided(&self) -> Avoided {
+        Avoided { backoffs: self.backoffs.clone() }
+    }
+
+    /// Takes over a previous producer's backoffs, so that this producer skips the same partitions until they expire.
+    pub fn avoid(&mut self, avoided: Avoided) {
+        self.backoffs = avoided.backoffs;
+    }
+
+    /// Extends the expired backoffs of partitions that have no leader, if any of `targets` has an expired backoff.
+    /// Sending to such a partition would delay the whole batch by the ack timeout.
+    pub(super) async fn extend_leaderless_backoff(&mut self, targets: &[Option<TopicPartition>]) {
+        let now = Instant::now();
+        let has_expired = |target: &TopicPartition| {
+            self.backoff_index(*target).is_some_and(|index| self.backoffs[index].until <= now)
+        };
+        if !targets.iter().flatten().any(has_expired) {
+            return;
+        }
+        let client = self.client.clone();
+        let request = tokio::task::spawn_blocking(move || {
+            let metadata = client.client().fetch_metadata(None, LEADERLESS_BACKOFF).ok()?;
+            let partitions = metadata.topics().iter().flat_map(|topic| {
+                topic.partitions().iter().map(|partition| (topic.name().to_owned(), partition))
+            });
+            let leaderless = partitions.filter(|(_, partition)| partition.leader() < 0);
+            Some(leaderless.map(|(topic, partition)| (topic, partition.id())).collect::<Vec<_>>())
+        });
+        // If the request fails, no backoff is extended and the partitions are tried again.
+        let leaderless = request.await.ok().flatten().unwrap_or_default();
+        for backoff in self.backoffs.iter_mut().filter(|backoff| backoff.until <= now) {
+            let is_same = |(topic, partition): &(String, i32)| {
+                *topic == backoff.topic && usize::try_from(*partition) == Ok(backoff.partition)
+            };
+            if leaderless.iter().any(is_same) {
+                backoff.until = Instant::now() + LEADERLESS_BACKOFF;
+            }
+        }
+    }
+
+    /// The topics and partitions whose backoff is active at `now`, each with its reason.
+    pub(super) fn skipped_partitions(&self, now: Instant) -> HashMap<(&str, usize), &'static str> {
+        let active = self.backoffs.iter().filter(|backoff| backoff.until > now);
+        active.map(|backoff| ((backoff.topic.as_str(), backoff.partition), backoff.reason)).collect()
+    }
+
+    /// The timeout for a phase that sends to `targets`. It is the longest timeout of any of those partitions.
+    pub(super) fn ack_timeout(&self, targets: impl Iterator<Item = TopicPartition>) -> AckTimeout {
+        let (mut duration, mut all_backed_off) = (INITIAL_ACK_TIMEOUT, true);
+        for target in targets {
+            match self.backoff_index(target) {
+                Some(index) => duration = duration.max(doubled(self.backoffs[index].ack_timeout)),
+                None => all_backed_off = false,
+            }
+        }
+        AckTimeout { duration, all_backed_off }
+    }
+
+    /// Starts a backoff for `target`, or a longer one if it has been backed off before.
+    pub(super) fn back_off(&mut self, target: TopicPartition, reason: &'static str) {
+        let index = self.backoff_index(target);
+        let ack_timeout =
+            index.map_or(INITIAL_ACK_TIMEOUT, |index| doubled(self.backoffs[index].ack_timeout));
+        let until = Instant::now() + ack_timeout * BACKOFF_FACTOR;
+        let Some(topic) = self.topics.name(target).map(str::to_owned) else { return };
+        tracing::warn!(
+            topic,
+            partition = target.partition,
+            why = reason,
+            "a partition is not accepting writes; publishing to other partitions continues"
+        );
+        let backoff = Backoff { topic, partition: target.partition, reason, until, ack_timeout };
+        match index {
+            Some(index) => self.backoffs[index] = backoff,
+            None => self.backoffs.push(backoff),
+        }
+    }
+
+    pub(super) fn clear_backoff(&mut self, target: TopicPartition) {
+        if let Some(index) = self.backoff_index(target) {
+            self.backoffs.swap_remove(index);
+        }
+    }
+
+    fn backoff_index(&self, target: TopicPartition) -> Option<usize> {
+        if self.backoffs.is_empty() {
+            return None;
+        }
+        let topic = self.topics.name(target)?;
+        self.backoffs.iter().position(|entry| entry.partition == target.partition && entry.topic == topic)
+    }
+}
+
+fn doubled(ack_timeout: Duration) -> Duration {
+    (ack_timeout * 2).min(MAX_ACK_TIMEOUT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{EmbeddedBroker, KafkaOptions};
+
+    #[tokio::test]
+    async fn expired_backoff_is_extended_only_for_a_leaderless_partition() {
+        let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
+        broker.set_leader("t", 2, false).unwrap();
+        let options = KafkaOptions::new(broker.brokers());
+        let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
+        let expired = |partition| Backoff {
+            topic: "t".to_owned(),
+            partition,
+            reason: "no answer",
+            until: Instant::now(),
+            ack_timeout: INITIAL_ACK_TIMEOUT,
+        };
+        producer.backoffs = vec![expired(1), expired(2)];
+        let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
+        let targets = producer.topics.locate(keys.iter().map(|key| ("t", key.as_bytes())));
+        producer.extend_leaderless_backoff(&targets).await;
+        assert_eq!(producer.skipped_partitions(Instant::now()).into_keys().collect::<Vec<_>>(), [("t", 2)]);
+        producer.retire().await;
+    }
+}
