@@ -1,4 +1,4 @@
-//! The consumer loop: nothing lost, nothing skipped, bad records aside.
+//! The consumer loop applies every valid record and dead-letters the invalid ones.
 
 use std::{
     num::NonZeroUsize,
@@ -49,12 +49,11 @@ fn decode(record: &Received) -> Result<String, String> {
     if text.starts_with("unreadable") { Err(format!("cannot read {text}")) } else { Ok(text) }
 }
 
-pub(crate) fn noted_nowhere(_: Received) -> std::future::Ready<Result<(), ApplyError>> {
+pub(crate) fn ignore_dead_letter(_: Received) -> std::future::Ready<Result<(), ApplyError>> {
     std::future::ready(Ok(()))
 }
 
-/// Runs a consumer to the end of `topic`; `apply` is asked about each batch, and what it takes is returned in
-/// order.
+/// Consumes `topic` to its end and calls `apply` for each batch. Returns the payloads of the accepted batches in order.
 async fn consume(
     topic: &str,
     apply: impl Fn(&[Arc<String>]) -> Result<(), ApplyError>,
@@ -68,29 +67,29 @@ async fn consume(
         std::future::ready(outcome.map(|()| Vec::new()))
     };
     let token = CancellationToken::new();
-    let done =
-        consumer(topic, ConsumeMode::UntilIdle).run(decode, apply, noted_nowhere, token).await.unwrap();
-    (seen.into_inner().unwrap(), done)
+    let totals =
+        consumer(topic, ConsumeMode::UntilIdle).run(decode, apply, ignore_dead_letter, token).await.unwrap();
+    (seen.into_inner().unwrap(), totals)
 }
 
 #[tokio::test]
-async fn offsets_are_committed_behind_what_was_applied() {
+async fn applied_records_are_not_redelivered() {
     let topic = topic_with(&["a", "b", "c"]).await;
-    let (seen, done) = consume(&topic, |_| Ok(())).await;
+    let (seen, totals) = consume(&topic, |_| Ok(())).await;
     assert_eq!(seen, ["a", "b", "c"]);
-    assert_eq!(done, Consumption { records: 3, dead_letters: 0 });
+    assert_eq!(totals, Consumption { records: 3, dead_letters: 0 });
     let (seen, _) = consume(&topic, |_| Ok(())).await;
-    assert!(seen.is_empty(), "read again: {seen:?}");
+    assert!(seen.is_empty(), "redelivered: {seen:?}");
 }
 
-/// The consumer's own limits, of a fetch and of what it keeps ahead, are smaller.
+/// These records exceed the consumer's fetch size and fill its prefetch queue.
 #[tokio::test]
-async fn records_as_large_as_a_topic_takes_are_applied_like_others() {
-    let large: Vec<String> = ["b", "c", "d"].map(|letter| letter.repeat(950_000)).into();
+async fn records_near_the_topic_size_limit_are_applied() {
+    let large: Vec<String> = ["b", "c", "d"].map(|fill| fill.repeat(950_000)).into();
     let payloads = ["a", &large[0], &large[1], &large[2], "e"];
-    let (seen, done) = consume(&topic_with(&payloads).await, |_| Ok(())).await;
+    let (seen, totals) = consume(&topic_with(&payloads).await, |_| Ok(())).await;
     assert!(seen == payloads, "{:?}", seen.iter().map(String::len).collect::<Vec<_>>());
-    assert_eq!(done, Consumption { records: 5, dead_letters: 0 });
+    assert_eq!(totals, Consumption { records: 5, dead_letters: 0 });
 }
 
 #[tokio::test]
@@ -100,19 +99,19 @@ async fn bad_records_become_dead_letters_and_the_others_are_applied_in_order() {
         let bad = batch.iter().find(|text| text.starts_with("bad"));
         bad.map_or(Ok(()), |text| Err(ApplyError::Data(format!("constraint on {text}"))))
     };
-    let (seen, done) = consume(&topic, refuse).await;
+    let (seen, totals) = consume(&topic, refuse).await;
     assert_eq!(seen, ["a", "b", "c", "d"]);
-    assert_eq!(done, Consumption { records: 7, dead_letters: 3 });
+    assert_eq!(totals, Consumption { records: 7, dead_letters: 3 });
 
     let dead = testkit::read(&dead_letter(&topic, NAME)).await;
-    let told: Vec<(String, &str)> = dead
+    let reasons: Vec<(String, &str)> = dead
         .iter()
         .map(|record| {
             (String::from_utf8(record.payload.clone()).unwrap(), record.header(header::DEAD_REASON).unwrap())
         })
         .collect();
     assert_eq!(
-        told,
+        reasons,
         [
             ("unreadable-1".to_owned(), "cannot read unreadable-1"),
             ("bad-2".to_owned(), "constraint on bad-2"),
@@ -129,10 +128,10 @@ async fn bad_records_become_dead_letters_and_the_others_are_applied_in_order() {
 }
 
 #[tokio::test]
-async fn what_is_away_for_a_while_loses_nothing() {
+async fn transient_errors_are_retried_without_losing_records() {
     let topic = topic_with(&["a", "b", "c"]).await;
     let attempts = Mutex::new(0);
-    let sometimes = |_: &[Arc<String>]| {
+    let fail_twice = |_: &[Arc<String>]| {
         let mut attempts = attempts.lock().unwrap();
         *attempts += 1;
         match *attempts {
@@ -141,39 +140,39 @@ async fn what_is_away_for_a_while_loses_nothing() {
             _ => Ok(()),
         }
     };
-    let (seen, done) = consume(&topic, sometimes).await;
+    let (seen, totals) = consume(&topic, fail_twice).await;
     assert_eq!(seen, ["a", "b", "c"]);
-    assert_eq!(done.dead_letters, 0);
+    assert_eq!(totals.dead_letters, 0);
 }
 
 #[tokio::test]
-async fn shutdown_while_away_commits_nothing() {
+async fn shutdown_during_an_outage_commits_no_offset() {
     let topic = topic_with(&["a"]).await;
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
-    let never = |_: Vec<Arc<String>>| {
+    let always_fail = |_: Vec<Arc<String>>| {
         stop.cancel();
         std::future::ready(Err(ApplyError::Unavailable("away".to_owned())))
     };
     let consumer = consumer(&topic, ConsumeMode::Forever);
-    let done = consumer.run(decode, never, noted_nowhere, shutdown).await.unwrap();
-    assert_eq!(done.records, 0);
+    let totals = consumer.run(decode, always_fail, ignore_dead_letter, shutdown).await.unwrap();
+    assert_eq!(totals.records, 0);
     let (seen, _) = consume(&topic, |_| Ok(())).await;
     assert_eq!(seen, ["a"]);
 }
 
-/// What waits behind a bad record becomes a dead letter with it, and whoever notes the bad one hears of it first.
+/// The records after a bad record are dead-lettered too. `on_dead_letter` must succeed before `apply` receives them.
 #[tokio::test]
-async fn nothing_of_an_aggregate_is_applied_before_its_dead_letter_is_noted() {
+async fn dead_letter_is_recorded_before_later_records_of_its_aggregate_are_applied() {
     let topic = topic_with(&["a", "bad", "b", "unreadable", "c"]).await;
-    let (noted, applied, tries) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
+    let (recorded, applied, attempts) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
     let apply = |batch: Vec<Arc<String>>| {
-        let noted = noted.lock().unwrap();
+        let recorded = recorded.lock().unwrap();
         let outcome = if batch.iter().any(|text| text.as_str() == "bad") {
             Err(ApplyError::Data("bad".to_owned()))
         } else {
-            let waits = noted.iter().any(|one| one == "bad");
-            let reasons = batch.iter().map(|_| waits.then(|| "waits behind bad".to_owned()));
+            let is_blocked = recorded.iter().any(|payload| payload == "bad");
+            let reasons = batch.iter().map(|_| is_blocked.then(|| "waits behind bad".to_owned()));
             let held = HeldBack::of(reasons);
             if held.is_empty() {
                 applied.lock().unwrap().extend(batch.iter().map(|text| text.to_string()));
@@ -182,24 +181,28 @@ async fn nothing_of_an_aggregate_is_applied_before_its_dead_letter_is_noted() {
         };
         std::future::ready(outcome)
     };
-    let gave_up = |record: Received| {
-        *tries.lock().unwrap() += 1;
-        // The first try fails: it is made again, and nothing else happens before.
-        let again = *tries.lock().unwrap() == 1;
-        if !again {
-            noted.lock().unwrap().push(String::from_utf8(record.payload).unwrap());
+    let on_dead_letter = |record: Received| {
+        *attempts.lock().unwrap() += 1;
+        // The first attempt fails, and the consumer must retry it before it does anything else.
+        let is_first_attempt = *attempts.lock().unwrap() == 1;
+        if !is_first_attempt {
+            recorded.lock().unwrap().push(String::from_utf8(record.payload).unwrap());
         }
-        std::future::ready(if again { Err(ApplyError::Unavailable("away".to_owned())) } else { Ok(()) })
+        std::future::ready(if is_first_attempt {
+            Err(ApplyError::Unavailable("away".to_owned()))
+        } else {
+            Ok(())
+        })
     };
     let options = ConsumerOptions { dead_letter_aggregates_wait: true, ..options(&topic) };
     let consumer = Consumer::new(&testkit::kafka(), &options, NAME, ConsumeMode::UntilIdle).unwrap();
-    let done = consumer.run(decode, &apply, gave_up, CancellationToken::new()).await.unwrap();
-    assert_eq!(done, Consumption { records: 5, dead_letters: 4 });
+    let totals = consumer.run(decode, &apply, on_dead_letter, CancellationToken::new()).await.unwrap();
+    assert_eq!(totals, Consumption { records: 5, dead_letters: 4 });
     assert_eq!(*applied.lock().unwrap(), ["a"]);
-    assert_eq!(*noted.lock().unwrap(), ["unreadable", "bad"]);
+    assert_eq!(*recorded.lock().unwrap(), ["unreadable", "bad"]);
     let dead = testkit::read(&dead_letter(&topic, NAME)).await;
     let dead: Vec<_> =
-        dead.iter().map(|one| (one.payload.as_slice(), one.header(header::DEAD_REASON))).collect();
+        dead.iter().map(|record| (record.payload.as_slice(), record.header(header::DEAD_REASON))).collect();
     assert_eq!(
         dead,
         [

@@ -1,14 +1,14 @@
-//! Kafka's client against a real broker and, where faults must come on command, against the mock cluster.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
+//! Tests the Kafka clients against a real broker, and against the mock cluster where a test injects faults.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
-mod away;
 mod consumer;
-mod coordinator;
+mod coordinator_move;
 mod dead_letters;
 mod false_ack;
-mod login;
-mod members;
+mod full_queue;
+mod group_members;
+mod partition_backoff;
 mod partitioner;
 mod producer;
-mod queue;
 mod reader;
+mod sasl;

@@ -1,4 +1,4 @@
-//! Our reckoning of a key's partition against the client's: every ack says which partition it took.
+//! Compares `partition_of` with the partition that librdkafka chose, which each ack reports.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use messaging::{Headers, Producer, Record, partition_of};
 use tokio::time::Instant;
 
 #[tokio::test]
-async fn keys_land_where_we_reckon() {
+async fn partition_of_matches_the_acknowledged_partition() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();

@@ -1,4 +1,4 @@
-//! What a batch comes to when something is wrong with it, or with the broker.
+//! The outcome of a batch when a record is invalid or the broker fails.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn record<'a>(topic: &'a str, key: &'a str, payload: &'a [u8]) -> Record<'a> {
     Record { topic, key: key.as_bytes(), payload, headers: Headers::default() }
 }
 
-async fn log_of(topic: &str, key: &str) -> Vec<String> {
+async fn stored_first_bytes(topic: &str, key: &str) -> Vec<String> {
     let records = testkit::read(topic).await;
     records
         .into_iter()
@@ -21,7 +21,7 @@ async fn log_of(topic: &str, key: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_holds_back_its_key_and_nothing_else() {
+async fn refused_record_holds_back_only_its_own_key() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
@@ -41,17 +41,17 @@ async fn what_cannot_be_sent_holds_back_its_key_and_nothing_else() {
     assert!(matches!(outcome.refused[0], (1, RefusedReason::TooLarge { .. })));
     assert_eq!(outcome.refused[1], (3, RefusedReason::UnknownTopic));
     assert_eq!(outcome.refused[2], (4, RefusedReason::TopicName));
-    assert_eq!(log_of(&topic, "a").await, ["1"]);
+    assert_eq!(stored_first_bytes(&topic, "a").await, ["1"]);
 }
 
-/// The broker refuses a request in the middle of a batch. Whatever is acknowledged is in the log, and nothing of
-/// the partition has overtaken the record that failed.
+/// The broker rejects a request in the middle of a batch. Every acknowledged record must be stored, and no later record
+/// of the partition may overtake the failed one.
 #[tokio::test]
-async fn nothing_overtakes_a_record_that_the_broker_refuses() {
+async fn no_record_overtakes_a_record_rejected_by_the_broker() {
     let options = testkit::kafka();
     let small = KafkaOptions { max_message_bytes: 5_000, partitions: 1, ..options.clone() };
     let topic = testkit::topic(&small, None).await;
-    // Noise, since what compresses well would pass.
+    // Use pseudo-random bytes, because a compressible payload would fit the limit.
     let mut noise = 1_u32;
     let large: Vec<u8> = std::iter::once(b'X')
         .chain(std::iter::repeat_with(|| {
@@ -69,15 +69,22 @@ async fn nothing_overtakes_a_record_that_the_broker_refuses() {
         let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
         let outcome = producer.send(batch, Instant::now() + TIMEOUT).await;
         producer.retire().await;
-        assert!(outcome.failure.is_some(), "the broker took a record over its limit");
-        let log = log_of(&topic, &key).await;
+        assert!(outcome.failure.is_some(), "the broker accepted a record over its limit");
+        let stored = stored_first_bytes(&topic, &key).await;
         let expected: Vec<String> = (0..20_u8).map(|n| char::from(b'a' + n).to_string()).collect();
-        assert!(log.len() <= position && log == expected[..log.len()], "position {position}: {log:?}");
+        assert!(
+            stored.len() <= position && stored == expected[..stored.len()],
+            "position {position}: {stored:?}"
+        );
         let acked = outcome.acks.iter().take_while(|ack| ack.is_some()).count();
-        assert_eq!(outcome.acks.iter().flatten().count(), acked, "an ack behind the failed record");
-        assert!(acked <= log.len());
+        assert_eq!(
+            outcome.acks.iter().flatten().count(),
+            acked,
+            "a record after the failed one was acknowledged"
+        );
+        assert!(acked <= stored.len());
 
-        // With every record alone in its request the bad one is known.
+        // Sending each record in its own request identifies the bad one.
         let batch = payloads.iter().map(|payload| record(&topic, &key, payload)).collect();
         let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
         producer.send_one_by_one(true);
@@ -92,9 +99,8 @@ async fn nothing_overtakes_a_record_that_the_broker_refuses() {
     }
 }
 
-/// Small batches go over several connections, large ones over one.
 #[tokio::test]
-async fn a_key_keeps_its_order_whatever_the_sizes_of_its_batches() {
+async fn key_order_holds_across_batches_of_different_sizes() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
@@ -109,9 +115,9 @@ async fn a_key_keeps_its_order_whatever_the_sizes_of_its_batches() {
         assert!(outcome.failure.is_none() && outcome.acks.iter().all(Option::is_some), "{outcome:?}");
     }
     producer.retire().await;
-    let (sent, log) = (numbers.start, testkit::read(&topic).await);
+    let (sent, stored) = (numbers.start, testkit::read(&topic).await);
     for (number, key) in keys.iter().enumerate() {
-        let written = log.iter().filter(|record| record.key == key.as_bytes());
+        let written = stored.iter().filter(|record| record.key == key.as_bytes());
         let written: Vec<usize> =
             written.map(|record| String::from_utf8_lossy(&record.payload).parse().unwrap()).collect();
         let expected: Vec<usize> = (number..sent).step_by(keys.len()).collect();
@@ -120,14 +126,14 @@ async fn a_key_keeps_its_order_whatever_the_sizes_of_its_batches() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_away_is_no_producer() {
+async fn connect_fails_if_the_broker_is_unreachable() {
     let options = KafkaOptions { brokers: "127.0.0.1:1".to_owned(), ..testkit::kafka() };
     let failed = Producer::connect(&options, "test", Duration::from_millis(300)).await;
     assert!(matches!(failed, Err(messaging::Error::BrokerAway(_))));
 }
 
 #[tokio::test]
-async fn acks_that_do_not_come_in_time_are_a_failure_not_an_error_of_the_records() {
+async fn missed_deadline_fails_the_producer_and_refuses_no_record() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     let options = KafkaOptions::new(broker.brokers());
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();

@@ -1,4 +1,4 @@
-//! What watches a topic sees all of it, and no more.
+//! The readers return exactly the committed records in the requested range.
 
 use std::{
     sync::{Arc, Mutex},
@@ -13,7 +13,7 @@ use testkit::{kafka, topic, until};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::false_ack::cluster;
+use crate::false_ack::mock_cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -27,23 +27,23 @@ async fn write(topic: &str, numbers: std::ops::Range<u32>) {
 }
 
 #[tokio::test]
-async fn a_follower_hears_what_comes_later_and_the_ends_count_all() {
+async fn follow_receives_only_new_records_and_end_offsets_count_all() {
     let topic = topic(&kafka(), None).await;
     let ends = Ends::of(&kafka(), &topic, TIMEOUT).await.unwrap();
     assert_eq!(ends.sum().await.unwrap(), 0);
     write(&topic, 0..10).await;
     assert_eq!(ends.sum().await.unwrap(), 10);
 
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let ears = Arc::clone(&heard);
+    let received = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&received);
     let shutdown = CancellationToken::new();
-    let hear = move |record: messaging::Received| ears.lock().unwrap().push(record.key);
-    let follower = follow(&kafka(), &topic, TIMEOUT, hear, shutdown.clone()).await.unwrap();
+    let visit = move |record: messaging::Received| sink.lock().unwrap().push(record.key);
+    let follower = follow(&kafka(), &topic, TIMEOUT, visit, shutdown.clone()).await.unwrap();
     write(&topic, 10..30).await;
-    until("the follower", async || (heard.lock().unwrap().len() == 20).then_some(())).await;
+    until("the follower", async || (received.lock().unwrap().len() == 20).then_some(())).await;
     shutdown.cancel();
     follower.await.unwrap().unwrap();
-    let mut keys = heard.lock().unwrap().clone();
+    let mut keys = received.lock().unwrap().clone();
     keys.sort();
     assert_eq!(keys, (10..30).map(|number| number.to_string().into_bytes()).collect::<Vec<_>>());
 
@@ -53,28 +53,28 @@ async fn a_follower_hears_what_comes_later_and_the_ends_count_all() {
 }
 
 #[tokio::test]
-async fn a_partition_is_read_in_pieces() {
+async fn read_from_returns_a_partition_in_chunks() {
     let topic = topic(&kafka(), None).await;
     write(&topic, 0..100).await;
     let all = read_all(&kafka(), &topic, TIMEOUT).await.unwrap();
-    let there: Vec<i64> =
+    let expected: Vec<i64> =
         all.iter().filter(|record| record.partition == 3).map(|record| record.offset).collect();
     let (mut read, mut more) = (Vec::new(), true);
     while more {
         let from = read.last().map_or(0, |last| last + 1);
-        // Each has two bytes.
-        let piece = read_from(&kafka(), &topic, (3, from), 9, TIMEOUT).await.unwrap();
-        assert_eq!(piece.records.len(), if piece.more { 5 } else { there.len() % 5 });
+        // Each payload has two bytes, so five records reach the limit of nine.
+        let chunk = read_from(&kafka(), &topic, (3, from), 9, TIMEOUT).await.unwrap();
+        assert_eq!(chunk.records.len(), if chunk.more { 5 } else { expected.len() % 5 });
         (more, read) =
-            (piece.more, [read, piece.records.iter().map(|record| record.offset).collect()].concat());
+            (chunk.more, [read, chunk.records.iter().map(|record| record.offset).collect()].concat());
     }
-    assert!(there.len() > 5 && read == there, "{there:?} {read:?}");
+    assert!(expected.len() > 5 && read == expected, "{expected:?} {read:?}");
 }
 
-/// Connections end for many reasons. Whoever reads is told, and goes on when the broker is back.
+/// A reader gets an error when its connection is lost, and must continue once the broker is back.
 #[tokio::test]
-async fn a_broker_that_goes_away_and_comes_back_ends_no_reader() {
-    let (cluster, kafka) = cluster("t");
+async fn readers_survive_a_broker_outage() {
+    let (cluster, kafka) = mock_cluster("t");
     let write = async || {
         let mut producer = Producer::connect(&kafka, "test", TIMEOUT).await.unwrap();
         let record = Record { topic: "t", key: b"k", payload: b"{}", headers: Headers::default() };
@@ -82,36 +82,36 @@ async fn a_broker_that_goes_away_and_comes_back_ends_no_reader() {
         assert_eq!(outcome.failure, None);
     };
     write().await;
-    let (heard, hear) = tokio::sync::mpsc::unbounded_channel();
-    let (mut hear, shutdown) = (hear, CancellationToken::new());
-    let take = move |record: messaging::Received| heard.send(record.offset).unwrap();
-    let follower = follow(&kafka, "t", TIMEOUT, take, shutdown.clone()).await.unwrap();
+    let (sender, mut offsets) = tokio::sync::mpsc::unbounded_channel();
+    let shutdown = CancellationToken::new();
+    let visit = move |record: messaging::Received| sender.send(record.offset).unwrap();
+    let follower = follow(&kafka, "t", TIMEOUT, visit, shutdown.clone()).await.unwrap();
     write().await;
-    assert_eq!(hear.recv().await, Some(1));
+    assert_eq!(offsets.recv().await, Some(1));
 
     cluster.broker_down(1).unwrap();
     let reader = tokio::spawn({
         let kafka = kafka.clone();
         async move { read_all(&kafka, "t", TIMEOUT).await }
     });
-    let away = Producer::connect(&kafka, "test", Duration::from_millis(500)).await;
-    assert!(matches!(away, Err(Error::BrokerAway(_))));
+    let refused = Producer::connect(&kafka, "test", Duration::from_millis(500)).await;
+    assert!(matches!(refused, Err(Error::BrokerAway(_))));
     cluster.broker_up(1).unwrap();
     write().await;
-    assert_eq!(hear.recv().await, Some(2));
+    assert_eq!(offsets.recv().await, Some(2));
     assert!(reader.await.unwrap().unwrap().len() >= 2);
     shutdown.cancel();
     follower.await.unwrap().unwrap();
 }
 
-/// Right after a topic was made, and while leaders change.
+/// A partition has no leader just after its topic is created, and during a leader change.
 #[tokio::test]
-async fn a_partition_without_a_leader_is_asked_again_for_its_end() {
-    let (cluster, kafka) = cluster("t");
+async fn end_offset_request_is_retried_while_a_partition_has_no_leader() {
+    let (cluster, kafka) = mock_cluster("t");
     let ends = Ends::of(&kafka, "t", TIMEOUT).await.unwrap();
     let refuse = || {
-        let why = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION;
-        cluster.request_errors(RDKafkaApiKey::ListOffsets, &[why; 5]);
+        let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION;
+        cluster.request_errors(RDKafkaApiKey::ListOffsets, &[error; 5]);
     };
     refuse();
     assert_eq!(ends.sum().await.unwrap(), 0);
@@ -120,18 +120,18 @@ async fn a_partition_without_a_leader_is_asked_again_for_its_end() {
 }
 
 #[tokio::test]
-async fn a_topic_that_is_not_there_has_no_ends() {
+async fn end_offsets_of_a_missing_topic_are_an_error() {
     let error = Ends::of(&kafka(), "test.nowhere", TIMEOUT).await.err().unwrap();
     assert!(matches!(error, Error::NoTopic(_)));
 }
 
-/// A commit is true before its markers are in all partitions: who stops where the first open transaction begins would
-/// miss what is committed behind it.
+/// A transaction is committed before its markers reach all partitions. A reader that stopped at the first open
+/// transaction would miss committed records after it.
 #[tokio::test]
-async fn what_is_not_decided_is_waited_for() {
+async fn readers_wait_for_open_transactions() {
     let topic = topic(&kafka(), None).await;
-    let times = (TIMEOUT, TIMEOUT);
-    let mut open = Producer::connect_transactional(&kafka(), "test", &topic, times).await.unwrap();
+    let timeouts = (TIMEOUT, TIMEOUT);
+    let mut open = Producer::connect_transactional(&kafka(), "test", &topic, timeouts).await.unwrap();
     let send = async |producer: &mut Producer| {
         producer.begin().await.unwrap();
         let record = Record { topic: &topic, key: b"open", payload: b"{}", headers: Headers::default() };
@@ -145,15 +145,15 @@ async fn what_is_not_decided_is_waited_for() {
         let (kafka, topic) = (kafka(), topic.clone());
         async move { fold(&kafka, &topic, TIMEOUT, (), move |(), _| read.send_modify(|read| *read += 1)).await }
     });
-    // Of its partition nothing is read.
-    let place = |key: &str| partition_of(key.as_bytes(), 6);
-    let others = (0..30).filter(|key: &u32| place(&key.to_string()) != place("open")).count();
+    // No record is read from the partition with the open transaction.
+    let partition = |key: &str| partition_of(key.as_bytes(), 6);
+    let others = (0..30).filter(|key: &u32| partition(&key.to_string()) != partition("open")).count();
     count.wait_for(|read| *read == others).await.unwrap();
     assert!(!reader.is_finished());
-    let own = (place("open"), 0);
-    let early = read_from(&kafka(), &topic, own, usize::MAX, Duration::from_secs(1)).await;
-    let waits = [i32::try_from(own.0).unwrap()];
-    assert!(matches!(early, Err(Error::EndNotReached { partitions, .. }) if partitions == waits));
+    let start = (partition("open"), 0);
+    let early = read_from(&kafka(), &topic, start, usize::MAX, Duration::from_secs(1)).await;
+    let unfinished = [i32::try_from(start.0).unwrap()];
+    assert!(matches!(early, Err(Error::EndNotReached { partitions, .. }) if partitions == unfinished));
     open.commit(TIMEOUT).await.unwrap();
     reader.await.unwrap().unwrap();
     assert_eq!(*count.borrow(), 31);
@@ -164,7 +164,7 @@ async fn what_is_not_decided_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_partition_without_anything_committed_is_read_to_its_end() {
+async fn partition_with_only_aborted_records_is_read_to_its_end() {
     let topic = topic(&kafka(), None).await;
     let aborted = Producer::connect_transactional(&kafka(), "test", &topic, (TIMEOUT, TIMEOUT)).await;
     let mut aborted = aborted.unwrap();

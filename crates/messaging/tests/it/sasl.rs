@@ -1,14 +1,14 @@
-//! Brokers that let nobody in who does not say who he is.
+//! Connecting to a broker that requires SASL authentication.
 
 use std::time::Duration;
 
 use messaging::{Error, KafkaOptions, admin};
 
 #[tokio::test]
-async fn who_logs_in_is_let_in() {
+async fn sasl_requires_valid_credentials_and_never_prints_the_password() {
     let broker = testkit::Broker::start().await;
     let (_second, guarded) = broker.guarded().await;
-    let open = KafkaOptions::new(guarded);
+    let anonymous = KafkaOptions::new(guarded);
     let login = |password: &str| {
         let settings = [
             ("security_protocol", "SASL_PLAINTEXT"),
@@ -17,11 +17,11 @@ async fn who_logs_in_is_let_in() {
             ("sasl_password", password),
         ];
         let client = settings.map(|(name, value)| (name.to_owned(), value.into())).into();
-        KafkaOptions { client, ..open.clone() }
+        KafkaOptions { client, ..anonymous.clone() }
     };
     let found = admin::topics(&login("lovelace"), Duration::from_secs(20)).await;
     assert!(found.is_ok(), "{found:?}");
-    let found = admin::topics(&open, Duration::from_secs(2)).await;
+    let found = admin::topics(&anonymous, Duration::from_secs(2)).await;
     assert!(matches!(found, Err(Error::BrokerAway(_))), "{found:?}");
     let (wrong, timeout) = (login("byron"), Duration::from_secs(5));
     let (listed, producer) =
@@ -31,7 +31,7 @@ async fn who_logs_in_is_let_in() {
     }
     assert!(!format!("{:?}", login("lovelace")).contains("lovelace"));
     let client = [("sasl_pasword".to_owned(), "lovelace".into())].into();
-    let misspelt = admin::topics(&KafkaOptions { client, ..open }, Duration::from_secs(2)).await;
-    let said = telemetry::chain(&misspelt.unwrap_err());
-    assert!(said.contains("sasl.pasword") && !said.contains("lovelace"), "{said}");
+    let misspelt = admin::topics(&KafkaOptions { client, ..anonymous }, Duration::from_secs(2)).await;
+    let message = telemetry::chain(&misspelt.unwrap_err());
+    assert!(message.contains("sasl.pasword") && !message.contains("lovelace"), "{message}");
 }

@@ -1,4 +1,4 @@
-//! A group's coordinator that moves while a member asks where to begin.
+//! The group coordinator moves while a member fetches its committed offsets.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -7,14 +7,14 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    consumer::{noted_nowhere, options},
-    false_ack::cluster,
+    consumer::{ignore_dead_letter, options},
+    false_ack::mock_cluster,
 };
 
-/// The client gives up such a question and never reads the partitions that it was about, which still are this member's.
+/// librdkafka does not retry that request. By itself it would never fetch the partitions, although they stay assigned.
 #[tokio::test]
-async fn a_partition_whose_committed_offset_was_not_told_is_read_all_the_same() {
-    let (cluster, kafka) = cluster("t");
+async fn partition_is_consumed_after_its_offset_fetch_failed() {
+    let (cluster, kafka) = mock_cluster("t");
     let record = Record { topic: "t", key: b"k", payload: b"a", headers: Headers::default() };
     testkit::send(&kafka, vec![record]).await;
     let moved = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR;
@@ -28,7 +28,7 @@ async fn a_partition_whose_committed_offset_was_not_told_is_read_all_the_same() 
         read.cancel();
         std::future::ready(Ok(Vec::new()))
     };
-    let consumed = consumer.run(decode, apply, noted_nowhere, read.clone());
+    let consumed = consumer.run(decode, apply, ignore_dead_letter, read.clone());
     tokio::time::timeout(Duration::from_secs(60), consumed).await.expect("the record to be read").unwrap();
     assert_eq!(*seen.lock().unwrap(), 1);
 }

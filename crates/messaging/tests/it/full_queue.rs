@@ -1,4 +1,4 @@
-//! A client whose queue is full (librdkafka #998, #4772).
+//! The producer's behaviour when librdkafka's queue is full (librdkafka issues 998 and 4772).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 const KEYS: usize = 5;
 
-/// More than the client's queue takes while the broker answers slowly: what does not fit is refused, and of each key
-/// all that follows, so that nothing overtakes it. The producer is as good as before.
+/// Overfills the queue while the broker responds slowly. A record that does not fit is refused, and later records with
+/// its key are held back so that they cannot overtake it. The producer stays usable.
 #[tokio::test]
-async fn what_the_queue_does_not_take_holds_back_its_key() {
+async fn full_queue_refuses_a_record_and_holds_back_its_key() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     broker.delay(Duration::from_millis(200)).unwrap();
     let options = KafkaOptions::new(broker.brokers());
@@ -25,7 +25,7 @@ async fn what_the_queue_does_not_take_holds_back_its_key() {
     let batch: Vec<Record<'_>> = (0..150_000).map(record).collect();
     let outcome = producer.send(batch, Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(outcome.failure, None);
-    assert!(!outcome.refused.is_empty(), "all did fit");
+    assert!(!outcome.refused.is_empty(), "the queue never filled up");
     let refused: BTreeMap<usize, usize> = outcome
         .refused
         .iter()
@@ -34,13 +34,13 @@ async fn what_the_queue_does_not_take_holds_back_its_key() {
             (position % KEYS, *position)
         })
         .collect();
-    assert_eq!(refused.len(), outcome.refused.len(), "two of one key");
+    assert_eq!(refused.len(), outcome.refused.len(), "a key was refused more than once");
     for (position, ack) in outcome.acks.iter().enumerate() {
         let sent = refused.get(&(position % KEYS)).is_none_or(|first| position < *first);
         assert_eq!(ack.is_some(), sent, "record {position}");
     }
-    let again: Vec<Record<'_>> = (0..100).map(record).collect();
-    let outcome = producer.send(again, Instant::now() + Duration::from_secs(60)).await;
+    let next_batch: Vec<Record<'_>> = (0..100).map(record).collect();
+    let outcome = producer.send(next_batch, Instant::now() + Duration::from_secs(60)).await;
     assert!(outcome.refused.is_empty() && outcome.acks.iter().all(Option::is_some), "{outcome:?}");
     producer.retire().await;
 }
