@@ -1,7 +1,7 @@
 //! Keeps the shop's services correct through database restores and pipeline outages.
 //!
-//! [`restore`] rebuilds a database that has gone back in time. [`progress`] tells order-service whether events are
-//! flowing, so that an outage does not count against an order's timeout.
+//! [`restore`] rebuilds a database that has lost committed transactions. [`progress`] lets order-service check that
+//! events are flowing, so that an outage does not count against an order's timeout.
 
 pub mod progress;
 pub mod restore;
@@ -21,7 +21,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// `name` is the consumer's name in the inbox.
+    /// Describes a service. `name` is the consumer's name in the inbox.
     #[must_use]
     pub fn new(
         name: &'static str,
@@ -44,7 +44,7 @@ impl Service {
     }
 }
 
-/// Why a check or a probe did not finish. Each can be run again.
+/// The reason why a restore check or a progress probe did not finish. Both are safe to run again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -92,6 +92,6 @@ async fn query<const N: usize>(
     sql: &str,
     values: [Value; N],
 ) -> Result<Vec<QueryResult>, DbErr> {
-    database::answered(db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)))
+    database::with_timeout(db.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)))
         .await
 }

@@ -1,9 +1,11 @@
-//! Proves that events are flowing through the whole shop.
+//! Checks that events are flowing through the whole shop.
 //!
-//! order-service cannot tell a silent payment provider from a stalled consumer or outbox in another service. Each
-//! answering service therefore [`report`]s once a second how far it has consumed the orders topic and published the
-//! results. A report is an offset commit in the memberless group `brew.answered.<service>`, so it needs no topic and no
-//! consumer ever sees it. Random commit metadata tells a new report from an old one, so no clocks are compared.
+//! order-service cannot distinguish an unresponsive payment provider from a stalled consumer or outbox in another
+//! service. Each service that replies to order events therefore [`report`]s once a second how far it has consumed the
+//! orders topic and published its replies.
+//!
+//! A report is an offset commit in the memberless group `brew.answered.<service>`, so it needs no topic and no consumer
+//! ever sees it. Random commit metadata distinguishes a new report from an old one, so no clocks are compared.
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
 /// Reports the progress of `service` until `shutdown`. No report is sent while `is_backlogged` returns true.
 ///
 /// # Errors
-/// Invalid Kafka client settings.
+/// Returns an error if the Kafka client settings are invalid.
 pub async fn report<F>(
     service: Service,
     is_backlogged: impl Fn() -> F,
@@ -60,17 +62,17 @@ where
     Ok(())
 }
 
-/// Follows a service's events through its peers and back.
+/// Checks that a service's events reach its peers, and that their replies are applied.
 pub struct Probe {
     stages: Stages,
     peers: Vec<(&'static str, Group)>,
 }
 
 impl Probe {
-    /// `peers` names the services that answer the events of `service`.
+    /// Creates a probe. `peers` names the services that reply to the events of `service`.
     ///
     /// # Errors
-    /// Invalid Kafka client settings.
+    /// Returns an error if the Kafka client settings are invalid.
     pub fn new(service: Service, peers: &[&'static str]) -> Result<Self, Error> {
         let peers = peers
             .iter()
@@ -79,10 +81,11 @@ impl Probe {
         Ok(Self { stages: Stages::new(service)?, peers })
     }
 
-    /// Waits until all events appended so far have reached every peer, and the peers' answers so far have been applied.
+    /// Waits until all events appended so far have reached every peer, and the peers' replies so far have been applied.
     ///
     /// # Errors
-    /// Postgres or Kafka is unreachable, or the restore check is pending.
+    /// Returns an error if Postgres or Kafka is unreachable, if the restore check is pending, or if a stage takes more
+    /// than 30 seconds.
     pub async fn round_trip(&mut self) -> Result<(), Error> {
         wait_for("its own outbox", self.stages.await_outbox()).await?;
         let output = self.stages.service.output();
@@ -143,7 +146,8 @@ impl Stages {
         Ok(ends)
     }
 
-    /// Transaction markers, aborted records and expired records take up offsets that a consumer never commits.
+    /// Whether any committed record lies between `from` and `to`. The offsets alone do not show that, because
+    /// transaction markers, aborted records and expired records take up offsets that a consumer never commits.
     async fn has_records(&self, from: &Offsets, to: &Offsets) -> Result<bool, Error> {
         let topics = &self.service.consumer.topics;
         let from = self.group.starts(topics).await?.zip(from, i64::max);
@@ -158,7 +162,7 @@ impl Stages {
     /// Waits until all rows that are in the outbox now have been published or parked.
     async fn await_outbox(&self) -> Result<(), Error> {
         let (db, started) = (&self.service.db, Instant::now());
-        while database::answered(outbox::has_pending_older_than(db, started.elapsed())).await? {
+        while database::with_timeout(outbox::has_pending_older_than(db, started.elapsed())).await? {
             sleep(POLL_INTERVAL).await;
         }
         Ok(Fence::Required.check(db).await?)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use events::Place;
 use inbox::{Accepted, Arrival};
-use messaging::{ApplyError, DeadLetters, Delivery, Group, Letter, Offsets, RangeReader, Received};
+use messaging::{ApplyError, DeadLetter, DeadLetters, Delivery, Group, Offsets, RangeReader, Received};
 use sea_orm::{DatabaseTransaction, TransactionTrait};
 
 use super::{
@@ -36,9 +36,9 @@ impl<R: Rebuild> Check<'_, R> {
 
         let mut output = RangeReader::new(kafka, output_topic, &from, &ends);
         while let Some(records) = output.next_batch().await? {
-            database::answered(self.adopt(&records)).await?;
+            database::with_timeout(self.adopt(&records)).await?;
         }
-        database::answered(self.end_adoption()).await?;
+        database::with_timeout(self.end_adoption()).await?;
 
         let committed = committed.zip(&ends, i64::min).zip(&starts, i64::max);
         let to = if self.replay_to_end { &ends } else { &committed };
@@ -46,11 +46,11 @@ impl<R: Rebuild> Check<'_, R> {
             let dead_letters = self.dead_letters(topic).await?;
             let mut input = RangeReader::new(kafka, topic, &from, to);
             while let Some(records) = input.next_batch().await? {
-                database::answered(self.replay(records, &dead_letters, &committed)).await?;
+                database::with_timeout(self.replay(records, &dead_letters, &committed)).await?;
             }
         }
         let checkpoint = ends.iter().chain(committed.iter()).collect();
-        database::answered(self.pass(&checkpoint)).await
+        database::with_timeout(self.pass(&checkpoint)).await
     }
 
     async fn begin_step(&self) -> Result<DatabaseTransaction, Error> {
@@ -128,12 +128,8 @@ impl<R: Rebuild> Check<'_, R> {
         let mut reader = RangeReader::new(&self.service.kafka, &topics[0], &starts, &ends);
         let mut found = BTreeSet::new();
         while let Some(records) = reader.next_batch().await? {
-            found.extend(
-                records
-                    .into_iter()
-                    .filter_map(Letter::read)
-                    .map(|letter| (letter.origin, letter.received.outbox_id())),
-            );
+            let letters = records.into_iter().filter_map(DeadLetter::read);
+            found.extend(letters.map(|letter| (letter.origin, letter.received.outbox_id())));
         }
         Ok(found)
     }
@@ -145,7 +141,7 @@ impl<R: Rebuild> Check<'_, R> {
         committed: &Offsets,
     ) -> Result<(), Error> {
         let tx = self.begin_step().await?;
-        // A dead letter is the operator's to redrive, even if it could be applied now.
+        // Only an operator may redrive a dead letter, even if its record could be applied now.
         let is_dead = |record: &Received| dead_letters.contains(&(record.place(), record.outbox_id()));
         for record in &records {
             if is_dead(record) {
@@ -181,9 +177,9 @@ impl<R: Rebuild> Check<'_, R> {
             Ok(deliveries) => deliveries,
             Err(error) => return Ok(Some(error.to_string())),
         };
-        let waits = self.service.consumer.dead_letter_aggregates_wait;
+        let blocks = self.service.consumer.dead_letter_aggregates_wait;
         let arrivals: Vec<_> =
-            deliveries.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
+            deliveries.iter().map(|item| Arrival::new(&item.envelope, &item.first_place, blocks)).collect();
         let savepoint = tx.begin().await?;
         let accepted = inbox::accept(&savepoint, self.service.name, &arrivals).await?;
         let (mut events, mut blocked, mut consumed_before) = (Vec::new(), Vec::new(), false);
@@ -192,7 +188,7 @@ impl<R: Rebuild> Check<'_, R> {
             if accepted == Accepted::New {
                 events.push((&delivery.envelope, &delivery.event));
                 consumed_before |= consumed;
-            } else if let Some(reason) = accepted.waits().filter(|_| consumed) {
+            } else if let Some(reason) = accepted.blocked_reason().filter(|_| consumed) {
                 blocked.push((record, reason));
             }
         }
@@ -212,12 +208,13 @@ impl<R: Rebuild> Check<'_, R> {
         Ok(None)
     }
 
-    /// Makes later records of the aggregate wait for `record`, if the consumer is set up that way.
+    /// Blocks the later records of `record`'s aggregate, if `dead_letter_aggregates_wait` is set and no operator has
+    /// redriven or discarded the record.
     async fn block_aggregate(&self, tx: &DatabaseTransaction, record: &Received) -> Result<(), Error> {
         if self.service.consumer.dead_letter_aggregates_wait
             && !store::is_decided(tx, &record.place()).await?
         {
-            inbox::note_dead_letter(
+            inbox::record_dead_letter(
                 tx,
                 self.service.name,
                 record.aggregate(),

@@ -1,9 +1,9 @@
-//! Detects that a service's database has gone back in time, and rebuilds it from Kafka.
+//! Detects that a service's database has lost committed transactions, and rebuilds it from Kafka.
 //!
-//! * An **incarnation** is one run of one copy of the database. A database cannot tell a restore from a restart, so
-//!   every new incarnation is checked.
-//! * A transaction that acts on stored state begins at the [`Fence`], and fails until the
-//!   current incarnation has passed the check. That covers services that stay up through a failover.
+//! * An **incarnation** is one run of one copy of the database. A database cannot distinguish a restore from a restart,
+//!   so every new incarnation is checked.
+//! * A transaction that acts on stored state begins at the [`Fence`], and fails until the current incarnation has
+//!   passed the check. That covers services that stay up through a failover.
 //! * The **checkpoint** is a set of Kafka offsets, stored in the database, below which the database reflects every
 //!   record. A backup contains the checkpoint of its own time.
 //!
@@ -35,12 +35,12 @@ pub use store::{Fence, is_fenced, record_finding};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A service's part in the check.
+/// The service-specific steps of the restore check.
 pub trait Rebuild: Send + Sync {
     /// The service's error type. [`ApplyError::Data`] becomes a finding, and other errors are retried.
     type Error: Into<ApplyError> + Send;
 
-    /// Describes the changes that Kafka cannot bring back.
+    /// Describes the changes that cannot be rebuilt from Kafka. It is recorded as a finding if data was lost.
     const UNRECOVERABLE: &str;
 
     /// Whether an input event can have effects outside the database, which leave no trace in Kafka.
@@ -78,13 +78,13 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// `mode` is that of the service's consumer.
+    /// Creates a monitor. `mode` must be the mode of the service's consumer.
     #[must_use]
     pub fn new(service: Service, mode: ConsumeMode) -> Self {
         Self { service, mode, has_passed: watch::Sender::new(false) }
     }
 
-    /// Waits until this process has seen the check pass once, which spares its first work a failure at the fence.
+    /// Waits until this process has seen the check pass once, so that its first transactions do not fail at the fence.
     pub async fn passed(&self) {
         // `self` holds the sender, so the channel stays open.
         let _open = self.has_passed.subscribe().wait_for(|passed| *passed).await.is_ok();
@@ -93,7 +93,7 @@ impl Monitor {
     /// Runs until `shutdown`. Failures are logged and retried.
     ///
     /// # Errors
-    /// Invalid Kafka client settings.
+    /// Returns an error if the Kafka client settings are invalid.
     pub async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
         let group = Group::new(&self.service.kafka, &self.service.consumer.group)?;
         let mut checkpoint_due = Instant::now();

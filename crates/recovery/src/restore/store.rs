@@ -25,9 +25,9 @@ pub(super) struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Fence {
-    /// For a process that runs a [`Monitor`](super::Monitor).
+    /// The check must have passed. Use this in a process that runs a [`Monitor`](super::Monitor).
     Required,
-    /// For a program that may run none. A database on which no check was ever started counts as passed.
+    /// A database on which no check was ever started counts as passed. Use this in a program that may run no monitor.
     Optional,
 }
 
@@ -35,7 +35,8 @@ impl Fence {
     /// Begins a transaction, if the current incarnation has passed the check.
     ///
     /// # Errors
-    /// A retryable error that [`is_fenced`] recognises, or the database's.
+    /// Returns a retryable error that [`is_fenced`] recognises if the check has not passed. Also returns an error if a
+    /// query fails.
     pub async fn begin(self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
         let tx = db.begin().await?;
         self.check(&tx).await?;
@@ -59,10 +60,10 @@ pub fn is_fenced(error: &DbErr) -> bool {
     matches!(error, DbErr::Custom(message) if message == FENCED)
 }
 
-/// Records something that could not be recovered, for `brewctl reconcile`.
+/// Records a finding: something that could not be recovered, which `brewctl reconcile` shows to an operator.
 ///
 /// # Errors
-/// The database's.
+/// Returns an error if the statement fails.
 pub async fn record_finding(tx: &DatabaseTransaction, subject: &str, finding: &str) -> Result<(), DbErr> {
     let sql = "
         insert into restore_findings (subject, finding) values ($1, left($2, 500))
@@ -125,7 +126,7 @@ pub(super) async fn begin_step(
     if query(&tx, sql, [incarnation.into()]).await?.is_empty() { Err(Error::Superseded) } else { Ok(tx) }
 }
 
-/// Lifts the fence.
+/// Marks the current incarnation as checked, which lets transactions pass the fence.
 pub(super) async fn pass(tx: &DatabaseTransaction, checkpoint: &Offsets) -> Result<(), Error> {
     let sql = "
         update restore_check
@@ -153,9 +154,9 @@ pub(super) async fn missing_from_outbox(
          where e.source = (select outbox_source_name())
            and not exists (select from outbox o where o.id = e.id and o.event_id = e.event_id)
            and not exists (select from recovered_events r where r.event_id = e.event_id)";
-    let ids: Vec<i64> = events.iter().map(|one| one.envelope.outbox_id.0).collect();
-    let event_ids: Vec<Uuid> = events.iter().map(|one| one.envelope.event_id.0).collect();
-    let sources: Vec<String> = events.iter().map(|one| one.envelope.source.clone()).collect();
+    let ids: Vec<i64> = events.iter().map(|event| event.envelope.outbox_id.0).collect();
+    let event_ids: Vec<Uuid> = events.iter().map(|event| event.envelope.event_id.0).collect();
+    let sources: Vec<String> = events.iter().map(|event| event.envelope.source.clone()).collect();
     let rows = query(tx, sql, [ids.into(), event_ids.into(), sources.into()]).await?;
     rows.iter().map(|row| row.try_get("", "event_id")).collect()
 }
