@@ -11,6 +11,14 @@ use tokio::process::Command;
 use tokio_postgres::{Client, NoTls};
 use uuid::Uuid;
 
+/// Creates the replication slot that the publisher uses in this database.
+///
+/// The name comes from a subquery, so that the scan of `pg_database` has ended before the function runs. Creating a slot
+/// decodes WAL, which can change the backend's resource owner. A scan that continues afterwards then fails with "buffer
+/// pin is not owned by resource owner".
+pub const CREATE_SLOT: &str = "select pg_create_logical_replication_slot(
+    (select 'brew_outbox_' || oid from pg_database where datname = current_database()), 'pgoutput')";
+
 /// One line for each table, column, constraint, index, trigger and function, without comments.
 const DEFINITIONS: &str = r"
     with tables as (select * from pg_class where relname ~ '^outbox(?!_migrations)' and relkind in ('r', 'p', 'S'))

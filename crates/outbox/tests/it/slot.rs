@@ -13,12 +13,8 @@ async fn mode_switch_keeps_a_slot_that_another_session_is_creating() {
     setup_stream(&client).await.unwrap();
     let writer = database.client().await;
     writer.batch_execute("begin; select pg_current_xact_id()").await.unwrap();
-    let maker = database.client().await;
-    let making = tokio::spawn(async move {
-        let make = "select pg_create_logical_replication_slot('brew_outbox_' || oid, 'pgoutput')
-                      from pg_database where datname = current_database()";
-        maker.batch_execute(make).await
-    });
+    let creator = database.client().await;
+    let creation = tokio::spawn(async move { creator.batch_execute(testkit::CREATE_SLOT).await });
     let made = async || {
         let found = check_stream(&client).await.unwrap();
         matches!(found.slot, SlotState::Making { .. }).then_some(())
@@ -26,7 +22,7 @@ async fn mode_switch_keeps_a_slot_that_another_session_is_creating() {
     until("the slot creation to start", made).await;
     assert!(set_mode(&mut client, Mode::Cdc, DECIDER).await.unwrap());
     writer.batch_execute("commit").await.unwrap();
-    making.await.unwrap().unwrap();
+    creation.await.unwrap().unwrap();
     assert!(matches!(check_stream(&client).await.unwrap().slot, SlotState::Usable { active_pid: None, .. }));
     assert!(set_mode(&mut client, Mode::Polling, DECIDER).await.unwrap());
     assert_eq!(check_stream(&client).await.unwrap().slot, SlotState::Missing);

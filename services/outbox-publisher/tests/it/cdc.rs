@@ -52,7 +52,7 @@ async fn a_clean_restart_resumes_without_duplicates() {
 /// A dropped or recreated slot lacks the rows that were written in the meantime. The sweep finds them in the table.
 #[tokio::test]
 async fn dropping_an_inactive_slot_loses_nothing() {
-    for made_anew in [false, true] {
+    for is_recreated in [false, true] {
         let stage = Stage::cdc(testkit::kafka()).await;
         let publisher = stage.publisher(&[]);
         until_streaming(&stage).await;
@@ -64,17 +64,15 @@ async fn dropping_an_inactive_slot_loses_nothing() {
         let drop =
             format!("select pg_drop_replication_slot(slot_name) from pg_replication_slots where {SLOT}");
         client.batch_execute(&drop).await.unwrap();
-        if made_anew {
-            let make = "select pg_create_logical_replication_slot('brew_outbox_' || oid, 'pgoutput')
-                          from pg_database where datname = current_database()";
-            client.batch_execute(make).await.unwrap();
+        if is_recreated {
+            client.batch_execute(testkit::CREATE_SLOT).await.unwrap();
         }
         let publisher = stage.publisher(&[]);
         stage.until_published().await;
         stage.append(300, 50).await;
         stage.until_published().await;
         terminate(publisher).await;
-        assert_eq!(stage.assert_delivered().await.repeats, 0, "slot recreated: {made_anew}");
+        assert_eq!(stage.assert_delivered().await.repeats, 0, "slot recreated: {is_recreated}");
     }
 }
 
