@@ -20,7 +20,6 @@ pub struct History {
     pub repeats: usize,
     /// Each aggregate's outbox ids, in the order of their first occurrence.
     pub first_seen: BTreeMap<String, Vec<i64>>,
-    out_of_order: BTreeSet<String>,
 }
 
 /// Summarises `records`, which must be in offset order within each partition.
@@ -36,13 +35,9 @@ pub fn history(records: &[Received]) -> History {
         let aggregate = record.header(header::AGGREGATE_ID).expect("an aggregate id");
         let id: i64 = record.header(header::OUTBOX_ID).expect("an outbox id").parse().unwrap();
         assert_eq!(record.key, aggregate.as_bytes());
-        let is_new = history.ids.insert(id);
-        let violations = order.check(&record.key, record.partition, is_new.then_some(id));
+        let violations = order.check(&record.key, record.partition, None);
         assert!(!violations.wrong_partition, "{aggregate} is in two partitions");
-        if violations.out_of_order {
-            history.out_of_order.insert(aggregate.to_owned());
-        }
-        if is_new {
+        if history.ids.insert(id) {
             history.first_seen.entry(aggregate.to_owned()).or_default().push(id);
         } else {
             history.repeats += 1;
@@ -55,6 +50,9 @@ impl History {
     /// Returns the aggregates in which a later event first appeared before an earlier one.
     #[must_use]
     pub fn out_of_order(&self) -> Vec<&str> {
-        self.out_of_order.iter().map(String::as_str).collect()
+        let mut order = OrderRule::default();
+        let mut is_inverted = |key: &str, id| order.check(key.as_bytes(), 0, Some(id)).out_of_order;
+        let inverted = self.first_seen.iter().filter(|(key, ids)| ids.iter().any(|id| is_inverted(key, *id)));
+        inverted.map(|(key, _)| key.as_str()).collect()
     }
 }

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
 mod broker;
+mod compat;
 mod history;
 mod issuer;
 mod local;
@@ -21,9 +22,10 @@ mod topics;
 mod until;
 
 pub use broker::{Broker, Second};
+pub use compat::*;
 pub use history::{History, history};
 pub use issuer::Issuer;
-pub use postgres::{TestDatabase, database, database_encoded};
+pub use postgres::{CREATE_SLOT, TestDatabase, database, database_encoded};
 pub use process::{Service, assert_readiness_follows_database, free_address, http_get, run_to_end};
 pub use proxy::{Proxy, Replies, server_of};
 pub use records::send;

@@ -18,7 +18,6 @@ use order_service::{
 use sea_orm::DatabaseConnection;
 use serde::Serialize;
 use tokio::sync::watch;
-use tokio_postgres::Client;
 
 use crate::output::note;
 
