@@ -113,8 +113,17 @@ impl Accepted {
     pub fn blocked_reason(&self) -> Option<String> {
         let Self::Waits(blocker) = self else { return None };
         let outbox_id = blocker.outbox_id.map_or("unknown".to_owned(), |id| id.to_string());
-        Some(format!("waits behind outbox-id {outbox_id}, {}", blocker.place))
+        Some(format!("{BLOCKED_REASON} outbox-id {outbox_id}, {}", blocker.place))
     }
+}
+
+/// Dead letters store this prefix in a header, so it is part of the record format.
+const BLOCKED_REASON: &str = "waits behind";
+
+/// Whether a dead letter's reason comes from [`Accepted::blocked_reason`].
+#[must_use]
+pub fn is_blocked_reason(reason: &str) -> bool {
+    reason.starts_with(BLOCKED_REASON)
 }
 
 /// The inbox's migrations, in order.
