@@ -3,6 +3,7 @@
 //! | Feature | Provides |
 //! | --- | --- |
 //! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`] in a transaction of that driver. Needs no Kafka client. |
+//! | `batch` | `append_already_locked`, which appends many events in one statement but takes no locks. |
 //! | `relay` | `Relay`, which publishes in this process. The `outbox-publisher` program does the same on its own. |
 //! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
 //!
@@ -19,6 +20,8 @@ mod setup;
 pub use append::{Event, Transaction, append};
 #[cfg(feature = "consumer")]
 pub use consumer::{Consumer, Failure, Message};
+#[cfg(feature = "batch")]
+pub use outbox::{NewEvent, append_already_locked};
 #[cfg(feature = "sea-orm")]
 pub use sea_orm;
 #[cfg(feature = "setup")]
@@ -41,8 +44,8 @@ pub enum Error {
     #[cfg(feature = "setup")]
     #[error(transparent)]
     Url(#[from] database::ConnectionStringError),
-    /// Connecting or migrating failed.
-    #[cfg(feature = "setup")]
+    /// Connecting, migrating or appending a batch failed.
+    #[cfg(any(feature = "batch", feature = "setup"))]
     #[error(transparent)]
     Outbox(#[from] outbox::Error),
     /// A Kafka error that a retry cannot fix.

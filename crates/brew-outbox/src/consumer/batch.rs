@@ -16,7 +16,7 @@ pub trait BatchHandler {
     /// The decoded payload.
     type Event;
 
-    /// What [`Self::apply`] passes on to [`Self::committed`]. Usually `()`.
+    /// The value that [`Self::apply`] passes to [`Self::committed`]. Usually `()`.
     type Output;
 
     /// Whether [`Self::apply`] might return `Ok` after a failed statement. Detecting that takes one query per batch.
@@ -25,14 +25,14 @@ pub trait BatchHandler {
     /// Returns `None` to ignore a record.
     ///
     /// # Errors
-    /// Why the record can never be applied. It becomes a dead letter.
+    /// Returns the reason if the record can never be applied. The record then becomes a dead letter.
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Self::Event>, String>;
 
     /// Begins the transaction of a batch, at the database's default isolation level. A serialization failure is
     /// retried.
     ///
     /// # Errors
-    /// The batch is retried.
+    /// After an error, the batch is retried.
     async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
         db.begin().await
     }
@@ -56,13 +56,13 @@ pub trait BatchHandler {
 /// The new events of a batch.
 #[non_exhaustive]
 pub struct Batch<'a, E> {
-    /// At least one event. Those of one aggregate are in order.
+    /// At least one event. The events of one aggregate are in order.
     pub events: &'a [(&'a Envelope, &'a E)],
-    /// The previous attempt has just lost against another transaction. A handler may now take its locks earlier.
+    /// The previous attempt conflicted with another transaction. A handler may now take its locks earlier.
     pub after_conflict: bool,
 }
 
-/// What became of one record.
+/// The result of processing one record.
 #[non_exhaustive]
 pub struct Outcome<'a> {
     /// The event's ids.
@@ -143,7 +143,9 @@ impl Consumer {
         handler.committed(output, &outcomes.collect::<Vec<_>>());
         let mut accepted = accepted.iter();
         Ok(HeldBack::of(
-            records.iter().map(|record| Option::as_ref(record).and_then(|_| accepted.next()?.waits())),
+            records
+                .iter()
+                .map(|record| Option::as_ref(record).and_then(|_| accepted.next()?.blocked_reason())),
         ))
     }
 
@@ -179,9 +181,9 @@ impl Consumer {
         Ok((accepted, output))
     }
 
-    /// Makes the later events of a dead letter's aggregate wait.
+    /// Records a dead letter in the inbox, so that later events of its aggregate are held.
     async fn block_aggregate(&self, record: Received) -> Result<(), ApplyError> {
-        let noted = inbox::note_dead_letter(
+        let noted = inbox::record_dead_letter(
             &self.db,
             self.name,
             record.aggregate(),

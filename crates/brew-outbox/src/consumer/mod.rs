@@ -74,8 +74,8 @@ impl Consumer {
     pub async fn run(self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
         let Some(prepared) = shutdown.run_until_cancelled(self.prepare_topics()).await else { return Ok(()) };
         prepared?;
-        let retention = messaging::retention_asker(&self.kafka, &self.options.topics);
-        let prune = inbox::keep_pruned(
+        let retention = messaging::retention_fetcher(&self.kafka, &self.options.topics);
+        let prune = inbox::run_pruner(
             self.db.clone(),
             self.name,
             self.inbox.clone(),
