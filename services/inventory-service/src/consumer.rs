@@ -1,22 +1,16 @@
 //! Handles the events of order-service.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use brew_outbox::consumer::{Batch, BatchHandler, Failure, Outcome};
+use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::{Envelope, Event};
-use messaging::{ApplyError, Delivery, Received, Tally};
+use messaging::{ApplyError, Consumption, Tally};
 use outbox::Wake;
-use recovery::restore::Fence;
-use runtime::{
-    fault::{CrashPoint, crash_if_armed},
-    seeded::{Bug, seeded},
-};
-use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
+use runtime::seeded::{Bug, seeded};
+use sea_orm::DatabaseTransaction;
+use shop_service::Apply;
 
 use crate::app;
-
-/// Names this consumer in `processed_outbox_ids` and in dead letter topics.
-pub(crate) const NAME: &str = "inventory-service";
 
 pub(crate) struct Handler {
     pub(crate) topic: String,
@@ -25,42 +19,29 @@ pub(crate) struct Handler {
     pub(crate) print_records: bool,
 }
 
-impl BatchHandler for Handler {
-    type Event = Event;
-    /// The number of events appended.
-    type Output = usize;
-    const MAY_IGNORE_ERRORS: bool = false;
+impl Apply for Handler {
+    const NAME: &str = "inventory-service";
 
-    fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
-        if envelope.outbox_id.0 % 5 == 0 && seeded(Bug::SwallowsEvents) {
-            return Ok(None);
-        }
-        Delivery::event_of(envelope, record).map(Some).map_err(|error| error.to_string())
-    }
-
-    async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
-        Fence::Required.begin(db).await
+    fn ignores(&self, envelope: &Envelope) -> bool {
+        envelope.outbox_id.0 % 5 == 0 && seeded(Bug::SwallowsEvents)
     }
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
-        match app::apply(tx, &self.topic, batch.events, batch.after_conflict)
-            .await
-            .map_err(ApplyError::from)?
-        {
-            Some(appended) => Ok(appended),
-            None => Err(ApplyError::Conflict("the stock changed concurrently".to_owned()).into()),
+        let appended = app::apply(tx, &self.topic, batch.events, batch.after_conflict).await;
+        let conflict = || ApplyError::Conflict("the stock changed concurrently".to_owned());
+        Ok(appended.map_err(ApplyError::from)?.ok_or_else(conflict)?)
+    }
+
+    fn committed(&self, appended_events: usize, outcomes: &[Outcome<'_>]) {
+        if appended_events > 0 {
+            self.new_events.wake();
+        }
+        for outcome in outcomes {
+            self.tally.count(outcome.envelope, outcome.place, outcome.accepted.is_new(), self.print_records);
         }
     }
 
-    fn committed(&self, count: Option<usize>, outcomes: &[Outcome<'_>]) {
-        crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
-            format!("{} event(s) took effect, no offset is committed", outcomes.len())
-        });
-        if count > Some(0) {
-            self.new_events.wake();
-        }
-        for one in outcomes {
-            self.tally.count(one.envelope, one.place, one.accepted.is_new(), self.print_records);
-        }
+    fn finished(&self, consumption: &Consumption) {
+        self.tally.dead_letters.fetch_add(consumption.dead_letters, Relaxed);
     }
 }

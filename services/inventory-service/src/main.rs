@@ -1,53 +1,48 @@
-//! Start and end of inventory-service.
-
-mod args;
+//! The `inventory-service` program.
 
 use std::sync::Arc;
 
-use anyhow::Context;
-use args::{Args, Command};
 use clap::Parser;
 use inventory_service::{Options, migrations, serve_with, settings};
-use messaging::Tally;
+use shop_service::Program;
 
-/// A record is some thirty small allocations, made in one thread and freed in another.
+/// Each record needs about 30 small allocations, which one thread allocates and another thread frees.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Reserves stock for orders. Each order event takes effect once, even if it is delivered several times.
+///
+/// Environment variables such as BREW__DATABASE__URL override the --config file, which overrides the
+/// built-in defaults.
+#[derive(Parser)]
+#[command(name = "inventory-service", version)]
+struct Args {
+    #[command(flatten)]
+    common: shop_service::Args,
+    /// Exit after reading the topics to the end.
+    #[arg(long)]
+    exit_when_idle: bool,
+    /// Print one INSERT or DUP line for each event, and the totals on exit.
+    #[arg(long)]
+    print_records: bool,
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let (settings, security) = settings::load_all(args.config.as_deref())?;
-    let telemetry = telemetry::init("inventory-service")?;
-    runtime::fault::arm_from_env()?;
-    let command = args.command.unwrap_or(Command::Serve);
-    let grace = std::time::Duration::from_millis(settings.drain_grace_ms);
-    let shutdown = runtime::shutdown_within(matches!(command, Command::Serve), grace)
-        .context("failed to install signal handlers")?;
-
-    let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
-    let end = match command {
-        Command::Migrate { service_role, outbox_role } => {
-            let grants = service_role
-                .zip(outbox_role)
-                .map(|(service, owner)| outbox::grant_roles_sql(&service, &owner));
-            database::migrate_and_grant(&settings.database, migrations(), grants.as_deref())
-                .await
-                .context("migrate")
-        }
-        Command::AwaitSchema => {
-            database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
-        }
-        Command::Healthcheck => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
-        Command::Serve => {
-            let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
-            serve_with(settings, guard, options, Arc::new(Tally::default()), shutdown)
-                .await
-                .map_err(Into::into)
-        }
+    let (settings, security) = settings::load_all(args.common.config.as_deref())?;
+    let program = Program {
+        name: "inventory-service",
+        database: settings.database.clone(),
+        migrations: migrations(),
+        admin: settings.admin.address,
+        drain_grace_ms: settings.drain_grace_ms,
     };
-
-    tokio::task::spawn_blocking(|| telemetry.finish()).await?;
-    end
+    let serve = async |shutdown| {
+        let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
+        let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
+        Ok(serve_with(settings, guard, options, Arc::default(), shutdown).await?)
+    };
+    program.run(args.common, serve).await
 }

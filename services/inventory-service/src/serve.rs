@@ -1,42 +1,32 @@
-//! The running service: the consumer, gRPC and the admin port, under one supervisor.
+//! Starts the service's tasks: the restore check, the consumer and the gRPC server.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::Arc;
 
 use auth::Guard;
-use brew_outbox::Consumer;
 use database::Gate;
-use messaging::{ConsumeMode, Tally, retention_asker, wait_for_topics};
-use outbox::Wake;
+use messaging::{ConsumeMode, Tally};
 use proto::inventory::v1::inventory_service_server::InventoryServiceServer;
 use recovery::restore::Monitor;
-use runtime::{Health, Supervisor, grpc, serve_admin};
+use runtime::grpc::MAX_REQUEST_BYTES;
+use shop_service::{Apply, Service, Subscription, serve_grpc};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Error,
-    app::Rebuilder,
-    consumer::{Handler, NAME},
-    grpc::Inventory,
-    settings::Settings,
-};
+use crate::{Error, app::Rebuilder, consumer::Handler, grpc::Inventory, settings::Settings};
 
-/// What the command line adds to the settings.
+/// The options that come from the command line.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
-    /// Stop when the topics are read to their end.
+    /// Stop after reading the topics to the end.
     pub exit_when_idle: bool,
-    /// Print an `INSERT` or `DUP` line for each event, and the sums at the end.
+    /// Print an `INSERT` or `DUP` line for each event, and the totals on exit.
     pub print_records: bool,
 }
 
-/// Consumes and serves until `shutdown`, or until idle; counts in `tally`.
+/// Runs the service until `shutdown`, and counts the consumed events in `tally`.
 ///
 /// # Errors
-/// Settings that make no pool, consumer or server; a task that failed.
+/// Returns an error if a setting is invalid or a task fails.
 pub async fn serve(
     settings: Settings,
     options: Options,
@@ -49,7 +39,7 @@ pub async fn serve(
 /// Like [`serve`], with authentication and TLS.
 ///
 /// # Errors
-/// As [`serve`].
+/// Returns the same errors as [`serve`].
 pub async fn serve_with(
     settings: Settings,
     guard: Guard,
@@ -57,101 +47,36 @@ pub async fn serve_with(
     tally: Arc<Tally>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let db = database::connect_for_lookups(&settings.database).await?;
-    let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
-    let lawful = inbox::check(&settings.inbox, &ask).await?;
-    let health = Health::default();
-    health.not_ready("restore check", "the database has not been compared with Kafka yet");
-
-    health.not_ready("topics", "not checked yet");
-    let grace = Duration::from_millis(settings.drain_grace_ms);
-    // Ends the servers also when the consumer has ended by itself.
-    let servers = shutdown.child_token();
-
-    let mut tasks = Supervisor::new(shutdown.clone());
-    tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), servers.clone()));
-    let watch = runtime::watch(
-        "database",
-        health.clone(),
-        servers.clone(),
-        database::pinger(db.clone(), &settings.database),
-    );
-    tasks.spawn("readiness", watch);
-    let inventory = Inventory { guard, db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
-    tasks.spawn("grpc", serve_grpc(settings.clone(), inventory, servers.clone()));
-
-    let wake = Wake::default();
-    if settings.outbox.notify {
-        tasks.spawn("notify", outbox::notify(db.clone(), wake.clone(), servers.clone()));
-    }
-    let pruning = inbox::keep_pruned(db.clone(), NAME, settings.inbox.clone(), ask, lawful, servers.clone());
-    tasks.spawn("inbox", pruning);
+    let listener = TcpListener::bind(settings.grpc.address).await?;
+    let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
+    let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.inventory);
     let mode = if options.exit_when_idle { ConsumeMode::UntilIdle } else { ConsumeMode::Forever };
-    let service =
-        recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.inventory);
-    let monitor = Monitor::new(service.clone(), mode);
-    let rebuilder = Rebuilder { topic: settings.topics.inventory.clone() };
-    tasks.spawn("restore check", monitor.clone().run(rebuilder, servers.clone()));
+
+    let recovery = recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
+    let restore_check = Monitor::new(recovery.clone(), mode);
+    let handler = Handler {
+        topic: topic.clone(),
+        new_events: service.new_events.clone(),
+        tally: Arc::clone(&tally),
+        print_records: options.print_records,
+    };
+    let subscription =
+        Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
+    service.consume(subscription, restore_check.clone(), handler).await?;
+    service.tasks.spawn("restore check", restore_check.run(Rebuilder { topic }, stop.clone()));
     if mode == ConsumeMode::Forever {
-        tasks.spawn("progress", recovery::progress::report(service, || async { Ok(false) }, servers.clone()));
+        let has_backlog = || async { Ok(false) };
+        service.tasks.spawn("progress", recovery::progress::report(recovery, has_backlog, stop.clone()));
     }
-    let (pool, counts) = (db.clone(), Arc::clone(&tally));
-    tasks.spawn("consumer", async move {
-        let told = |why: Option<&messaging::Error>| match why {
-            Some(why) => health.not_ready("topics", why.to_string()),
-            None => health.ready("topics"),
-        };
-        wait_for_topics(&settings.kafka, &settings.consumer, told, &shutdown).await;
-        if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
-            return Ok(());
-        }
-        health.ready("restore check");
-        let handler = Handler {
-            topic: settings.topics.inventory,
-            new_events: wake,
-            tally: Arc::clone(&counts),
-            print_records: options.print_records,
-        };
-        let done = Consumer::with_options(NAME, &pool, &settings.kafka, settings.consumer)
-            .consume(&handler, mode, shutdown)
-            .await?;
-        counts.dead_letters.fetch_add(done.dead_letters, Relaxed);
-        servers.cancel();
-        Ok::<(), messaging::Error>(())
-    });
-    tasks.run(grace).await?;
-    database::close(db).await;
+
+    let inventory =
+        Inventory { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &settings.database) };
+    let api = InventoryServiceServer::new(inventory).max_decoding_message_size(MAX_REQUEST_BYTES);
+    service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
+
+    service.run(settings.drain_grace_ms).await?;
     if options.print_records {
         tally.print();
     }
-    Ok(())
-}
-
-async fn serve_grpc(
-    settings: Settings,
-    inventory: Inventory,
-    shutdown: CancellationToken,
-) -> Result<(), Error> {
-    let listener = TcpListener::bind(settings.grpc.address).await?;
-    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
-    let (reporter, health_service) = tonic_health::server::health_reporter();
-    reporter.set_serving::<InventoryServiceServer<Inventory>>().await;
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-    };
-    let ending = grpc::ending::<InventoryServiceServer<Inventory>>(reporter, shutdown);
-    inventory
-        .guard
-        .secure(grpc::server(Duration::from_millis(settings.grpc.timeout_ms)))?
-        .layer(telemetry::rpc::GrpcLayer)
-        .add_service(health_service)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?)
-        .add_service(
-            InventoryServiceServer::new(inventory).max_decoding_message_size(grpc::MAX_REQUEST_BYTES),
-        )
-        .serve_with_incoming_shutdown(grpc::incoming(listener), ending)
-        .await?;
     Ok(())
 }

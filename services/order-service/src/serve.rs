@@ -1,18 +1,16 @@
-//! The running service: gRPC with health and reflection, and the admin port, under one supervisor.
+//! Starts the service's tasks: the gRPC server, the background processing of orders and the optional relay.
 
 use std::{sync::Arc, time::Duration};
 
 use auth::Guard;
-use brew_outbox::Consumer;
 use database::Gate;
-use messaging::{ConsumeMode, retention_asker, wait_for_topics};
-use outbox::Wake;
+use messaging::ConsumeMode;
 use proto::order::v1::order_service_server::OrderServiceServer;
 use recovery::restore::Monitor;
 use relay::{Mode, Setup, Source, Target};
-use runtime::{Health, Supervisor, grpc, serve_admin};
-use sea_orm::DatabaseConnection;
+use runtime::{Health, grpc::MAX_REQUEST_BYTES};
 use secrecy::ExposeSecret;
+use shop_service::{Apply, Service, Subscription, serve_grpc};
 use telemetry::catalogue;
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -21,7 +19,7 @@ use crate::{
     Error,
     admission::{Admission, Limits},
     app::Rebuilder,
-    consumer::{Handler, NAME},
+    consumer::Handler,
     group_commit::GroupCommit,
     grpc::Orders,
     settings::{AllSettings, RelaySettings, Settings},
@@ -30,11 +28,11 @@ use crate::{
     watches::WatchedOrders,
 };
 
-/// Serves until `shutdown`, then ends the calls that are under way. `listener` is bound by the caller, who so knows
-/// the port.
+/// Runs the service until `shutdown`, then finishes the calls in progress. The caller binds `listener`, so that it
+/// knows the port.
 ///
 /// # Errors
-/// Settings that make no pool, a port that is taken, a server that failed.
+/// Returns an error if a setting is invalid, the admin port is in use or a task fails.
 pub async fn serve(
     settings: Settings,
     listener: TcpListener,
@@ -46,7 +44,7 @@ pub async fn serve(
 /// Like [`serve`], with every setting.
 ///
 /// # Errors
-/// As [`serve`].
+/// Returns the same errors as [`serve`].
 pub async fn serve_with(
     settings: AllSettings,
     guard: Guard,
@@ -58,92 +56,45 @@ pub async fn serve_with(
         max_backlog: Duration::from_millis(settings.max_backlog_ms),
     });
     let (max_wait, settings) = (Duration::from_millis(settings.max_wait_ms), settings.base);
-    let db = database::connect_for_lookups(&settings.database).await?;
-    let (health, wake) = (Health::default(), Wake::default());
-    let service =
-        recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.orders);
-    let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
+    let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
+    let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.orders.clone());
     let answer_timeout = Duration::from_millis(settings.orders.answer_timeout_ms);
-    let gate = Arc::new(Gate::new(db.clone(), &settings.database));
+
+    service.tasks.spawn("admission", admission.clone().run(db.clone(), stop.clone()));
     let watched = WatchedOrders::default();
-    let orders = OrderServiceServer::new(Orders {
+    let watch_interval = Duration::from_millis(settings.grpc.watch_interval_ms.get());
+    service.tasks.spawn("watched orders", watched.clone().run(db.clone(), watch_interval, stop.clone()));
+    if settings.relay.in_process {
+        start_relay(&mut service, &settings)?;
+    }
+    let mut restore_check = None;
+    if settings.orders.background {
+        restore_check = Some(start_background(&mut service, &settings, answer_timeout, max_wait).await?);
+    }
+
+    let gate = Arc::new(Gate::new(db.clone(), &settings.database));
+    let orders = Orders {
         guard: guard.clone(),
-        restore_check: settings.orders.background.then(|| monitor.clone()),
+        restore_check,
         db: db.clone(),
         gate: Arc::clone(&gate),
-        topic: settings.topics.orders.clone(),
-        group_commit: GroupCommit::new(db.clone(), gate, settings.topics.orders.clone(), answer_timeout),
-        watched: watched.clone(),
-        admission: admission.clone(),
-        shutdown: shutdown.clone(),
-        wake: wake.clone(),
-        room: Semaphore::new(settings.grpc.max_calls),
-        watches: Arc::new(Semaphore::new(settings.grpc.max_watches)),
-    })
-    .max_decoding_message_size(grpc::MAX_REQUEST_BYTES);
-
-    let (reporter, health_service) = tonic_health::server::health_reporter();
-    reporter.set_serving::<OrderServiceServer<Orders>>().await;
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+        topic: topic.clone(),
+        group_commit: GroupCommit::new(db, gate, topic, answer_timeout),
+        watched,
+        admission,
+        shutdown: stop.clone(),
+        wake: service.new_events.clone(),
+        call_permits: Semaphore::new(settings.grpc.max_calls),
+        watch_permits: Arc::new(Semaphore::new(settings.grpc.max_watches)),
     };
-    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
-    let server = guard
-        .secure(grpc::server(Duration::from_millis(settings.grpc.timeout_ms)))?
-        .layer(telemetry::rpc::GrpcLayer)
-        .add_service(health_service)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?)
-        .add_service(orders);
+    let api = OrderServiceServer::new(orders).max_decoding_message_size(MAX_REQUEST_BYTES);
+    service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
 
-    if settings.orders.background {
-        health.not_ready("topics", "not checked yet");
-    }
-    let mut tasks = Supervisor::new(shutdown.clone());
-    tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
-    let watch = runtime::watch(
-        "database",
-        health.clone(),
-        shutdown.clone(),
-        database::pinger(db.clone(), &settings.database),
-    );
-    tasks.spawn("readiness", watch);
-    tasks.spawn("admission", admission.run(db.clone(), shutdown.clone()));
-    let watch_interval = Duration::from_millis(settings.grpc.watch_interval_ms.get());
-    tasks.spawn("watched orders", watched.run(db.clone(), watch_interval, shutdown.clone()));
-    if settings.outbox.notify {
-        tasks.spawn("notify", outbox::notify(db.clone(), wake.clone(), shutdown.clone()));
-    }
-    if settings.relay.in_process {
-        publish(&mut tasks, &settings, wake.clone(), &shutdown)?;
-    }
-    if settings.orders.background {
-        let topic = settings.topics.orders.clone();
-        let rebuilder = Rebuilder { topic: topic.clone(), answer_timeout };
-        tasks.spawn("restore check", monitor.clone().run(rebuilder, shutdown.clone()));
-        let interval = Duration::from_millis(settings.orders.sweep_interval_ms.get());
-        let sweeper = Sweeper { db: db.clone(), topic, interval, max_wait, wake: wake.clone() };
-        tasks.spawn("sweeper", sweeper.run(service, monitor.clone(), shutdown.clone()));
-        consume(&mut tasks, &settings, &db, health, wake, monitor, &shutdown).await?;
-    }
-    let ending = grpc::ending::<OrderServiceServer<Orders>>(reporter, shutdown.clone());
-    tasks.spawn("grpc", async move {
-        let calls = grpc::incoming(listener);
-        server.serve_with_incoming_shutdown(calls, ending).await.map_err(Error::from)
-    });
-    tasks.run(Duration::from_millis(settings.drain_grace_ms)).await?;
-    database::close(db).await;
-    Ok(())
+    Ok(service.run(settings.drain_grace_ms).await?)
 }
 
-/// Publishes the service's own outbox, and keeps its tables.
-fn publish(
-    tasks: &mut Supervisor,
-    settings: &Settings,
-    wake: Wake,
-    shutdown: &CancellationToken,
-) -> Result<(), Error> {
+/// Starts a relay and partition maintenance for the service's own outbox.
+fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), Error> {
     let RelaySettings { direct_url, workers, options, upkeep, .. } = settings.relay.clone();
     options.validate()?;
     options.validate_drain(settings.drain_grace_ms)?;
@@ -152,10 +103,10 @@ fn publish(
         "" => settings.database.url.expose_secret(),
         direct => direct,
     };
-    // Woken in memory: it need not listen.
+    // The service wakes this relay in memory, so the relay needs no LISTEN connection.
     let source = Source { workers, stands_by: false, ..Source::new("orders", url) };
-    let kept = relay::upkeep(source.clone(), options.clone(), upkeep, shutdown.clone());
-    tasks.spawn("upkeep", kept);
+    let maintenance = relay::upkeep(source.clone(), options.clone(), upkeep, service.stop.clone());
+    service.tasks.spawn("upkeep", maintenance);
     let setup = Setup {
         source,
         target: Target {
@@ -164,53 +115,43 @@ fn publish(
         },
         options,
         mode: Mode::Forever,
-        // Of its own: orders are taken on while nothing can be published. The outbox is there for that.
+        // The relay's health is kept out of the service's readiness, because orders are accepted while Kafka is down.
         health: Health::default(),
         observer: None,
-        wake,
+        wake: service.new_events.clone(),
     };
-    let published = relay::run(setup, shutdown.clone());
-    tasks.spawn("relay", async move { published.await.map(drop) });
+    let relay = relay::run(setup, service.stop.clone());
+    service.tasks.spawn("relay", async move { relay.await.map(drop) });
     Ok(())
 }
 
-/// Starts the consumer of answers, inbox pruning and the gauges.
-async fn consume(
-    tasks: &mut Supervisor,
+/// Starts the restore check, the sweeper of expired orders, the consumer and the gauges. Returns the restore check.
+async fn start_background(
+    service: &mut Service,
     settings: &Settings,
-    db: &DatabaseConnection,
-    health: Health,
-    wake: Wake,
-    monitor: Monitor,
-    shutdown: &CancellationToken,
-) -> Result<(), Error> {
-    let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
-    let lawful = inbox::check(&settings.inbox, &ask).await?;
-    let remembered = settings.inbox.clone();
-    let pruning = inbox::keep_pruned(db.clone(), NAME, remembered, ask, lawful, shutdown.clone());
-    tasks.spawn("inbox", pruning);
-    let stall = database::keep_told(&catalogue::PIPELINE_STALL, db.clone(), stall_s, shutdown.clone());
-    tasks.spawn("pipeline stall", stall);
+    answer_timeout: Duration,
+    max_wait: Duration,
+) -> Result<Monitor, Error> {
+    let Settings { kafka, consumer, inbox, .. } = settings.clone();
+    let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.orders.clone());
+    let (mode, new_events) = (ConsumeMode::Forever, service.new_events.clone());
 
-    let oldest = database::keep_told(&catalogue::ORDER_OPEN, db.clone(), oldest_open_age_s, shutdown.clone());
-    tasks.spawn("oldest order", oldest);
+    let recovery = recovery::Service::new(Handler::NAME, &db, &kafka, &consumer, &topic);
+    let restore_check = Monitor::new(recovery.clone(), mode);
+    let rebuilder = Rebuilder { topic: topic.clone(), answer_timeout };
+    service.tasks.spawn("restore check", restore_check.clone().run(rebuilder, stop.clone()));
 
-    let (settings, db, shutdown) = (settings.clone(), db.clone(), shutdown.clone());
-    tasks.spawn("consumer", async move {
-        let told = |why: Option<&messaging::Error>| match why {
-            // Orders are taken on without it.
-            None | Some(messaging::Error::BrokerAway(_)) => health.ready("topics"),
-            Some(why) => health.not_ready("topics", why.to_string()),
-        };
-        wait_for_topics(&settings.kafka, &settings.consumer, told, &shutdown).await;
-        if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
-            return Ok(());
-        }
-        let handler = Handler { topic: settings.topics.orders, new_events: wake };
-        Consumer::with_options(NAME, &db, &settings.kafka, settings.consumer)
-            .consume(&handler, ConsumeMode::Forever, shutdown)
-            .await?;
-        Ok::<(), messaging::Error>(())
-    });
-    Ok(())
+    let interval = Duration::from_millis(settings.orders.sweep_interval_ms.get());
+    let sweeper =
+        Sweeper { db: db.clone(), topic: topic.clone(), interval, max_wait, wake: new_events.clone() };
+    service.tasks.spawn("sweeper", sweeper.run(recovery, restore_check.clone(), stop.clone()));
+
+    let subscription = Subscription { kafka, consumer, inbox, mode };
+    service.consume(subscription, restore_check.clone(), Handler { topic, new_events }).await?;
+
+    let stall = database::poll_gauge(&catalogue::PIPELINE_STALL, db.clone(), stall_s, stop.clone());
+    service.tasks.spawn("pipeline stall", stall);
+    let oldest = database::poll_gauge(&catalogue::ORDER_OPEN, db, oldest_open_age_s, stop);
+    service.tasks.spawn("oldest order", oldest);
+    Ok(restore_check)
 }

@@ -1,4 +1,4 @@
-//! Start and end of payment-gateway.
+//! The `payment-gateway` program. It simulates a third party, so it shares no code with the shop's services.
 
 use std::path::PathBuf;
 
@@ -44,7 +44,7 @@ async fn main() -> anyhow::Result<()> {
     let shutdown = runtime::shutdown_within(matches!(command, Command::Serve), grace)
         .context("failed to install signal handlers")?;
 
-    let end = match command {
+    let result = match command {
         Command::Migrate => database::migrate_at(&settings.database, migrations()).await.context("migrate"),
         Command::AwaitSchema => {
             database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
@@ -59,5 +59,5 @@ async fn main() -> anyhow::Result<()> {
     };
 
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
-    end
+    result
 }

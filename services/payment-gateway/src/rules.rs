@@ -6,10 +6,9 @@ use uuid::Uuid;
 
 use crate::fault_injection::declined;
 
-/// A request body. Stored fingerprints depend on the names and the order of these fields. `expecting` fixes the type
-/// name that clients see in parse errors.
+/// A request body. Stored fingerprints depend on the names and the order of these fields.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "struct Ask")]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Payload {
     pub(crate) reference: String,
     pub(crate) amount_minor: i64,

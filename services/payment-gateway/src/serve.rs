@@ -1,4 +1,4 @@
-//! The running gateway.
+//! Starts the gateway's HTTP server and admin port.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::{
     settings::Settings,
 };
 
-/// Why the gateway ended otherwise than it should.
+/// Why the gateway failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The database's settings make no pool.
+    /// The database settings are invalid.
     #[error(transparent)]
     Database(#[from] database::Error),
-    /// A listener that cannot be bound.
+    /// The port cannot be used.
     #[error("failed to listen on the port")]
     Listen(#[from] std::io::Error),
     /// A task failed.
@@ -36,10 +36,10 @@ pub fn migrations() -> Vec<Migration> {
     )]
 }
 
-/// Serves until `shutdown`. `listener` is bound by the caller, who so knows the port.
+/// Serves until `shutdown`. The caller binds `listener`, so that it knows the port.
 ///
 /// # Errors
-/// Settings that make no pool; a task that failed.
+/// Returns an error if the database settings are invalid or a task fails.
 pub async fn serve(
     settings: Settings,
     listener: TcpListener,
@@ -50,7 +50,7 @@ pub async fn serve(
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
-    let watch = runtime::watch(
+    let watch = runtime::poll_readiness(
         "database",
         health,
         shutdown.clone(),
@@ -62,7 +62,7 @@ pub async fn serve(
         axum::serve(listener, routes).with_graceful_shutdown(shutdown.cancelled_owned()).await
     });
     match tasks.run(Duration::from_millis(settings.drain_grace_ms)).await {
-        // A call that hangs on purpose is not waited for.
+        // Fault injection makes some calls hang, and these must not fail the shutdown.
         Err(runtime::Error::Undrained { .. }) | Ok(()) => Ok(()),
         Err(error) => Err(error.into()),
     }

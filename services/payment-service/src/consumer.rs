@@ -1,45 +1,27 @@
 //! Handles the events of order-service.
 
-use brew_outbox::consumer::{Batch, BatchHandler, Failure, Outcome};
-use events::{Envelope, Event};
-use messaging::{ApplyError, Delivery, Received};
+use brew_outbox::consumer::{Batch, Failure, Outcome};
+use events::Event;
+use messaging::ApplyError;
 use outbox::Wake;
-use recovery::restore::Fence;
-use runtime::fault::{CrashPoint, crash_if_armed};
-use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
+use sea_orm::DatabaseTransaction;
+use shop_service::Apply;
 
 use crate::app;
-
-/// Names this consumer in `processed_outbox_ids` and in dead letter topics.
-pub(crate) const NAME: &str = "payment-service";
 
 pub(crate) struct Handler {
     pub(crate) new_calls: Wake,
 }
 
-impl BatchHandler for Handler {
-    type Event = Event;
-    /// The number of calls stored.
-    type Output = usize;
-    const MAY_IGNORE_ERRORS: bool = false;
-
-    fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
-        Delivery::event_of(envelope, record).map(Some).map_err(|error| error.to_string())
-    }
-
-    async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
-        Fence::Required.begin(db).await
-    }
+impl Apply for Handler {
+    const NAME: &str = "payment-service";
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
         Ok(app::apply(tx, batch.events).await.map_err(ApplyError::from)?)
     }
 
-    fn committed(&self, count: Option<usize>, outcomes: &[Outcome<'_>]) {
-        crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
-            format!("{} event(s) took effect, no offset is committed", outcomes.len())
-        });
-        if count > Some(0) {
+    fn committed(&self, stored_calls: usize, _outcomes: &[Outcome<'_>]) {
+        if stored_calls > 0 {
             self.new_calls.wake();
         }
     }

@@ -1,10 +1,8 @@
-//! Start and end of payment-service.
+//! The `payment-service` program.
 
-use std::path::PathBuf;
-
-use anyhow::Context;
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use payment_service::{migrations, serve_with, settings};
+use shop_service::Program;
 
 /// Takes payments for orders. Each call to the payment provider is stored before it is sent. A call that gets no
 /// response is retried with the same idempotency key and body.
@@ -14,62 +12,24 @@ use payment_service::{migrations, serve_with, settings};
 #[derive(Parser)]
 #[command(name = "payment-service", version)]
 struct Args {
-    /// A TOML file with settings.
-    #[arg(long, env = "BREW_CONFIG", global = true)]
-    config: Option<PathBuf>,
-    #[command(subcommand)]
-    command: Option<Command>,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Consume order events, call the payment provider and serve gRPC until SIGTERM (the default).
-    Serve,
-    /// Apply the database migrations, then exit.
-    Migrate {
-        /// Grant this role what the running service needs, without DDL rights (docs/operations/security.md).
-        #[arg(long, requires = "outbox_role")]
-        service_role: Option<String>,
-        /// Make this role the owner of the outbox tables, so that its members can maintain the partitions.
-        #[arg(long, requires = "service_role")]
-        outbox_role: Option<String>,
-    },
-    /// Wait until the database migrations have been applied, then exit.
-    AwaitSchema,
-    /// Check the running service's readiness on its admin port (for container health checks).
-    Healthcheck,
+    #[command(flatten)]
+    common: shop_service::Args,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let (settings, security) = settings::load_all(args.config.as_deref())?;
-    let telemetry = telemetry::init("payment-service")?;
-    runtime::fault::arm_from_env()?;
-    let command = args.command.unwrap_or(Command::Serve);
-    let grace = std::time::Duration::from_millis(settings.drain_grace_ms);
-    let shutdown = runtime::shutdown_within(matches!(command, Command::Serve), grace)
-        .context("failed to install signal handlers")?;
-
-    let end = match command {
-        Command::Migrate { service_role, outbox_role } => {
-            let grants = service_role
-                .zip(outbox_role)
-                .map(|(service, owner)| outbox::grant_roles_sql(&service, &owner));
-            database::migrate_and_grant(&settings.database, migrations(), grants.as_deref())
-                .await
-                .context("migrate")
-        }
-        Command::AwaitSchema => {
-            database::await_schema(&settings.database, &migrations()).await.map_err(Into::into)
-        }
-        Command::Healthcheck => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
-        Command::Serve => {
-            let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
-            serve_with(settings, guard, shutdown).await.map_err(Into::into)
-        }
+    let (settings, security) = settings::load_all(args.common.config.as_deref())?;
+    let program = Program {
+        name: "payment-service",
+        database: settings.database.clone(),
+        migrations: migrations(),
+        admin: settings.admin.address,
+        drain_grace_ms: settings.drain_grace_ms,
     };
-
-    tokio::task::spawn_blocking(|| telemetry.finish()).await?;
-    end
+    let serve = async |shutdown| {
+        let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
+        Ok(serve_with(settings, guard, shutdown).await?)
+    };
+    program.run(args.common, serve).await
 }

@@ -1,5 +1,4 @@
-//! The running service: the consumer, the workers that call the provider, gRPC and the admin port, under one
-//! supervisor.
+//! Starts the service's tasks: the restore check, the consumer, the provider's worker and the gRPC server.
 
 use std::{
     sync::{Arc, Mutex},
@@ -7,33 +6,26 @@ use std::{
 };
 
 use auth::Guard;
-use brew_outbox::Consumer;
 use database::Gate;
-use messaging::{ConsumeMode, retention_asker, wait_for_topics};
+use messaging::ConsumeMode;
 use outbox::Wake;
 use proto::payment::v1::payment_service_server::PaymentServiceServer;
 use recovery::restore::Monitor;
-use runtime::{Health, Supervisor, grpc, serve_admin};
+use runtime::grpc::MAX_REQUEST_BYTES;
+use shop_service::{Apply, Service, Subscription, serve_grpc};
 use telemetry::catalogue;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error,
-    app::Rebuilder,
-    circuit::Circuit,
-    consumer::{Handler, NAME},
-    gateway::Gateway,
-    grpc::Payments,
-    settings::Settings,
-    store::calls::oldest_age_s,
-    worker::Worker,
+    Error, app::Rebuilder, circuit::Circuit, consumer::Handler, gateway::Gateway, grpc::Payments,
+    settings::Settings, store::calls::oldest_age_s, worker::Worker,
 };
 
-/// Consumes, calls and serves until `shutdown`.
+/// Runs the service until `shutdown`.
 ///
 /// # Errors
-/// Settings that make no pool, client, consumer or server; a task that failed.
+/// Returns an error if a setting is invalid or a task fails.
 pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<(), Error> {
     serve_with(settings, Guard::default(), shutdown).await
 }
@@ -41,106 +33,47 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
 /// Like [`serve`], with authentication and TLS.
 ///
 /// # Errors
-/// As [`serve`].
+/// Returns the same errors as [`serve`].
 pub async fn serve_with(settings: Settings, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
-    let db = database::connect_for_lookups(&settings.database).await?;
-    let ask = retention_asker(&settings.kafka, &settings.consumer.topics);
-    let lawful = inbox::check(&settings.inbox, &ask).await?;
-    let health = Health::default();
-    health.not_ready("restore check", "the database has not been compared with Kafka yet");
-
-    health.not_ready("topics", "not checked yet");
-    let mut tasks = Supervisor::new(shutdown.clone());
-    tasks.spawn("admin", serve_admin(settings.admin.address, health.clone(), shutdown.clone()));
-    let watch = runtime::watch(
-        "database",
-        health.clone(),
-        shutdown.clone(),
-        database::pinger(db.clone(), &settings.database),
-    );
-    tasks.spawn("readiness", watch);
-    let payments = Payments { guard, db: db.clone(), gate: Gate::new(db.clone(), &settings.database) };
-    tasks.spawn("grpc", serve_grpc(settings.clone(), payments, shutdown.clone()));
-
-    let (wake, new_calls) = (Wake::default(), Wake::default());
-    if settings.outbox.notify {
-        tasks.spawn("notify", outbox::notify(db.clone(), wake.clone(), shutdown.clone()));
-    }
     let timeout = Duration::from_millis(settings.gateway.timeout_ms);
-    let retention = Duration::from_millis(settings.gateway.key_retention_ms);
+    let key_retention = Duration::from_millis(settings.gateway.key_retention_ms);
+    let gateway = Gateway::new(&settings.gateway.url, timeout, key_retention)?;
+    let listener = TcpListener::bind(settings.grpc.address).await?;
+    let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
+    let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.payments);
+    let (mode, new_calls) = (ConsumeMode::Forever, Wake::default());
+
+    let recovery = recovery::Service::new(Handler::NAME, &db, &settings.kafka, &settings.consumer, &topic);
+    let restore_check = Monitor::new(recovery.clone(), mode);
+    let subscription =
+        Subscription { kafka: settings.kafka, consumer: settings.consumer, inbox: settings.inbox, mode };
+    service.consume(subscription, restore_check.clone(), Handler { new_calls: new_calls.clone() }).await?;
+    service.tasks.spawn("restore check", restore_check.clone().run(Rebuilder, stop.clone()));
+
     let worker = Worker {
         db: db.clone(),
-        gateway: Gateway::new(&settings.gateway.url, timeout, retention)?,
-        topic: settings.topics.payments.clone(),
-        settings: settings.gateway.clone(),
+        gateway,
+        topic,
         circuit: Arc::new(Mutex::new(Circuit::new(&settings.gateway))),
-        new_calls: new_calls.clone(),
-        new_events: wake,
+        settings: settings.gateway,
+        new_calls,
+        new_events: service.new_events.clone(),
     };
-    let service =
-        recovery::Service::new(NAME, &db, &settings.kafka, &settings.consumer, &settings.topics.payments);
-    let monitor = Monitor::new(service.clone(), ConsumeMode::Forever);
-    tasks.spawn("restore check", monitor.clone().run(Rebuilder, shutdown.clone()));
-    tasks.spawn("gateway worker", {
-        let (worker, monitor, shutdown) = (worker.clone(), monitor.clone(), shutdown.clone());
+    service.tasks.spawn("gateway worker", {
+        let (worker, stop) = (worker.clone(), stop.clone());
         async move {
-            shutdown.run_until_cancelled(monitor.passed()).await;
-            worker.run(shutdown).await
+            stop.run_until_cancelled(restore_check.passed()).await;
+            worker.run(stop).await
         }
     });
-    tasks.spawn(
-        "progress",
-        recovery::progress::report(service, move || worker.clone().has_backlog(), shutdown.clone()),
-    );
-    let oldest = database::keep_told(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, shutdown.clone());
-    tasks.spawn("oldest call", oldest);
-    let pruning = inbox::keep_pruned(db.clone(), NAME, settings.inbox.clone(), ask, lawful, shutdown.clone());
-    tasks.spawn("inbox", pruning);
-    let grace = Duration::from_millis(settings.drain_grace_ms);
-    let pool = db.clone();
-    tasks.spawn("consumer", async move {
-        let told = |why: Option<&messaging::Error>| match why {
-            Some(why) => health.not_ready("topics", why.to_string()),
-            None => health.ready("topics"),
-        };
-        wait_for_topics(&settings.kafka, &settings.consumer, told, &shutdown).await;
-        if shutdown.run_until_cancelled(monitor.passed()).await.is_none() {
-            return Ok(());
-        }
-        health.ready("restore check");
-        Consumer::with_options(NAME, &pool, &settings.kafka, settings.consumer)
-            .consume(&Handler { new_calls }, ConsumeMode::Forever, shutdown)
-            .await?;
-        Ok::<(), messaging::Error>(())
-    });
-    tasks.run(grace).await?;
-    database::close(db).await;
-    Ok(())
-}
+    let has_backlog = move || worker.clone().has_backlog();
+    service.tasks.spawn("progress", recovery::progress::report(recovery, has_backlog, stop.clone()));
+    let oldest = database::poll_gauge(&catalogue::GATEWAY_OLDEST, db.clone(), oldest_age_s, stop.clone());
+    service.tasks.spawn("oldest call", oldest);
 
-async fn serve_grpc(
-    settings: Settings,
-    payments: Payments,
-    shutdown: CancellationToken,
-) -> Result<(), Error> {
-    let listener = TcpListener::bind(settings.grpc.address).await?;
-    tracing::info!(address = %listener.local_addr()?, "listening on the gRPC port");
-    let (reporter, health_service) = tonic_health::server::health_reporter();
-    reporter.set_serving::<PaymentServiceServer<Payments>>().await;
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-    };
-    let ending = grpc::ending::<PaymentServiceServer<Payments>>(reporter, shutdown);
-    payments
-        .guard
-        .secure(grpc::server(Duration::from_millis(settings.grpc.timeout_ms)))?
-        .layer(telemetry::rpc::GrpcLayer)
-        .add_service(health_service)
-        .add_service(reflection().build_v1()?)
-        .add_service(reflection().build_v1alpha()?)
-        .add_service(PaymentServiceServer::new(payments).max_decoding_message_size(grpc::MAX_REQUEST_BYTES))
-        .serve_with_incoming_shutdown(grpc::incoming(listener), ending)
-        .await?;
-    Ok(())
+    let payments = Payments { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &settings.database) };
+    let api = PaymentServiceServer::new(payments).max_decoding_message_size(MAX_REQUEST_BYTES);
+    service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
+
+    Ok(service.run(settings.drain_grace_ms).await?)
 }

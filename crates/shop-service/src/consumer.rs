@@ -1,0 +1,126 @@
+//! Consumes the shop's events through `brew-outbox`, once the topics exist and the restore check has passed.
+
+use brew_outbox::{
+    Consumer, Failure,
+    consumer::{Batch, BatchHandler, Outcome},
+};
+use events::{Envelope, Event};
+use messaging::{ConsumeMode, ConsumerOptions, Consumption, Delivery, KafkaOptions, Received};
+use recovery::restore::{Fence, Monitor};
+use runtime::fault::{CrashPoint, crash_if_armed};
+use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
+
+use crate::service::Service;
+
+/// A service's reaction to the shop's events.
+pub trait Apply: Send + Sync + 'static {
+    /// The consumer's name in the inbox and in its dead letter topics.
+    const NAME: &'static str;
+
+    /// Whether the service can do its main job while the consumer waits. If so, an unreachable broker or a pending
+    /// restore check does not fail its readiness.
+    const READY_WITHOUT_KAFKA: bool = false;
+
+    /// Whether to skip an event without recording it in the inbox.
+    fn ignores(&self, _envelope: &Envelope) -> bool {
+        false
+    }
+
+    /// Applies new events in `tx`. Returns the number of rows that it stored for another task to process.
+    fn apply(
+        &self,
+        tx: &DatabaseTransaction,
+        batch: Batch<'_, Event>,
+    ) -> impl Future<Output = Result<usize, Failure>> + Send;
+
+    /// Called after the commit, with the result of [`Self::apply`]. `outcomes` includes the duplicates.
+    fn committed(&self, stored_rows: usize, outcomes: &[Outcome<'_>]);
+
+    /// Called when the consumer has stopped without an error.
+    fn finished(&self, _consumption: &Consumption) {}
+}
+
+/// The topics that a service consumes, and how it consumes them.
+pub struct Subscription {
+    /// The brokers.
+    pub kafka: KafkaOptions,
+    /// The group, the topics and the batch size.
+    pub consumer: ConsumerOptions,
+    /// How long the inbox retains applied events.
+    pub inbox: inbox::Options,
+    /// Whether to stop the service at the end of the topics.
+    pub mode: ConsumeMode,
+}
+
+impl Service {
+    /// Starts the consumer and the task that prunes its inbox.
+    ///
+    /// # Errors
+    /// Returns an error if the inbox would forget events that the topics can still deliver.
+    pub async fn consume<A: Apply>(
+        &mut self,
+        Subscription { kafka, consumer, inbox, mode }: Subscription,
+        restore_check: Monitor,
+        app: A,
+    ) -> Result<(), inbox::Error> {
+        let (db, health, stop) = (self.db.clone(), self.health.clone(), self.stop.clone());
+        let retention = messaging::retention_fetcher(&kafka, &consumer.topics);
+        let is_checked = inbox::check_retention(&inbox, &retention).await?;
+        let pruning = inbox::run_pruner(db.clone(), A::NAME, inbox, retention, is_checked, stop.clone());
+        self.tasks.spawn("inbox", pruning);
+
+        health.not_ready("topics", "not checked yet");
+        if !A::READY_WITHOUT_KAFKA {
+            health.not_ready("restore check", "the database has not been compared with Kafka yet");
+        }
+        self.tasks.spawn("consumer", async move {
+            let report = |error: Option<&messaging::Error>| match error {
+                Some(messaging::Error::BrokerAway(_)) if A::READY_WITHOUT_KAFKA => health.ready("topics"),
+                Some(error) => health.not_ready("topics", error.to_string()),
+                None => health.ready("topics"),
+            };
+            messaging::wait_for_topics(&kafka, &consumer, report, &stop).await;
+            if stop.run_until_cancelled(restore_check.passed()).await.is_none() {
+                return Ok(());
+            }
+            health.ready("restore check");
+
+            let handler = Handler(app);
+            let consumer = Consumer::with_options(A::NAME, &db, &kafka, consumer);
+            handler.0.finished(&consumer.consume(&handler, mode, stop.clone()).await?);
+            stop.cancel();
+            Ok::<(), messaging::Error>(())
+        });
+        Ok(())
+    }
+}
+
+struct Handler<A>(A);
+
+impl<A: Apply> BatchHandler for Handler<A> {
+    type Event = Event;
+    type Output = usize;
+    const MAY_IGNORE_ERRORS: bool = false;
+
+    fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Event>, String> {
+        if self.0.ignores(envelope) {
+            return Ok(None);
+        }
+        Delivery::event_of(envelope, record).map(Some).map_err(|error| error.to_string())
+    }
+
+    async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
+        Fence::Required.begin(db).await
+    }
+
+    async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {
+        self.0.apply(tx, batch).await
+    }
+
+    fn committed(&self, stored_rows: Option<usize>, outcomes: &[Outcome<'_>]) {
+        crash_if_armed(CrashPoint::AfterCommitBeforeOffset, || {
+            format!("{} event(s) took effect, no offset is committed", outcomes.len())
+        });
+        self.0.committed(stored_rows.unwrap_or(0), outcomes);
+    }
+}
