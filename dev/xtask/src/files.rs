@@ -1,4 +1,4 @@
-//! Rules about files: line width, first line, forbidden words, forbidden imports.
+//! Checks the source files: line width, the first line, forbidden texts, manifests and migrations.
 
 use std::path::{Path, PathBuf};
 
@@ -6,73 +6,53 @@ use anyhow::Context;
 
 const MAX_COLUMNS: usize = 120;
 
-/// A text that must not stand in files whose path contains one of `inside` (empty: anywhere).
+/// A text that is forbidden in the files whose path contains one of `inside` and none of `except`.
 struct Forbidden {
-    text: &'static str,
+    texts: &'static [&'static str],
     inside: &'static [&'static str],
     except: &'static [&'static str],
     why: &'static str,
 }
 
-const FORBIDDEN: [Forbidden; 13] = [
+const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
-        text: "client.transaction()",
+        texts: &["client.transaction()"],
         inside: &["/src/"],
-        except: &["database/src/session.rs", "dev/lab/", "crash_lab.rs", "xtask/"],
+        except: &["database/src/session.rs", "dev/lab/", "cli-common/src/selftest/", "crash_lab"],
         why: "use `database::session::begin`, which does not inherit the database's defaults",
     },
     Forbidden {
-        text: "rdkafka::",
-        inside: &[],
-        except: &["crates/messaging/", "xtask/"],
-        why: "only `messaging` may name rdkafka",
+        texts: &["rdkafka::"],
+        inside: &["/"],
+        except: &["crates/messaging/"],
+        why: "only `messaging` may use rdkafka",
     },
     Forbidden {
-        text: "sleep(",
+        texts: &["sleep("],
         inside: &["tests/"],
         except: &[],
-        why: "poll for the condition with testkit::until instead of waiting for a time",
+        why: "poll for the condition with testkit::until instead of sleeping",
     },
+    Forbidden { texts: &["#[ignore"], inside: &["/"], except: &[], why: "fix the test or delete it" },
     Forbidden {
-        text: "#[ignore",
-        inside: &["tests/", "/src/"],
-        except: &["xtask/"],
-        why: "a test that is not run is no test",
-    },
-    Forbidden {
-        text: "anyhow",
+        texts: &["anyhow"],
         inside: &["crates/", "services/", "dev/testkit/"],
-        except: &["main.rs", "crates/cli/", "dev/lab/", "Cargo.toml"],
-        why: "one typed error per crate; anyhow in binaries only",
+        except: &["main.rs", "crates/cli/", "crates/cli-common/", "shop-service/src/program.rs"],
+        why: "libraries have typed errors; only programs use anyhow",
     },
-    Forbidden { text: "async fn", inside: &["/src/domain/"], except: &[], why: "domain is pure: no async" },
-    Forbidden { text: "sea_orm", inside: &["/src/domain/"], except: &[], why: "domain is pure: no database" },
-    Forbidden { text: "tonic", inside: &["/src/domain/"], except: &[], why: "domain is pure: no network" },
-    Forbidden { text: "tracing", inside: &["/src/domain/"], except: &[], why: "domain is pure: no logs" },
     Forbidden {
-        text: "\"brew.orders",
+        texts: &["async fn", "sea_orm", "tonic", "tracing"],
+        inside: &["/src/domain/"],
+        except: &[],
+        why: "`domain` holds pure rules, without I/O or logs",
+    },
+    Forbidden {
+        texts: &["\"brew.orders", "\"brew.inventory", "\"brew.payments"],
         inside: &["/src/"],
-        except: &["crates/events/", "crates/proto/", "xtask/"],
-        why: "topic names stand in `events::topic`",
+        except: &["crates/events/", "crates/proto/"],
+        why: "use the constants in `events::shop::topic`",
     },
-    Forbidden {
-        text: "\"brew.inventory",
-        inside: &["/src/"],
-        except: &["crates/events/", "crates/proto/", "xtask/"],
-        why: "topic names stand in `events::topic`",
-    },
-    Forbidden {
-        text: "TODO",
-        inside: &[],
-        except: &["xtask/"],
-        why: "finish it, or write it down where it is found",
-    },
-    Forbidden {
-        text: "FIXME",
-        inside: &[],
-        except: &["xtask/"],
-        why: "finish it, or write it down where it is found",
-    },
+    Forbidden { texts: &["TODO", "FIXME"], inside: &["/"], except: &[], why: "finish it, or open an issue" },
 ];
 
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
@@ -80,21 +60,22 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     for folder in ["crates", "services", "dev/lab", "dev/system-tests", "dev/testkit", "dev/xtask", "proto"] {
         collect(&root.join(folder), &mut files)?;
     }
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
         let path = file.strip_prefix(root).unwrap_or(&file).to_string_lossy().into_owned();
         if path.ends_with(".rs") {
-            check_rust(&path, &text, &mut complaints);
+            check_rust(&path, &text, &mut problems);
+            problems.extend(crate::shop_names::check(&path, &text));
         }
         if path.ends_with("Cargo.toml") {
-            check_manifest(&path, &text, &mut complaints);
+            check_manifest(&path, &text, &mut problems);
         }
         if path.ends_with(".sql") {
-            check_migration(&file, &path, &mut complaints);
+            check_migration(&file, &path, &mut problems);
         }
     }
-    Ok(complaints)
+    Ok(problems)
 }
 
 fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
@@ -110,45 +91,46 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_rust(path: &str, text: &str, complaints: &mut Vec<String>) {
+fn check_rust(path: &str, text: &str, problems: &mut Vec<String>) {
     if !text.starts_with("//!") {
-        complaints.push(format!("{path}: begin with a `//!` line that says what the file is for"));
+        problems.push(format!("{path}: begin with a `//!` line that says what the file is for"));
     }
 
     for (number, line) in (1..).zip(text.lines()) {
         if line.chars().count() > MAX_COLUMNS {
-            complaints.push(format!("{path}:{number}: longer than {MAX_COLUMNS} columns"));
+            problems.push(format!("{path}:{number}: longer than {MAX_COLUMNS} columns"));
         }
-        for rule in &FORBIDDEN {
-            let inside = rule.inside.is_empty() || rule.inside.iter().any(|part| path.contains(part));
-            let except = rule.except.iter().any(|part| path.contains(part));
-            if inside && !except && line.contains(rule.text) {
-                complaints.push(format!("{path}:{number}: `{}`: {}", rule.text, rule.why));
+        // The rules themselves contain the forbidden texts.
+        for rule in FORBIDDEN.iter().filter(|_| !path.starts_with("dev/xtask/")) {
+            let matches = |parts: &[&str]| parts.iter().any(|part| path.contains(part));
+            let found = rule.texts.iter().find(|text| line.contains(*text));
+            if let Some(text) = found.filter(|_| matches(rule.inside) && !matches(rule.except)) {
+                problems.push(format!("{path}:{number}: `{text}`: {}", rule.why));
             }
         }
     }
 }
 
-fn check_manifest(path: &str, text: &str, complaints: &mut Vec<String>) {
+fn check_manifest(path: &str, text: &str, problems: &mut Vec<String>) {
     if !text.contains("[lints]\nworkspace = true") {
-        complaints.push(format!("{path}: say `[lints] workspace = true`"));
+        problems.push(format!("{path}: add `[lints] workspace = true`"));
     }
     for (number, line) in (1..).zip(text.lines()) {
         // An optional driver must not inherit the workspace's features.
         let versioned =
             line.contains("version = \"") && !line.starts_with("version") && !line.contains("optional");
         if versioned || line.contains("= \"^") || line.contains("git = ") {
-            complaints.push(format!("{path}:{number}: versions stand in the root manifest"));
+            problems.push(format!("{path}:{number}: declare the version in the root manifest"));
         }
     }
 }
 
-/// Each migration has a way back.
-fn check_migration(file: &Path, path: &str, complaints: &mut Vec<String>) {
+/// Every `.up.sql` file needs a `.down.sql` file.
+fn check_migration(file: &Path, path: &str, problems: &mut Vec<String>) {
     let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     if let Some(stem) = name.strip_suffix(".up.sql")
         && !file.with_file_name(format!("{stem}.down.sql")).exists()
     {
-        complaints.push(format!("{path}: there is no {stem}.down.sql"));
+        problems.push(format!("{path}: there is no {stem}.down.sql"));
     }
 }

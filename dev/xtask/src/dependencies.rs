@@ -1,0 +1,79 @@
+//! Checks the dependencies between the workspace's crates (ARCHITECTURE.md, "Crate dependencies").
+
+use std::collections::BTreeSet;
+
+use cargo_metadata::{DependencyKind, Metadata, Package};
+
+/// Each crate, and the workspace crates that it may depend on. A crate that is not listed may depend on none.
+const ALLOWED: &[(&str, &str)] = &[
+    ("auth", "settings telemetry"),
+    ("brew-console", "auth brew-outbox database events messaging operations outbox proto telemetry"),
+    ("brew-outbox", "database events inbox messaging outbox relay runtime telemetry"),
+    (
+        "cli",
+        "auth brew-console cli-common events lab messaging operations outbox proto runtime settings telemetry",
+    ),
+    ("cli-common", "events messaging operations settings"),
+    ("database", "telemetry"),
+    ("inbox", "database events telemetry"),
+    ("lab", "cli-common database events messaging operations order-service outbox proto telemetry"),
+    ("messaging", "events telemetry"),
+    ("operations", "database events inbox messaging outbox proto telemetry"),
+    ("outbox", "database events telemetry"),
+    ("recovery", "database events inbox messaging outbox telemetry"),
+    ("relay", "events messaging outbox runtime telemetry"),
+    ("runtime", "telemetry"),
+    (
+        "shop-service",
+        "auth brew-outbox database events inbox messaging outbox proto recovery runtime telemetry",
+    ),
+    ("testkit", "database events inbox messaging outbox relay runtime telemetry"),
+];
+
+pub(crate) fn check(metadata: &Metadata) -> Vec<String> {
+    let workspace: BTreeSet<&str> = metadata.packages.iter().map(|package| package.name.as_str()).collect();
+    // `brewctl` only bundles the programs.
+    metadata
+        .packages
+        .iter()
+        .filter(|package| package.name.as_str() != "brewctl")
+        .flat_map(|package| check_package(package, &workspace))
+        .collect()
+}
+
+fn check_package(package: &Package, workspace: &BTreeSet<&str>) -> Vec<String> {
+    let name = package.name.as_str();
+    let path = package.manifest_path.as_str();
+    let folder = package.manifest_path.parent().and_then(|folder| folder.file_name()).unwrap_or_default();
+    let mut problems = Vec::new();
+    if folder != name {
+        problems.push(format!(
+            "{path}: the package is `{name}`, but its folder is `{folder}`; give both the same name"
+        ));
+    }
+    let allowed = ALLOWED.iter().find(|(from, _)| *from == name).map_or("", |(_, to)| to);
+    for dependency in &package.dependencies {
+        let to = dependency.name.as_str();
+        if to == "rdkafka" && name != "messaging" {
+            problems.push(format!("{path}: only `messaging` may depend on {to}"));
+        }
+        if !workspace.contains(to) || dependency.kind == DependencyKind::Development {
+            continue;
+        }
+        let is_allowed = if is_service(name) {
+            !is_service(to) && !["cli", "lab", "testkit"].contains(&to)
+        } else {
+            allowed.split(' ').any(|allowed| allowed == to)
+        };
+        if !is_allowed {
+            problems.push(format!(
+                "{path}: `{name}` must not depend on `{to}` (ARCHITECTURE.md, Crate dependencies)"
+            ));
+        }
+    }
+    problems
+}
+
+fn is_service(name: &str) -> bool {
+    name.ends_with("-service") || name == "outbox-publisher" || name == "payment-gateway"
+}

@@ -1,0 +1,83 @@
+//! Checks that the product's crates name no type of the coffee shop, except in `compat.rs` and in tests.
+
+const PRODUCT_CRATES: [&str; 5] = ["brew-outbox", "inbox", "messaging", "outbox", "relay"];
+
+/// The names that the product may import from `events`. The check lists these instead of the shop's names, so that it
+/// also catches a shop type that is added later, and a glob import.
+const GENERIC_NAMES: &str = "DecodeError Envelope EventId OutboxId PROGRESS_PARTITIONS Place PlaceError dead_letter header is_name progress self topic";
+
+/// Names that reach the shop's types without an `events::` path.
+const INDIRECT_NAMES: [&str; 6] =
+    ["Delivery", "NewEvent::of", "topic::ALL", "topic::INVENTORY", "topic::ORDERS", "topic::PAYMENTS"];
+
+/// Returns one problem for each use of the shop in the Rust file at `path`.
+pub(crate) fn check(path: &str, text: &str) -> Vec<String> {
+    let is_product = PRODUCT_CRATES.iter().any(|name| path.starts_with(&format!("crates/{name}/src/")));
+    if !is_product || path.ends_with("/compat.rs") || path.ends_with("/tests.rs") {
+        return Vec::new();
+    }
+    let before_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let is_checked =
+        |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use compat::");
+    let code = before_tests.lines().filter(is_checked).collect::<Vec<_>>().join("\n");
+
+    let imported = code.split("events::").skip(1).flat_map(names_in_path);
+    let indirect = paths(&code).flat_map(|path| {
+        INDIRECT_NAMES.into_iter().filter(move |name| format!("::{path}::").contains(&format!("::{name}::")))
+    });
+    imported
+        .filter(|name| !GENERIC_NAMES.split(' ').any(|generic| generic == *name))
+        .chain(indirect)
+        .map(|name| format!("{path}: `{name}` belongs to the shop; only `compat.rs` and tests may use it"))
+        .collect()
+}
+
+/// The names in the path or `use` tree at the start of `code`. The constants in `header` are all generic.
+fn names_in_path(code: &str) -> impl Iterator<Item = &str> {
+    let first = paths(code).next().unwrap_or_default();
+    let is_tree = code[first.len()..].starts_with('{');
+    let tree = if is_tree { code.split(';').next().unwrap_or_default() } else { first };
+    paths(tree).flat_map(|path| {
+        // After a type or `header`, the path names its members.
+        let segments = path.split("::").filter(|segment| !segment.is_empty());
+        segments.take(if path.starts_with("topic::") { 2 } else { 1 })
+    })
+}
+
+fn paths(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_alphanumeric() && !"_:*".contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check;
+
+    #[test]
+    fn shop_types_are_refused_in_the_product() {
+        for code in [
+            "use events::Event;",
+            "use events::{\n    Envelope,\n    OrderId,\n};",
+            "use events::*;",
+            "use events::topic::{self, ORDERS};",
+            "let sku = events::shop::Sku(name);",
+            "use events::topic;\nconst TOPIC: &str = topic::PAYMENTS;",
+            "let delivery = messaging::Delivery::decode(record);",
+        ] {
+            assert_eq!(check("crates/relay/src/driver.rs", code).len(), 1, "{code}");
+            for exempt in
+                ["crates/relay/src/compat.rs", "crates/relay/tests/it/main.rs", "crates/cli/src/lib.rs"]
+            {
+                assert!(check(exempt, code).is_empty(), "{exempt}: {code}");
+            }
+        }
+    }
+
+    #[test]
+    fn generic_types_comments_and_unit_tests_are_accepted() {
+        let code = "use events::{Envelope, header, topic::{self, PROGRESS_PARTITIONS}};
+                    // events::OrderId
+                    let name = events::header::TOMBSTONE;
+                    events::Envelope::from_headers(DeliveryResult);\n#[cfg(test)]\nmod tests { use events::Sku; }";
+        assert_eq!(check("crates/outbox/src/lib.rs", code), [""; 0]);
+    }
+}
