@@ -1,0 +1,47 @@
+# Runs the README's two commands and the linters. .ci/run adds the suites that need more tools.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      # Some tests start and kill servers of their own, which needs the server programs instead of Docker.
+      BREW_POSTGRES: system
+      BREW_KAFKA: jars
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install the prerequisites
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes cmake libssl-dev maven openjdk-17-jre-headless pkg-config postgresql
+      - run: make demo
+      - run: make test
+
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install the prerequisites
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes cmake libssl-dev pkg-config
+          go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+          echo "$(go env GOPATH)/bin" >>"$GITHUB_PATH"
+      - run: make fmt-check links lint-scripts lint-workflows tidy lint doc
