@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts the Compose stack, kills its containers under load, verifies the result and removes the stack: `make stack-test`.
+# Starts the Compose stack, kills its containers under load, verifies the result and removes the stack: `make test-stack`.
 #
 # STACK_BUILD=no uses the existing brew/*:dev images. STACK_OUTAGE_S is the Kafka outage in seconds (default 60).
 set -euo pipefail

@@ -3,7 +3,7 @@
 
     make manifests
 
-Needs kubectl (KUBECTL names another one, in one word or several) and the packages of k8s/check.txt. Custom resources
+Needs kubectl (KUBECTL names another one, in one word or several) and the packages of dev/requirements.txt. Custom resources
 have no schema here: their API version is held to the list below, and production_rules.py checks their settings.
 """
 

@@ -7,8 +7,7 @@ source dev/compat/baseline.sh
 
 export_baseline
 build_baseline
-python3 -m venv "$WORK/venv"
-"$WORK/venv/bin/pip" install --quiet 'confluent-kafka==2.*'
+make "${CARGO_TARGET_DIR:-target}/python/bin/ready"
 
 fixtures=dev/compat/fixtures/$BASELINE
 mkdir -p "$fixtures"/{databases,outboxes,settings}
@@ -19,5 +18,5 @@ done
 python3 dev/compat/record_commands.py "$BASELINE_BIN" >"$fixtures/commands.txt"
 for script in record_shop record_outboxes; do
     BREW_POSTGRES=system "$BASELINE_BIN/brew" local run --profile compat-fixtures --fast -- \
-        "$WORK/venv/bin/python" "dev/compat/$script.py" "$BASELINE_BIN" "$WORK/logs/fixtures" "$fixtures"
+        "$TARGET/python/bin/python" "dev/compat/$script.py" "$BASELINE_BIN" "$WORK/logs/fixtures" "$fixtures"
 done

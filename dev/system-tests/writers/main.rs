@@ -1,4 +1,4 @@
-//! Runs `brewctl outbox selftest` on the writers of `docs/outbox/writers.md` and on incorrect writers: `make writers`.
+//! Runs `brewctl outbox selftest` on the writers of `docs/outbox/writers.md` and on incorrect writers: `make test-writers`.
 //! The tests need psql, a Python with psycopg (`PYTHON`), and the Go writer (`GO_WRITER`).
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -47,7 +47,7 @@ async fn the_python_writer_passes_the_selftest() {
 
 #[tokio::test]
 async fn the_go_writer_passes_the_selftest() {
-    let writer = std::env::var("GO_WRITER").expect("GO_WRITER: run this test with `make writers`");
+    let writer = std::env::var("GO_WRITER").expect("GO_WRITER: run this test with `make test-writers`");
     assert_passes(&[&writer]).await;
 }
 

@@ -1,4 +1,4 @@
-//! Debezium, configured as in docs/outbox/debezium.md, and Brew's publisher send the same outbox: `make debezium`. The
+//! Debezium, configured as in docs/outbox/debezium.md, and Brew's publisher send the same outbox: `make test-debezium`. The
 //! test needs Java, and the jars of deploy/debezium/pom.xml in the folder that `DEBEZIUM_JARS` names.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
@@ -28,7 +28,7 @@ fn libpq(url: &str) -> [(&'static str, String); 5] {
 }
 
 fn debezium(stage: &Stage, offsets: &str) -> Service {
-    let jars = std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this test with `make debezium`");
+    let jars = std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this test with `make test-debezium`");
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
     let file = |name: &str| root.join("deploy/debezium").join(name).display().to_string();
     let listener = format!("http://{}", testkit::free_address());

@@ -1,4 +1,4 @@
-//! Postgres fails over to its standby while the outbox is in CDC mode: `make failover`. The tests need Postgres 17 or
+//! Postgres fails over to its standby while the outbox is in CDC mode: `make test-failover`. The tests need Postgres 17 or
 //! later, which synchronises replication slots to standbys.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 

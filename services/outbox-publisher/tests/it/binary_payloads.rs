@@ -1,4 +1,4 @@
-//! Binary payloads and tombstones in each publish mode. `make writers` also reads them with an independent client.
+//! Binary payloads and tombstones in each publish mode. `make test-writers` also reads them with an independent client.
 
 use events::header;
 
