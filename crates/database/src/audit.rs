@@ -6,7 +6,7 @@ use crate::Migration;
 
 const INSERT: &str = "insert into operator_actions (action, subject, by_whom) values ($1, $2, $3)";
 
-/// The migrations for the table `operator_actions`.
+/// Returns the migrations that create the table `operator_actions`.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
     vec![Migration::new(

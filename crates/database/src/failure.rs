@@ -31,12 +31,12 @@ pub fn failure(error: &DbErr) -> Failure {
     }
 }
 
-/// The codes are listed at <https://www.postgresql.org/docs/current/errcodes-appendix.html>.
+/// Classifies a SQLSTATE code. See <https://www.postgresql.org/docs/current/errcodes-appendix.html> for the list.
 fn by_sqlstate(code: &str) -> Failure {
     match code {
-        // serialization_failure, deadlock_detected, lock_not_available
+        // These codes are serialization_failure, deadlock_detected and lock_not_available.
         "40001" | "40P01" | "55P03" => Failure::Conflict,
-        // Data exceptions and integrity constraint violations.
+        // Class 22 is data exceptions, and class 23 is integrity constraint violations.
         _ if code.starts_with("22") || code.starts_with("23") => Failure::Data,
         _ => Failure::Unavailable,
     }
@@ -47,11 +47,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_data_errors_are_permanent() {
+    fn only_sqlstates_for_invalid_data_are_classified_as_permanent_failures() {
         assert_eq!(by_sqlstate("40P01"), Failure::Conflict);
         assert_eq!(by_sqlstate("23514"), Failure::Data);
         assert_eq!(by_sqlstate("22P05"), Failure::Data);
-        // Undefined table, admin shutdown, disk full, wrong password, read-only transaction, unknown code, no code.
+        // The cases are: undefined table, admin shutdown, disk full, wrong password, read-only transaction, an unknown
+        // code, and no code.
         for code in ["42P01", "57P01", "53100", "28P01", "25006", "ZZ999", ""] {
             assert_eq!(by_sqlstate(code), Failure::Unavailable, "{code}");
         }

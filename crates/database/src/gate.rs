@@ -7,7 +7,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{Options, TIMED_OUT};
 
-/// Connections reserved for the service's background tasks: its consumer and its sweeper.
+/// The number of connections reserved for the service's background tasks, such as its Kafka consumer and the task that
+/// cancels expired orders.
 const RESERVED_CONNECTIONS: u32 = 2;
 
 /// Admits incoming requests to a connection pool, a limited number at a time.

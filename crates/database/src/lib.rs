@@ -59,7 +59,7 @@ pub enum Error {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// `postgres://user:password@host:port/name`
+    /// The database URL, in the form `postgres://user:password@host:port/name`.
     #[serde(deserialize_with = "ConnectionString::checked")]
     pub url: SecretString,
     /// The maximum size of the pool.
@@ -73,8 +73,8 @@ const TIMED_OUT: DbErr = DbErr::ConnectionAcquire(ConnAcquireErr::Timeout);
 /// The time allowed for opening a connection. It is long enough to open the whole pool at once on a busy machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Server-side timeouts. A cancelled request occupies its connection until its statement ends. Without these timeouts,
-/// one locked row could exhaust the pool.
+/// The timeouts that Postgres applies to the pool's sessions. A cancelled request occupies its connection until its
+/// statement ends. Without these timeouts, requests that wait for one locked row could exhaust the pool.
 const SERVER_TIMEOUTS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_timeout", "50s")];
 
 /// Creates a pool that connects at first use. Its transactions keep the database's default isolation level.
@@ -87,10 +87,12 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
     open(options, SERVER_TIMEOUTS.into()).await
 }
 
-/// Like [`connect`], with Brew's [`session`] settings, for a service whose every query uses an index.
+/// Like [`connect`], but also applies Brew's [`session`] settings and makes the planner use cached plans with index
+/// scans. Use it only for a service whose queries can all use an index.
 ///
-/// Postgres otherwise plans each batch statement again, or keeps a table scan that it chose while the table was small.
-/// A bitmap scan also visits the dead entries of a partial index every time, until the next vacuum.
+/// Without these settings, Postgres either plans a batch statement again on every call, or keeps a sequential scan that
+/// it chose while the table was small. Bitmap scans are disabled because they revisit the dead entries of a partial
+/// index every time, until the next vacuum.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed.
@@ -112,13 +114,14 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
         tracing::warn!(parameter, "ignoring an unsupported parameter in the database URL");
     }
     let urls = parsed.sqlx_urls();
-    // The driver's own error would quote the URL.
+    // Discard the driver's parse error, because it would quote the URL with its password.
     let servers = urls.iter().map(|url| url.parse().map(adjust).map_err(|_| Error::Url));
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
     let timeout = CONNECT_TIMEOUT.max(Duration::from_millis(options.acquire_timeout_ms));
-    // Behind a pooler, other clients would inherit the settings. A pooler is recognised by `application_name`, which
-    // it cannot pass on in the start-up packet.
+    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. A
+    // connection is direct if Postgres received `application_name` in the start-up packet, which a pooler cannot pass
+    // on.
     let configure = format!(
         "{} and exists (select from pg_settings where name = 'application_name' and source = 'client')",
         session::set_sql(settings, false)
@@ -147,11 +150,13 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
 
 fn adjust(server: PgConnectOptions) -> PgConnectOptions {
     let name = server.get_application_name().unwrap_or("brew-service").to_owned();
-    // Poolers reject `extra_float_digits` as a start-up parameter. Its default is exact since Postgres 12.
+    // Do not send `extra_float_digits`, because poolers reject it as a start-up parameter. Since Postgres 12, the
+    // default value prints floats without loss.
     server.extra_float_digits(None).application_name(&name).disable_statement_logging()
 }
 
-/// After an error, the pool closes the connection and opens another.
+/// Prepares a new connection: checks that the server accepts writes if `needs_primary` is set, and then runs `sql`. If
+/// this fails, the pool closes the connection and opens another.
 async fn prepare(connection: &mut PgConnection, sql: String, needs_primary: bool) -> Result<(), sqlx::Error> {
     if needs_primary {
         primary::require(&mut *connection).await?;
@@ -159,16 +164,18 @@ async fn prepare(connection: &mut PgConnection, sql: String, needs_primary: bool
     sqlx::Executor::execute(connection, sqlx::AssertSqlSafe(sql)).await.map(drop)
 }
 
-/// How long a connection that returns to the pool has to respond. An abandoned statement may first have to wait out
-/// `lock_timeout`.
+/// How long a connection that returns to the pool has to respond. This exceeds `lock_timeout`, because the statement of
+/// a cancelled request may still be waiting for a lock.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Fails unless the server responds in time, which makes the pool close the socket.
+/// Checks a connection that returns to the pool. Fails if the server does not respond within [`RELEASE_TIMEOUT`], which
+/// makes the pool close the socket.
 ///
 /// sqlx pings each returned connection without a timeout. If the host has vanished, that connection would occupy the
 /// pool until TCP gives up, which takes 15 minutes on Linux.
 async fn responds(connection: &mut PgConnection, needs_primary: bool) -> Result<bool, sqlx::Error> {
-    // A switchover can make the old primary read-only without ending its sessions.
+    // Check again that the server accepts writes. A switchover can make the old primary read-only without ending its
+    // sessions.
     let check =
         async { if needs_primary { primary::require(connection).await } else { connection.ping().await } };
     tokio::time::timeout(RELEASE_TIMEOUT, check).await.map_err(std::io::Error::from)??;
@@ -217,7 +224,8 @@ pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFut
     }
 }
 
-/// No database operation of a background task takes this long while the server is responding.
+/// The time limit of [`with_timeout`]. No database operation of a background task takes this long while the server is
+/// responding.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `work` with a timeout of one minute. `work` should be at most one transaction.

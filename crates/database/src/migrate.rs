@@ -33,14 +33,14 @@ impl Migration {
     }
 }
 
-/// The interval and the total time limit for retrying a migration or polling for the schema.
+/// The wait between two attempts to migrate or to check the schema. [`MAX_WAIT`] limits the total time.
 const RETRY_WAIT: Duration = Duration::from_millis(500);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
 /// Applies the missing `migrations` in one transaction. Concurrent calls run one after the other.
 ///
-/// A database that a later version has migrated is left unchanged. After a rollback, the earlier version therefore runs
-/// on the later schema.
+/// A database that a later version of Brew has migrated is left unchanged. If a deployment is rolled back, the earlier
+/// version therefore runs on the later schema.
 ///
 /// If a long query blocks a table lock, the migration retries for up to 5 minutes. Each attempt waits only 2 seconds
 /// for the lock, because writers to that table queue behind it.
@@ -74,7 +74,7 @@ async fn migrate_once(
     grants: Option<&str>,
 ) -> Result<(), DbErr> {
     let tx = session::begin_on_pool(db).await?;
-    // The number is arbitrary, but every migrator of this database must use the same one.
+    // The lock's key is arbitrary, but every process that migrates this database must use the same key.
     tx.execute_unprepared("select pg_advisory_xact_lock(4711001)").await?;
     let missing = missing(&tx, &migrations).await?;
     migrations.retain(|migration| missing.contains(&migration.name));
@@ -96,7 +96,8 @@ pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result
     migrate_and_grant(options, migrations, None).await
 }
 
-/// Like [`migrate_at`]. The script `grants` runs in the same transaction, so no service sees a table it cannot use.
+/// Like [`migrate_at`], but also runs the SQL script `grants`. The script runs in the same transaction as the
+/// migrations, so no service sees a new table before it has the privileges to use it.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed, or if a migration or `grants` fails.
@@ -114,8 +115,9 @@ pub async fn migrate_and_grant(
     Ok(db.close().await?)
 }
 
-/// Creates the schema that the URL names, unless the tables already exist elsewhere. The first release ignored that
-/// parameter, and a second set of tables would hide the data in the first.
+/// Creates the schema that the URL's `schema` parameter names. Fails if Brew's tables already exist in another schema.
+/// That can happen because the first release ignored the parameter, and a second set of tables would hide the existing
+/// data.
 async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
     let name = format!("\"{}\"", schema.replace('"', "\"\""));
     let exists = async |sql| {
@@ -143,7 +145,7 @@ async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migr
     Ok(())
 }
 
-/// Waits up to 5 minutes for another process to apply all `migrations`, also while the database is unreachable.
+/// Waits up to 5 minutes for another process to apply all `migrations`. Keeps waiting if the database is unreachable.
 ///
 /// Use this in a service that starts at the same time as the migration job. It is cancellation safe.
 ///
@@ -174,7 +176,7 @@ pub async fn await_schema(options: &Options, migrations: &[Migration]) -> Result
 async fn missing(db: &impl ConnectionTrait, migrations: &[Migration]) -> Result<Vec<&'static str>, DbErr> {
     let rows = |sql: String| db.query_all_raw(Statement::from_string(DbBackend::Postgres, sql));
     let mut applied = HashSet::new();
-    // `outbox-publisher migrate` keeps its history in the second table.
+    // Read both history tables, because `outbox-publisher migrate` records its migrations in `outbox_migrations`.
     for table in ["seaql_migrations", "outbox_migrations"] {
         if !rows(format!("select 1 where to_regclass('{table}') is not null")).await?.is_empty() {
             for row in rows(format!("select version from {table}")).await? {

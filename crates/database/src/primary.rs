@@ -1,4 +1,5 @@
-//! Keeps a pool on the primary. sqlx knows neither `target_session_attrs` nor URLs with several hosts.
+//! Keeps a pool connected to the Postgres primary. sqlx supports neither `target_session_attrs` nor URLs with several
+//! hosts.
 
 use std::time::Duration;
 
@@ -6,10 +7,10 @@ use sea_orm::sqlx::{self, ConnectOptions, Executor, PgConnection, PgPool, Row, p
 use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A server that does not answer within this time counts as gone.
+/// A server that does not answer within this time is treated as unreachable.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Fails on a standby, and on any other read-only server.
+/// Checks that `server` accepts writes. Fails on a Postgres standby, and on any other read-only server.
 pub(crate) async fn require(server: impl Executor<'_, Database = sqlx::Postgres>) -> Result<(), sqlx::Error> {
     match server.fetch_one("show transaction_read_only").await?.try_get(0)? {
         "off" => Ok(()),

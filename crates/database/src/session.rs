@@ -1,8 +1,8 @@
 //! The Postgres settings that Brew depends on.
 //!
 //! The database's administrator can change any default for the server, the database or the role. Brew
-//! therefore applies [`SETTINGS`] to each direct connection. Behind a pooler, other clients would inherit them, so each
-//! of Brew's transactions applies them again.
+//! therefore applies [`SETTINGS`] to each direct connection. Behind a pooler, other clients would inherit session
+//! settings. Each of Brew's transactions therefore also applies them locally, for that transaction only.
 
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, IsolationLevel, TransactionTrait};
 use tokio_postgres::{Client, Transaction};
@@ -10,39 +10,43 @@ use tokio_postgres::{Client, Transaction};
 pub(crate) const SETTINGS: [(&str, &str); 12] = [
     // A statement that follows a lock must see what was committed while the transaction waited for that lock.
     ("default_transaction_isolation", "read committed"),
-    // A query fails if a policy could hide rows from it. This setting bypasses no policy.
+    // Make a query fail if a row-level security policy could hide rows from it. This setting bypasses no policy.
     ("row_security", "off"),
-    // Triggers must fire. Only a superuser can change this, so any other role gets an error.
+    // Triggers must fire, and they do not under `replica`. Only a superuser can change this setting, so any other role
+    // gets an error if its default is not `origin`.
     ("session_replication_role", "origin"),
-    // Brew sets its own limits. A shorter one would cancel the same fetch or index build again and again.
+    // Disable these timeouts, because Brew sets its own. A short default would cancel the same fetch or index build on
+    // every retry.
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
     ("transaction_timeout", "0"),
     ("idle_session_timeout", "0"),
-    // Brew disables some plans, which inflates the estimated costs. Compiling such a query takes over a second.
+    // Brew disables some plan types, which inflates the estimated costs enough to trigger JIT compilation. Compiling
+    // such a query takes over a second.
     ("jit", "off"),
-    // Partition bounds and table names pass through text.
+    // Fix the text formats, because Brew converts partition bounds and table names to and from text.
     ("datestyle", "ISO, MDY"),
     ("timezone", "UTC"),
     ("standard_conforming_strings", "on"),
     ("quote_all_identifiers", "off"),
 ];
 
-/// The statement that applies the settings for the rest of a session.
+/// Returns the SQL statement that applies Brew's settings for the rest of a session.
 #[must_use]
 pub fn session_sql() -> String {
     set_sql(SETTINGS, false)
 }
 
-/// The statements with which each transaction starts. They also work at the start of a multi-statement query.
+/// Returns the SQL statements that apply Brew's settings at the start of a transaction. They also work at the start of
+/// a multi-statement query.
 #[must_use]
 pub fn transaction_sql() -> String {
-    // A client that freezes must not keep its locks.
+    // Add an idle timeout, so that a client that freezes does not keep its locks.
     let settings = SETTINGS.into_iter().chain([("idle_in_transaction_session_timeout", "30s")]);
     format!("set local transaction isolation level read committed; {};", set_sql(settings, true))
 }
 
-/// Begins one of Brew's own transactions on any client.
+/// Begins a transaction with Brew's settings, whatever the session settings of `client` are.
 ///
 /// # Errors
 /// Returns an error if the transaction cannot start or a setting cannot be applied.
@@ -52,7 +56,8 @@ pub async fn begin(client: &mut Client) -> Result<Transaction<'_>, tokio_postgre
     Ok(tx)
 }
 
-/// Begins one of Brew's own transactions on any pool. A transaction that runs a user's handler must not use this.
+/// Begins a read committed transaction, whatever the pool's default isolation level is. Use it only for Brew's own
+/// work, because a transaction that runs a library user's handler must keep the default level.
 ///
 /// # Errors
 /// Returns an error if the transaction cannot start.

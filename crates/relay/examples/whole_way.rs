@@ -22,7 +22,7 @@ const GROUP: &str = "shelf";
 const TABLES: &str = "create table books (title text primary key, holder text not null);
                       create table shelf (title text primary key, holder text not null)";
 
-/// A consumed event: its envelope, the original position of its record, and its payload.
+/// A consumed event: its envelope, the topic, partition and offset at which it was first published, and its payload.
 type Loan = (Envelope, Place, serde_json::Value);
 
 #[tokio::main]
@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns the number of events published and the number of records applied.
+/// Writes, publishes and consumes one event. Returns the number of events published and the number of records applied.
 pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     let shutdown = CancellationToken::new();
     let db_options = database::Options { url: url.into(), max_connections: 5, acquire_timeout_ms: 3000 };
@@ -40,13 +40,14 @@ pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     let all = [outbox::migrations("library"), inbox::migrations(), vec![tables]].concat();
     database::migrate_at(&db_options, all).await?;
     let db = database::connect(&db_options).await?;
-    // An in-process Kafka broker. A real cluster also needs both topics. The second one receives dead letters.
+    // Start an in-process Kafka broker with the event topic and its dead-letter topic. A real cluster needs both too.
     let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), 1), (topic::dead_letter(TOPIC, GROUP), 1)])?;
     let kafka = KafkaOptions { partitions: 1, ..KafkaOptions::new(broker.brokers()) };
 
     lend(&db, "Dune", "Ada").await?;
 
-    // A service would use `Mode::Forever`, spawn this and `relay::upkeep`, and call `Wake::wake` after each commit.
+    // A real service would use `Mode::Forever`, spawn `relay::run` and `relay::upkeep` as background tasks, and call
+    // `Wake::wake` after each commit.
     let setup = Setup {
         source: Source::new("library", url),
         target: Target { kafka: kafka.clone(), declared: BTreeMap::new() },
@@ -58,7 +59,7 @@ pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     };
     let relayed = relay::run(setup, shutdown.clone()).await?;
 
-    // A service would also spawn this consumer, and `inbox::run_pruner`.
+    // A real service would spawn this consumer and `inbox::run_pruner` as background tasks.
     let options = ConsumerOptions {
         group: GROUP.to_owned(),
         topics: vec![TOPIC.to_owned()],
@@ -80,7 +81,7 @@ pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
 /// Writes the business change and its event in one transaction.
 async fn lend(db: &DatabaseConnection, title: &str, holder: &str) -> Result<(), Box<dyn Error>> {
     let tx = db.begin().await?;
-    // Locks the book's row, so that events of one book are published in the order of their commits.
+    // This upsert locks the book's row, so that events of one book are published in the order of their commits.
     let lent = "insert into books values ($1, $2) on conflict (title) do update set holder = $2";
     tx.execute_raw(statement(lent, [title.into(), holder.into()])).await?;
     let event = outbox::NewEvent {
@@ -118,7 +119,8 @@ async fn apply_loans(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec
     Ok(HeldBack::of(accepted.iter().map(Accepted::blocked_reason)))
 }
 
-/// Transient errors are retried. A data error turns the record into a dead letter.
+/// Classifies a database error for the consumer. The consumer retries transient errors. A data error turns the record
+/// into a dead letter.
 fn classify_error(error: DbErr) -> ApplyError {
     match database::failure(&error) {
         Failure::Conflict => ApplyError::Conflict(error.to_string()),

@@ -1,4 +1,4 @@
-//! Adapters and former names that keep released programs compiling.
+//! Adapters and former names, so that code written against earlier releases still compiles.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{
 pub struct Worker(publish::Worker<Polling>);
 
 impl Worker {
-    /// The worker connects in its first iteration.
+    /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
     #[must_use]
     pub fn new(source: Source, target: Target, options: Options, observer: Option<Observer>) -> Self {
         let setup = Setup {
@@ -36,7 +36,7 @@ impl Worker {
         self.0.iterate().await
     }
 
-    /// Whether a rejected row has a retry scheduled. False also if the database cannot be reached.
+    /// Whether a rejected row has a retry scheduled. Returns false if the database cannot be reached.
     pub async fn waits(&self) -> bool {
         self.0.has_scheduled_retries().await
     }

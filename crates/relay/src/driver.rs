@@ -1,4 +1,4 @@
-//! Runs the publish mode that the outbox is set to, and switches when it changes.
+//! Runs the relay in the publish mode that is stored in the outbox, and switches modes when the stored mode changes.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::{
 
 /// How often the publish mode is read.
 const MODE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the publish mode is read while a CDC replica is handing its shards back.
+/// How often the publish mode is read during a switch to polling, while the CDC leader has not yet released the shards.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Publishes an outbox until `shutdown`, or until it is drained if `setup.mode` asks for that. A batch in progress is
-/// finished first. Failures are logged and retried after 50 ms to 5 s.
+/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. A batch
+/// in progress is finished first. Failures are logged and retried after 50 ms to 5 s.
 ///
 /// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
 ///
@@ -27,7 +27,7 @@ pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Er
     options.validate()?;
     setup.health.not_ready(setup.health_part(), "not connected yet");
     let done = shutdown.child_token();
-    // Stops the background tasks also if this future is dropped.
+    // The guard stops the background tasks if this future is dropped before it finishes.
     let _cancel_on_drop = done.clone().drop_guard();
     let listener = (source.listen && setup.mode == Mode::Forever).then(|| {
         let session = options.direct_session(source);
@@ -67,8 +67,8 @@ async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Repo
     Ok(tracker.report)
 }
 
-/// Returns the mode to run in. For polling, this first takes back any shards that CDC had, and returns `None` until
-/// that is possible.
+/// Returns the publish mode to run in. For polling, this first takes back any shards that are assigned to CDC. Returns
+/// `None` while another replica is still reading the WAL and so keeps those shards.
 async fn prepare_mode(
     setup: &Setup,
     setting_applied: &mut bool,
@@ -80,12 +80,13 @@ async fn prepare_mode(
     cdc::effective_mode(setup).await
 }
 
-/// Stores the mode from the settings in the outbox, once per run.
+/// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.
 async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result<(), outbox::Error> {
     let (Some(mode), false) = (setup.source.mode.wanted(), *setting_applied) else { return Ok(()) };
     let mut client = outbox::connect(&setup.options.direct_session(&setup.source)).await?;
     if mode == PublishMode::Cdc {
-        // Check that this role can stream first. Otherwise the other replicas would stop polling and none would stream.
+        // First check that this role can read the WAL. If it cannot, the switch would stop the other replicas from
+        // polling, and no replica would publish.
         outbox::check_stream(&client).await?.usable()?;
     }
     outbox::set_mode(&mut client, mode, Decider { who: "publisher", why: "its settings" }).await?;
@@ -93,7 +94,8 @@ async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result
     Ok(())
 }
 
-/// Publishes in one mode. Also returns whether the relay has finished, which is false after a change of mode.
+/// Publishes in `mode` until the relay finishes or the stored mode changes. Returns the totals, and whether the relay
+/// has finished.
 async fn run_mode(
     setup: &Setup,
     mode: PublishMode,
@@ -134,13 +136,14 @@ async fn run_mode(
     Ok((work.await?, false))
 }
 
-/// Returns when the mode changes, or when a CDC replica has died during a switch and left shards assigned to the
-/// stream.
+/// Waits until the stored publish mode differs from `mode`. While polling, this also returns if shards are still
+/// assigned to CDC, which happens when the CDC leader dies during a switch.
 async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
     let (mut client, mut last_error) = (None, String::new());
     loop {
-        // Creating a slot waits for all open transactions, so this runs concurrently with publishing.
+        // Apply the mode setting here, concurrently with publishing. A switch to CDC can take long, because creating a
+        // replication slot waits for all open transactions.
         if let Err(error) = apply_mode_setting(setup, setting_applied).await {
             let error = TurnError::from(error);
             metrics::failed(&setup.source.name, &error);

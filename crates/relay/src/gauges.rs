@@ -1,4 +1,5 @@
-//! Records the outbox and CDC gauges. Also requeues pending rows below the watermark, which no claim would fetch.
+//! Records the outbox and CDC gauges. Also finds pending rows below the watermark, which no claim would fetch, and
+//! requeues them so that they are published.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
 /// The interval between searches for pending rows below the watermark. All replicas share one schedule.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The wait after a status check is at least this multiple of its duration. This limits the load on Postgres, because
-/// the check keeps getting slower while another session holds an old snapshot.
+/// The wait after a status check is at least this multiple of the check's duration. This limits the load on Postgres,
+/// because the check keeps getting slower while another session holds an old snapshot and prevents vacuuming.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
 /// Updates the gauges and requeues rows below the watermark, until `shutdown`.

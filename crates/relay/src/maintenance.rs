@@ -14,7 +14,7 @@ use crate::{Error, Options, Source, options::check_rules};
 pub struct UpkeepOptions {
     /// Whether maintenance runs. Disable it if the publisher's role may not alter tables.
     pub enabled: bool,
-    /// The interval between runs. After a run that postponed a step, the interval is at most 30 s.
+    /// The interval between maintenance runs. If a run had to postpone a step, the next run starts within 30 s.
     pub every_ms: u64,
     /// The number of days after today for which partitions are created.
     pub days_ahead: u16,
@@ -23,7 +23,7 @@ pub struct UpkeepOptions {
     pub retention_hours: u64,
     /// How long to wait for a table lock. Other sessions queue behind the waiting lock request.
     pub lock_timeout_ms: u64,
-    /// How long a statement may run while it holds that lock.
+    /// How long a maintenance statement may run while it holds a table lock.
     pub statement_timeout_ms: u64,
 }
 
@@ -68,8 +68,8 @@ impl UpkeepOptions {
 
 /// Maintains the partitions of the outbox `source` until `shutdown`. Returns at once if maintenance is disabled.
 ///
-/// Any number of processes may run this, and a lock lets one work at a time. Failures are logged and retried.
-/// Publishing does not depend on maintenance.
+/// Any number of processes may run this, because a lock lets only one of them maintain partitions at a time. Failures
+/// are logged and retried. Publishing does not depend on maintenance.
 ///
 /// # Errors
 /// Never fails. The `Result` lets a supervisor spawn it directly.
@@ -102,7 +102,8 @@ pub async fn upkeep(
                 options.every_ms
             }
         };
-        // Outboxes in one database share the maintenance lock. Without jitter, the same one could always lose it.
+        // Add jitter, because outboxes in one database share the maintenance lock. With equal intervals, the same
+        // outbox could find the lock taken every time.
         let wait = wait - fastrand::u64(..=wait / 10);
         tokio::select! {
             () = tokio::time::sleep(Duration::from_millis(wait)) => {}

@@ -31,7 +31,8 @@ const MOVED: &str = "moved";
 /// The number of rows per batch whose waiting time is sampled.
 const SAMPLED_ROWS: usize = 100;
 
-/// The instruments of one worker. They are bound to their labels once, because that lookup costs 3 % of a small batch.
+/// The metric instruments of one worker. They are bound to their labels once, because looking up the labels on every
+/// use takes 3 % of the time of a small batch.
 pub(crate) struct BatchMetrics {
     source: KeyValue,
     sender: spans::Sender,
@@ -106,7 +107,7 @@ impl BatchMetrics {
         }
     }
 
-    /// Records a batch whose shards were locked for `claimed`.
+    /// Records the outcome of a batch. `claimed` is how long the batch held its shard locks.
     pub(crate) fn batch_ended(&self, turn: &Result<Turn, TurnError>, claimed: Duration) {
         self.claims.record(claimed.as_secs_f64());
         let (outcome, published) = match turn {

@@ -19,7 +19,8 @@ pub struct Options {
     pub batch_size: usize,
     /// The maximum number of shards in one batch. Below 64, replicas never stand by, even at low load.
     pub max_shards: usize,
-    /// The minimum time between the starts of two batches, unless rows are waiting.
+    /// The minimum time between the starts of two batches, so that more rows accumulate. It does not apply if the last
+    /// batch left pending rows behind.
     pub gather_ms: u64,
     /// The initial wait before polling an empty outbox again. It doubles up to `poll_max_ms`.
     pub poll_min_ms: u64,
@@ -30,7 +31,8 @@ pub struct Options {
     pub send_deadline_ms: u64,
     /// The upper limit for the doubled `send_deadline_ms`.
     pub send_deadline_cap_ms: u64,
-    /// How long a frozen publisher keeps its locks. At-least-once polling uses a third of this.
+    /// How long Postgres lets a frozen publisher keep its shard locks. At-least-once polling uses a third of this
+    /// value.
     pub idle_in_transaction_timeout_ms: u64,
     /// The approximate time that TCP keepalive takes to detect a vanished database server or publisher.
     pub keepalive_ms: u64,
@@ -77,7 +79,7 @@ pub enum Delivery {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WantedMode {
-    /// Leaves the stored mode unchanged. `brewctl outbox mode` sets it.
+    /// Leaves the stored mode unchanged. An operator can set it with `brewctl outbox mode`.
     #[default]
     AsSet,
     /// Switches the outbox to polling the table.
@@ -99,12 +101,13 @@ impl WantedMode {
 /// The connection and publishing settings of one outbox.
 #[derive(Clone)]
 pub struct Source {
-    /// The name in logs and readiness checks. The `outbox-source` header comes from the database instead.
+    /// The outbox's name in logs and readiness checks. It does not affect the `outbox-source` header, whose value is
+    /// stored in the database.
     pub name: String,
-    /// `postgres://user:password@host:port/name`
+    /// The database URL, in the form `postgres://user:password@host:port/name`.
     pub url: String,
-    /// A URL that bypasses the pooler, if `url` points to one in transaction mode. The relay uses it for work that
-    /// needs its own session, such as `LISTEN` and partition maintenance.
+    /// A URL that bypasses the connection pooler, if `url` points to a pooler in transaction mode. The relay uses this
+    /// URL for work that needs its own session, such as `LISTEN` and partition maintenance.
     pub direct_url: String,
     /// Whether to `LISTEN` for wake-ups from writers in other processes.
     pub listen: bool,
@@ -121,7 +124,7 @@ pub struct Source {
     pub mode: WantedMode,
 }
 
-/// Leaves out the URLs, which may contain a password.
+/// The `Debug` output omits the URLs, because they may contain a password.
 impl std::fmt::Debug for Source {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Source")
@@ -133,7 +136,7 @@ impl std::fmt::Debug for Source {
 }
 
 impl Source {
-    /// Describes an outbox without a pooler. Its relay has one worker and does not `LISTEN`.
+    /// Creates the settings for an outbox that is not behind a pooler. Its relay has one worker and does not `LISTEN`.
     #[must_use]
     pub fn new(name: &str, url: &str) -> Self {
         let (name, url) = (name.to_owned(), url.to_owned());
@@ -204,7 +207,7 @@ impl Options {
         }
     }
 
-    /// The options for a session that bypasses the pooler.
+    /// Returns the options for a session that bypasses the pooler.
     pub(crate) fn direct_session(&self, source: &Source) -> SessionOptions {
         SessionOptions { url: source.direct_url.clone(), pooled: false, ..self.session(source) }
     }
@@ -237,7 +240,7 @@ pub(crate) fn check_rules(rules: &[(bool, &str)]) -> Result<(), Error> {
 pub struct Target {
     /// The Kafka client settings.
     pub kafka: KafkaOptions,
-    /// The expected partition count of each listed topic. Nothing is published while a count differs.
+    /// The expected partition count of each listed topic. Nothing is published while a topic's actual count differs.
     pub declared: BTreeMap<String, usize>,
 }
 
@@ -251,8 +254,8 @@ impl Target {
         self.check(|topic| found.get(topic).copied())
     }
 
-    /// Fails if `partitions` reports a count other than the declared one. A different count would move aggregates to
-    /// other partitions and break their order.
+    /// Fails if `partitions` reports a partition count other than the declared one for any topic. A different count
+    /// would move aggregates to other partitions and break their order.
     pub(crate) fn check(&self, partitions: impl Fn(&str) -> Option<usize>) -> Result<(), messaging::Error> {
         for (topic, declared) in &self.declared {
             if let Some(found) = partitions(topic)
@@ -271,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_invalid_settings_are_reported_together() {
+    fn options_validation_reports_all_invalid_settings_in_one_error() {
         assert!(Options::default().validate().is_ok());
         let bad = Options { batch_size: 0, keepalive_ms: 30_000, ..Options::default() };
         let error = bad.validate().unwrap_err().to_string();

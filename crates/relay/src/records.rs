@@ -6,7 +6,7 @@ use messaging::{Headers, Record};
 use outbox::PendingRow;
 use time::format_description::well_known::Rfc3339;
 
-/// `outbox_append_bytes` marks its rows with this key in `headers`.
+/// The SQL function `outbox_append_bytes` adds this key to a row's `headers`, to show that the payload is binary.
 const BINARY_CONTENT_TYPE: &str = "outbox-binary-content-type";
 
 /// A row's `headers` cannot set these names, because an event's identity comes only from the row's columns.
@@ -23,7 +23,7 @@ const RESERVED: [&str; 7] = [
 /// The payload of a row from `outbox_append_bytes`.
 struct Binary<'c> {
     content_type: &'c str,
-    /// `None` for a tombstone.
+    /// The decoded payload, or `None` for a tombstone.
     bytes: Option<Vec<u8>>,
 }
 
@@ -65,7 +65,7 @@ fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>) -> Record
         Some(Some(bytes)) => (bytes, headers),
         Some(None) => (&[][..], headers.with(header::TOMBSTONE, "true")),
     };
-    // A writer that already sends a header of this name keeps its own value.
+    // Add the creation time as a header, unless the writer has set a header of that name itself.
     let headers = match row.created_at.format(&Rfc3339) {
         Ok(created_at) if !row.headers.contains_key(header::CREATED_AT) => {
             headers.with(header::CREATED_AT, created_at)

@@ -1,5 +1,5 @@
-//! A deliberately incorrect publisher, which proves that `brewctl verify` detects its bugs. Only test builds can arm
-//! it.
+//! A deliberately incorrect publisher, which tests use to prove that `brewctl verify` detects its bugs. Only test
+//! builds can enable it.
 
 use messaging::{Ack, Producer, SendOutcome};
 use outbox::{Claim, PendingRow, SHARDS, Session};

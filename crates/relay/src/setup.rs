@@ -8,18 +8,18 @@ use crate::{Observer, Options, Source, Target};
 /// When a relay stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// At shutdown.
+    /// The relay runs until it is shut down.
     Forever,
-    /// When the outbox has no pending rows.
+    /// The relay stops when the outbox has no pending rows.
     UntilDrained,
 }
 
 /// The totals of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Rows that the broker acknowledged.
+    /// The number of rows that the broker acknowledged.
     pub published: usize,
-    /// Iterations that failed and were retried.
+    /// The number of iterations that failed and were retried.
     pub failed_turns: usize,
 }
 
@@ -33,19 +33,19 @@ impl Report {
 /// Everything needed to publish one outbox.
 #[derive(Clone)]
 pub struct Setup {
-    /// The outbox.
+    /// The outbox to publish.
     pub source: Source,
-    /// The Kafka cluster.
+    /// The Kafka cluster to publish to.
     pub target: Target,
     /// Batch sizes and timeouts.
     pub options: Options,
-    /// When to stop.
+    /// Whether the relay runs until shutdown, or stops once the outbox is drained.
     pub mode: Mode,
-    /// Receives the relay's readiness.
+    /// The relay reports here whether it is ready.
     pub health: Health,
     /// Called for each acknowledged record.
     pub observer: Option<Observer>,
-    /// Ends the wait for the next poll early.
+    /// Lets a writer wake the relay after a commit, so that the relay does not wait for its next poll.
     pub wake: Wake,
 }
 

@@ -1,4 +1,4 @@
-//! Tracks successes and failures: the totals, readiness, and the delay before a retry.
+//! Tracks the results of iterations, and derives the run's totals, the relay's readiness and the delay before a retry.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
 use crate::{Report, Setup, TurnError, metrics};
 
-/// How long a replica that cannot reach Kafka leaves an exclusive lock to the others, which try for it every second.
+/// How long a replica that cannot reach Kafka waits before it tries to retake the CDC leader lock or a lane's lock. The
+/// other replicas try every second, so one of them can take over in the meantime.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tracker<'a> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use messaging::{Ack, ProducerFailure};
 
-/// Called for each acknowledged record, before its row is marked.
+/// A callback that the relay calls for each acknowledged record, before the record's row is marked.
 pub type Observer = Arc<dyn Fn(&Published<'_>) + Send + Sync>;
 
 /// A record that the broker has acknowledged.
@@ -27,7 +27,7 @@ pub enum Turn {
     Idle,
     /// Rows may be pending, but other workers are publishing them.
     Elsewhere,
-    /// Rows are pending, but another replica owns their shards for as long as its session lasts.
+    /// Rows are pending, but another replica owns their lane. It keeps the lane for as long as its session lasts.
     Standby,
     /// Rows were fetched, but none could be sent, scheduled for a retry or parked.
     Held,
@@ -38,7 +38,8 @@ pub enum Turn {
     },
 }
 
-/// Why an iteration failed. Acknowledged rows are still marked, unless the database failed. The others stay pending.
+/// Why an iteration failed. Acknowledged rows are still marked, unless the database failed. All other rows stay
+/// pending.
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
     /// Postgres is unreachable or has ended the session. The claim is lost, and no row was marked.
@@ -47,10 +48,11 @@ pub enum TurnError {
     /// Kafka is unreachable, or a topic's partition count differs from the declared one.
     #[error("the Kafka producer is unavailable")]
     Kafka(#[from] messaging::Error),
-    /// This version cannot parse a progress record. The lane sends nothing, because it might send events twice.
+    /// In exactly-once delivery, a progress record cannot be parsed. Such a record lists the events that a Kafka
+    /// transaction published. The lane sends nothing, because it might otherwise send those events twice.
     #[error("the progress record at {topic}[{partition}]@{offset} cannot be read")]
     Progress {
-        /// The progress topic.
+        /// The topic that holds the progress records.
         topic: String,
         /// The record's partition.
         partition: i32,

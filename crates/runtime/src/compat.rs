@@ -1,4 +1,4 @@
-//! The former names of renamed items, which keep released programs compiling.
+//! The former names of renamed items, so that code written against earlier releases still compiles.
 
 #[doc(hidden)]
 #[deprecated(note = "use `shutdown_signal`")]

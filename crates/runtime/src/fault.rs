@@ -1,5 +1,6 @@
-//! Crash points for demonstrations: places where the process can be made to abort. Only the environment variable
-//! [`VARIABLE`] arms a crash point, and an armed process logs a warning at start-up.
+//! Fault injection for demonstrations. A **crash point** is a place in the code where the process can be made to abort.
+//! Only the environment variable [`VARIABLE`] arms (enables) a crash point. A process with an armed crash point logs a
+//! warning at start-up.
 //!
 //! Tests also use the fail points of the `fail` crate, which exist only in builds with the `seeded-bugs` feature. For
 //! example, `FAILPOINTS=relay-claimed=2*off->return` aborts the process when it reaches that point for the third time.
@@ -8,10 +9,10 @@ use std::{io::Write, sync::OnceLock};
 
 use crate::seeded;
 
-/// The environment variable that names the crash point to arm.
+/// The environment variable that selects the [`CrashPoint`] at which the process aborts.
 pub const VARIABLE: &str = "BREW_FAULT_INJECTION";
 
-/// A place where the process can be made to abort. The names are stable.
+/// A place in the code where the process can be made to abort. The [names](Self::name) do not change between releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashPoint {
     /// In the relay, after Kafka has acknowledged a whole batch and before any row is marked.
@@ -21,7 +22,7 @@ pub enum CrashPoint {
 }
 
 impl CrashPoint {
-    /// The value of [`VARIABLE`] that arms it.
+    /// Returns the value of [`VARIABLE`] that makes the process abort at this point.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -34,22 +35,23 @@ impl CrashPoint {
 /// An invalid fault injection variable, which prevents the process from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// [`VARIABLE`] names no crash point.
+    /// The value of [`VARIABLE`] is not the name of a [`CrashPoint`].
     #[error(
         "{VARIABLE}={0} is not a crash point; use `after-ack-before-mark` or `after-commit-before-offset`"
     )]
     UnknownPoint(String),
-    /// `FAILPOINTS` is set, but this build has no fail points.
+    /// `FAILPOINTS` is set, but this build does not include the `fail` crate's fail points.
     #[error("FAILPOINTS is set, but this build has no fail points; only test builds have them (`make test`)")]
     NoFailPoints,
-    /// The requested seeded bug does not exist in this build.
+    /// The deliberate bug that [`seeded::VARIABLE`] names does not exist in this build.
     #[error(transparent)]
     Bug(#[from] seeded::NoSuchBug),
 }
 
 static ARMED: OnceLock<Option<CrashPoint>> = OnceLock::new();
 
-/// Reads [`VARIABLE`], [`seeded::VARIABLE`] and `FAILPOINTS`. Call it once at start-up.
+/// Enables the faults that the environment variables [`VARIABLE`], [`seeded::VARIABLE`] and `FAILPOINTS` ask for. Call
+/// it once at start-up.
 ///
 /// # Errors
 /// Returns an error if a variable requests a fault that this build does not have.
@@ -59,10 +61,11 @@ pub fn arm_from_env() -> Result<(), Error> {
             return Err(Error::NoFailPoints);
         }
         tracing::warn!(points, "FAULT INJECTION: this process will fail on purpose");
-        // Dropping the scenario would disarm the fail points.
+        // Leak the `FailScenario`, because dropping it would disable the fail points.
         std::mem::forget(fail::FailScenario::setup());
     }
-    // This must follow the scenario's setup, which clears all fail points.
+    // This must come after `FailScenario::setup`, which clears all fail points, including those that enable seeded
+    // bugs.
     seeded::arm_from_env()?;
     let all = [CrashPoint::AfterAckBeforeMark, CrashPoint::AfterCommitBeforeOffset];
     let point = match std::env::var(VARIABLE) {
@@ -78,10 +81,11 @@ pub fn arm_from_env() -> Result<(), Error> {
     Ok(())
 }
 
-/// Aborts the process, without unwinding, draining or flushing, if `point` is armed. Prints one `CRASH` line first.
+/// Aborts the process if [`VARIABLE`] selected `point`. Prints one `CRASH` line first. Nothing is unwound, drained or
+/// flushed.
 pub fn crash_if_armed(point: CrashPoint, detail: impl FnOnce() -> String) {
     if ARMED.get().copied().flatten() == Some(point) {
-        // `println!` would panic instead of aborting if standard output is closed.
+        // Avoid `println!`, which would panic before the abort if standard output is closed.
         let mut out = std::io::stdout().lock();
         let _closed = writeln!(out, "CRASH {}: {}", point.name(), detail()).and_then(|()| out.flush());
         std::process::abort();

@@ -12,12 +12,12 @@ use tonic_health::server::HealthReporter;
 
 pub use crate::compat::ending;
 
-/// Larger requests are rejected before they are read, because a decoded request takes many times its size in memory.
-/// The largest valid request, an order, is half this size.
+/// The maximum size of a gRPC request. Larger requests are rejected before they are read, because a decoded request
+/// takes many times its size in memory. The largest valid request, an order, is half this size.
 pub const MAX_REQUEST_BYTES: usize = 64 * 1024;
-/// tonic sets no limit of its own.
+/// The maximum number of concurrent HTTP/2 streams per connection. tonic sets no limit of its own.
 const MAX_STREAMS: u32 = 256;
-/// Without keepalive pings, shutdown would wait for clients that have vanished.
+/// The interval between HTTP/2 keepalive pings. Without them, shutdown would wait for clients that have vanished.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Creates a server builder that limits each call to `timeout`.
@@ -38,8 +38,8 @@ pub fn incoming(listener: TcpListener) -> TcpIncoming {
     TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
-/// Waits for `shutdown`, then ends the health watch streams of the service `S`. A graceful shutdown would otherwise
-/// wait for those streams.
+/// Waits for `shutdown`, then ends the open `Watch` streams of the gRPC health check for the service `S`. A graceful
+/// shutdown would otherwise wait for those streams.
 pub async fn shutdown_signal<S: NamedService>(mut reporter: HealthReporter, shutdown: CancellationToken) {
     shutdown.cancelled().await;
     for service in ["", S::NAME] {

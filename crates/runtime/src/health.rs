@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// The readiness of each part of a service. Clones are cheap and share their state.
+/// The readiness of each part of a service, such as its database or its relay. Clones are cheap and share their state.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Mutex<BTreeMap<String, Option<String>>>>);
 
@@ -39,7 +39,7 @@ impl Health {
     pub fn waiting_for(&self) -> Vec<String> {
         let parts = self.parts();
         if parts.is_empty() {
-            // The admin port may receive a request before the first check has run.
+            // Report "not ready", because the admin port may receive a request before the first check has run.
             return vec!["start: no readiness check has run yet".to_owned()];
         }
         parts.iter().filter_map(|(part, why)| why.as_ref().map(|why| format!("{part}: {why}"))).collect()
@@ -60,7 +60,7 @@ pub struct AdminOptions {
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs `check` every second until `shutdown`, and marks `part` as ready while it succeeds.
+/// Runs `check` every second until `shutdown`, and marks `part` as ready while the check succeeds.
 ///
 /// # Errors
 /// Never fails. The `Result` lets a supervisor [spawn](crate::Supervisor::spawn) it directly.

@@ -1,5 +1,5 @@
 //! Process infrastructure that all services share: graceful shutdown, task supervision, health endpoints, gRPC server
-//! defaults, crash points, and seeded bugs for tests.
+//! defaults, fault injection, and deliberate bugs for tests.
 
 mod compat;
 pub mod fault;

@@ -7,7 +7,7 @@ use std::{
 
 use crate::Error;
 
-/// Shorter than the probe timeouts of Docker and Kubernetes.
+/// The time limit for the health check. It is shorter than the probe timeouts of Docker and Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks whether the local service with the admin address `admin` is ready.
@@ -45,7 +45,7 @@ mod tests {
     use crate::{Health, health::serve_admin_on};
 
     #[tokio::test]
-    async fn healthcheck_reports_unready_parts_and_a_closed_port() {
+    async fn healthcheck_fails_with_the_reason_if_the_service_is_not_ready_or_its_port_is_closed() {
         let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
         let admin = listener.local_addr().unwrap();
         let (health, shutdown) = (Health::default(), CancellationToken::new());

@@ -4,7 +4,7 @@
 /// The environment variable that names the bug to enable.
 pub const VARIABLE: &str = "BREW_SEEDED_BUG";
 
-/// A deliberate bug. The names are stable.
+/// A deliberate bug. The [names](Self::name) do not change between releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// The relay marks a whole batch but sends only half of it.
@@ -32,7 +32,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All seeded bugs.
+    /// All deliberate bugs.
     pub const ALL: [Self; 11] = [
         Self::MarksUnsent,
         Self::ForgesEventId,

@@ -1,4 +1,4 @@
-//! Turns SIGTERM and SIGINT into one cancellation token, which every loop receives.
+//! Turns SIGTERM and SIGINT into one cancellation token, which all long-running tasks of the process share.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Returns a token that is cancelled at the first SIGTERM or SIGINT.
 ///
-/// If `drains` is true, the process then finishes its work. A further SIGINT aborts it at once, as a user at a terminal
-/// expects.
+/// If `drains` is true, the process finishes its work in progress after the first signal. A further SIGINT aborts it at
+/// once, as a user at a terminal expects.
 ///
 /// If `drains` is false, the first signal exits the process with status 143, as an unhandled SIGTERM would. Postgres
 /// rolls back its open transactions.
@@ -19,7 +19,8 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
     listen(drains, None)
 }
 
-/// Like [`shutdown_token`], and the process also exits with status 0 before `grace` has passed since the signal.
+/// Like [`shutdown_token`], but with a deadline. If the process is still running shortly before `grace` has passed
+/// since the signal, it exits with status 0.
 ///
 /// Draining, closing clients and flushing spans can each wait for an unreachable dependency. Abandoning them is safe:
 /// Postgres rolls back open transactions, and unmarked rows and uncommitted offsets are processed again.
@@ -30,10 +31,11 @@ pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<Cancell
     listen(drains, Some(grace))
 }
 
-/// Uses a thread, because the deadline must also hold while the runtime waits for its blocking tasks.
+/// Exits the process shortly before `grace` has passed. This uses an OS thread, because the deadline must also hold
+/// while tokio's runtime shuts down and waits for its blocking tasks.
 #[expect(clippy::disallowed_methods, reason = "ends a drain that is out of time, from outside the runtime")]
 fn exit_before(grace: Duration) {
-    // A drain that runs out of time never reaches the final flush.
+    // Flush the spans now, because a forced exit would skip the flush at the end of a normal shutdown.
     std::thread::spawn(telemetry::flush_spans);
     std::thread::spawn(move || {
         let time_to_exit = (grace / 5).min(Duration::from_secs(1));

@@ -42,14 +42,14 @@ pub enum Error {
 
 type TaskExit = (&'static str, Result<(), Box<dyn std::error::Error + Send + Sync>>);
 
-/// A set of tasks under one shutdown token.
+/// A set of tasks that share one shutdown token.
 pub struct Supervisor {
     shutdown: CancellationToken,
     tasks: JoinSet<TaskExit>,
 }
 
 impl Supervisor {
-    /// Creates an empty set. Its tasks must end when `shutdown` is cancelled.
+    /// Creates a supervisor without tasks. Every task that is spawned on it must end when `shutdown` is cancelled.
     #[must_use]
     pub fn new(shutdown: CancellationToken) -> Self {
         Self { shutdown, tasks: JoinSet::new() }
@@ -117,7 +117,7 @@ mod tests {
     struct Broken;
 
     #[tokio::test]
-    async fn first_failure_stops_the_others() {
+    async fn supervisor_stops_the_other_tasks_and_returns_the_error_if_a_task_fails() {
         let token = CancellationToken::new();
         let mut tasks = Supervisor::new(token.clone());
         let waiting = token.clone();
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_is_a_failure() {
+    async fn supervisor_returns_an_error_if_a_task_panics() {
         let mut tasks = Supervisor::new(CancellationToken::new());
         tasks.spawn("panics", async {
             assert!(std::env::args().count() == usize::MAX, "on purpose");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn task_that_outlasts_the_grace_period_is_aborted_and_reported() {
+    async fn supervisor_returns_an_error_if_a_task_outlasts_the_shutdown_grace_period() {
         let token = CancellationToken::new();
         let mut tasks = Supervisor::new(token.clone());
         tasks.spawn("hangs", std::future::pending::<Result<(), Broken>>());

@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value};
 
-/// The name of a template table. It gives the keys and defaults for sibling tables with user-chosen names.
+/// The name of a template table in the TOML defaults. For example, `sources._` gives the keys and defaults for tables
+/// with user-chosen names, such as `sources.orders`.
 const TEMPLATE: &str = "_";
 
 /// Converts `value` to the types in `pattern`, because environment variables are always strings. Returns a message for
@@ -40,7 +41,8 @@ fn table(path: &str, known: &Map<String, Value>, given: &mut Map<String, Value>,
 }
 
 fn named_tables(path: &str, template: &Value, given: &mut Map<String, Value>, problems: &mut Vec<String>) {
-    // A settings file can override the template, which changes the defaults of all its sibling tables.
+    // A settings file can override values in the `_` table, which changes the defaults of all the user-named tables
+    // beside it.
     let mut overridden = given.remove(TEMPLATE).unwrap_or_else(|| template.clone());
     walk(&join(path, TEMPLATE), template, &mut overridden, problems);
     for (key, value) in given {

@@ -1,5 +1,5 @@
-//! Layered settings: defaults compiled into the binary, then a file, then the environment. Keys that the defaults lack
-//! are rejected, and one error reports all invalid keys together.
+//! Loads settings in layers: defaults compiled into the binary, then a file, then the environment. Later layers
+//! override earlier ones. Keys that the defaults lack are rejected, and one error reports all invalid keys together.
 
 mod check;
 
@@ -12,7 +12,7 @@ use config::{Config, Environment, File, FileFormat};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::Value;
 
-/// Environment variables are named `BREW__SECTION__KEY`.
+/// The prefix of the environment variables that override settings. They are named `BREW__SECTION__KEY`.
 pub const ENV_PREFIX: &str = "BREW";
 
 /// Why the settings cannot be used.
@@ -37,7 +37,7 @@ pub enum Error {
         /// The parser's message.
         why: String,
     },
-    /// One message for each unknown key and each value of the wrong type.
+    /// Some keys are unknown or have a value of the wrong type. There is one message for each such key.
     #[error("{}", report(.0))]
     Invalid(Vec<String>),
     /// A value has the right type, but the service does not accept it.
@@ -55,8 +55,8 @@ fn report(problems: &[String]) -> String {
 /// user-chosen names, such as `sources.orders`.
 ///
 /// # Errors
-/// Returns an [`Error`] if a source cannot be read or a setting is invalid. The message names keys but never values,
-/// because a value may be a secret.
+/// Returns an [`Error`] if the defaults or a file cannot be read, or if a setting is invalid. The message names keys
+/// but never values, because a value may be a secret.
 pub fn load<T: DeserializeOwned>(
     defaults: &str,
     file: Option<&Path>,
@@ -87,7 +87,7 @@ pub fn load<T: DeserializeOwned>(
 /// trailing line breaks.
 ///
 /// # Errors
-/// Returns an error if a file cannot be read, or if both forms of a variable are set.
+/// Returns an error if a file cannot be read, or if both `NAME` and `NAME__FILE` are set.
 pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTreeMap<String, String>, Error> {
     let ours = env.into_iter().filter(|(name, _)| name.starts_with("BREW__"));
     let (files, mut values): (BTreeMap<_, _>, _) = ours.partition(|(name, _)| name.ends_with("__FILE"));
@@ -105,7 +105,7 @@ pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTre
 }
 
 fn check_toml(path: &Path) -> Result<(), Error> {
-    // The `config` crate reports an unreadable file later.
+    // Ignore a read error here, because the `config` crate reports it later.
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let Err(error) = toml::from_str::<toml::Table>(&text) else { return Ok(()) };
     let before = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn variable_can_be_read_from_a_file() {
+    fn variable_with_the_file_suffix_loads_the_setting_from_the_named_file() {
         let path = std::env::temp_dir().join(format!("brew-secret-{}", std::process::id()));
         let from_file = ("BREW__DATABASE__URL__FILE", path.to_str().unwrap());
         std::fs::write(&path, "a secret \r\n").unwrap();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn booleans_take_their_usual_spellings() {
+    fn boolean_settings_accept_common_spellings_and_reject_other_values() {
         for (text, expected) in [("TRUE", true), ("yes", true), ("1", true), (" Off", false), ("0", false)] {
             assert_eq!(load_value(&[("BREW__FLAGS__VERBOSE", text)]).unwrap()["flags"]["verbose"], expected);
         }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_override_defaults_and_are_converted_to_their_type() {
+    fn environment_variables_override_defaults_and_are_converted_to_the_defaults_type() {
         let loaded = load_value(&[
             ("BREW__DATABASE__MAX_CONNECTIONS", "3"),
             ("BREW__NAME", "42"),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn all_misspelt_keys_are_reported_together_with_suggestions() {
+    fn all_misspelt_setting_keys_are_reported_in_one_error_with_suggestions() {
         let error = load_value(&[
             ("BREW__DATABSE__URL", "postgres://secret"),
             ("BREW__DATABASE__MAX_CONECTIONS", "3"),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn named_tables_inherit_defaults_from_the_template() {
+    fn user_named_settings_table_inherits_defaults_from_the_template_table() {
         let loaded = load_value(&[("BREW__SOURCES__ORDERS__URL", "here")]).unwrap();
         let sources: BTreeMap<String, Value> = serde_json::from_value(loaded["sources"].clone()).unwrap();
         assert_eq!(sources.keys().collect::<Vec<_>>(), ["orders"]);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn file_can_override_the_template() {
+    fn settings_file_can_change_the_defaults_of_all_user_named_tables() {
         let file = std::env::temp_dir().join(format!("brew-pattern-{}.toml", std::process::id()));
         std::fs::write(&file, "[sources._]\nworkers = 4\n[sources.orders]\nurl = \"x\"\n").unwrap();
         let loaded = load::<Value>(DEFAULTS, Some(&file), []);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn out_of_range_value_is_reported_with_its_key() {
+    fn out_of_range_setting_gives_an_error_that_names_its_key() {
         #[derive(Debug, Deserialize)]
         #[expect(dead_code, reason = "only read")]
         struct Settings {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_toml_is_reported_without_its_text() {
+    fn invalid_settings_file_gives_an_error_with_the_line_number_but_not_the_lines_text() {
         let file = std::env::temp_dir().join(format!("brew-settings-{}.toml", std::process::id()));
         std::fs::write(
             &file,
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_is_named_in_the_error() {
+    fn missing_settings_file_gives_an_error_that_names_its_path() {
         let error = load::<Value>(DEFAULTS, Some(Path::new("/no/such.toml")), []).unwrap_err();
         assert!(error.to_string().contains("/no/such.toml"));
     }

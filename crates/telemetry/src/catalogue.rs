@@ -51,7 +51,7 @@ pub const OUTBOX_OLDEST: Metric = gauge(
 /// The number of parked rows.
 pub const OUTBOX_PARKED: Metric =
     gauge("brew_outbox_parked_rows", "Rows that cannot be sent until an operator intervenes.", &["source"]);
-/// The WAL that replication slots retain.
+/// The most WAL, in bytes, that any replication slot of the outbox's database retains.
 pub const OUTBOX_SLOT: Metric = gauge(
     "brew_outbox_slot_lag_bytes",
     "Most WAL retained by any replication slot of the outbox database, or 0 without a slot.",
@@ -95,7 +95,7 @@ pub const RELAY_PARKED: Metric = counter(
 );
 /// The size of relay batches.
 pub const RELAY_BATCH: Metric = histogram("brew_relay_batch_rows", "Rows per relay batch.", &["source"]);
-/// The latency from a row's transaction to Kafka's ack.
+/// The time from the start of the transaction that inserted a row to Kafka's ack.
 pub const RELAY_WAIT: Metric = histogram(
     "brew_relay_commit_to_ack_seconds",
     "Time from the start of a row's transaction to Kafka's acknowledgement. Samples up to 100 rows per batch.",
@@ -146,7 +146,7 @@ pub const ORDER_OPEN: Metric = gauge(
     "Age of the oldest order that is neither completed nor cancelled, or 0 if there is none.",
     &[],
 );
-/// Failed span exports.
+/// The number of span batches that could not be exported.
 pub const EXPORT_FAILURES: Metric =
     counter("brew_span_export_failures_total", "Batches of spans that did not reach the collector.", &[]);
 /// The duration of payment provider calls.
@@ -185,13 +185,13 @@ pub const RELAY_SHARE: Metric = gauge(
     "This replica's fraction of the rows that polling replicas have recently published.",
     &["source"],
 );
-/// Record failures by topic.
+/// The number of failed attempts to publish a record, by topic and cause.
 pub const RELAY_UNSENT: Metric = counter(
     "brew_relay_record_failures_total",
     "Attempts to publish a record that failed, by topic and cause.",
     &["source", "topic", "reason"],
 );
-/// NOTIFY queue usage.
+/// The fraction of the Postgres `NOTIFY` queue that is in use.
 pub const NOTIFY_QUEUE: Metric = gauge(
     "brew_notify_queue_usage_ratio",
     "Used fraction of the Postgres NOTIFY queue. At 1, every NOTIFY on the server fails.",
@@ -203,7 +203,7 @@ pub const RESTORE_CHECK: Metric = gauge(
     "1 while the service waits to compare its database with Kafka, otherwise 0.",
     &["group"],
 );
-/// The number of unacknowledged restore findings.
+/// The number of problems that the restore check has found and that no operator has acknowledged yet.
 pub const RESTORE_FINDINGS: Metric = gauge(
     "brew_restore_findings",
     "Findings of a database restore that `brewctl reconcile` has not acknowledged.",
@@ -216,7 +216,7 @@ pub const PIPELINE_STALL: Metric = gauge(
     &[],
 );
 
-/// Every metric of Brew. The Prometheus client adds `process_*` and `target_info`.
+/// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
     ALL.iter().chain(&[
         RELAY_SHARE,
@@ -229,7 +229,8 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
     ])
 }
 
-/// The metrics of the first release. The length is part of the type, so later metrics appear only in [`all`].
+/// The metrics of the first release. Extending this array would change its public type, so later metrics appear only in
+/// [`all`].
 pub const ALL: [Metric; 28] = [
     OUTBOX_PENDING,
     OUTBOX_OLDEST,

@@ -22,11 +22,11 @@ pub fn of(span: &Span) -> BTreeMap<String, String> {
     inject(&span.context())
 }
 
-/// The headers of a trace context, in HTTP, gRPC, Kafka and the outbox.
+/// The names of the headers that carry a trace context in HTTP, gRPC, Kafka and the outbox.
 pub(crate) const NAMES: [&str; 2] = ["traceparent", "tracestate"];
 
-/// Makes `span` a child of the span that `carrier` names, and returns the parent's context. If the carrier is missing
-/// or malformed, `span` remains a root or a child of the current span.
+/// Makes `span` a child of the span that the headers in `carrier` identify, and returns the parent's context. If those
+/// headers are missing or malformed, this returns `None` and leaves the parent of `span` unchanged.
 pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<SpanContext> {
     let context = extract(carrier);
     let parent = context.span().span_context().clone();
@@ -42,7 +42,7 @@ pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<Spa
     }
 }
 
-/// Parses the context in `carrier`. The result is an invalid context if the carrier has none.
+/// Parses the trace context from the headers in `carrier`. If they contain none, the result's span context is invalid.
 pub(crate) fn extract(carrier: &BTreeMap<String, String>) -> Context {
     // Start from an empty context, so that a malformed carrier does not yield the caller's span as the parent.
     let empty = Context::new();
@@ -65,7 +65,7 @@ impl Extractor for Headers<'_> {
 fn inject(context: &Context) -> BTreeMap<String, String> {
     let mut carrier = HashMap::new();
     global::get_text_map_propagator(|propagator| propagator.inject_context(context, &mut carrier));
-    // The propagator writes an empty tracestate for a trace that has none.
+    // Drop empty values, because the propagator writes an empty `tracestate` for a trace that has none.
     carrier.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }
 

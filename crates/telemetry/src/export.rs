@@ -20,7 +20,7 @@ use crate::{Error, catalogue, metrics};
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 
-/// An empty variable counts as unset.
+/// Returns the value of the environment variable `name`. An empty variable counts as unset.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -30,7 +30,7 @@ fn otlp(name: &str) -> Option<String> {
         .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
-/// Returns `None` if no endpoint is set or tracing is disabled.
+/// Creates the span exporter from the `OTEL_*` variables. Returns `None` if no endpoint is set or tracing is disabled.
 pub(crate) fn exporter() -> Result<Option<Exporter>, Error> {
     let is = |value: Option<String>, word| value.is_some_and(|value| value.eq_ignore_ascii_case(word));
     let disabled = is(variable("OTEL_SDK_DISABLED"), "true") || is(variable("OTEL_TRACES_EXPORTER"), "none");
@@ -46,7 +46,8 @@ pub(crate) fn exporter() -> Result<Option<Exporter>, Error> {
         ("http/protobuf", true) => builder.with_http().build()?,
         ("http/protobuf", false) => {
             let files = TlsFiles::read()?;
-            // A blocking client cannot be created on a runtime thread.
+            // Build the client on a separate thread, because reqwest's blocking client cannot be created on a tokio
+            // thread.
             let client = std::thread::spawn(|| files.http())
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -108,7 +109,7 @@ impl TlsFiles {
     }
 }
 
-/// Counts failed exports, and logs one per [`LOG_INTERVAL`].
+/// Wraps the OTLP exporter to count failed exports. It logs at most one failure per [`LOG_INTERVAL`].
 #[derive(Debug)]
 pub(crate) struct Exporter {
     inner: SpanExporter,
@@ -126,7 +127,7 @@ impl trace::SpanExporter for Exporter {
                 tracing::warn!(%error, "failed to export spans; this is logged at most once a minute");
             }
         }
-        // The SDK would log every error, and does not retry.
+        // Report success even after a failure. The SDK would log every error, and it does not retry the export.
         Ok(())
     }
 

@@ -25,10 +25,11 @@ use crate::{
     metrics, spans,
 };
 
-/// The version of the semantic conventions that span names and attributes follow.
+/// The version of OpenTelemetry's semantic conventions that span names and attributes follow.
 const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 
-/// Applies without `RUST_LOG`. The replication client logs each error that it also returns, including expected ones.
+/// The log filter that is used when `RUST_LOG` is not set. It silences the replication client, which logs every error
+/// that it also returns to Brew, including expected ones.
 const DEFAULT_FILTER: &str =
     "info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,pgwire_replication::client::tokio_client=off";
 
@@ -136,10 +137,12 @@ pub fn init_traces_to(
 
 /// Installs the subscriber. Brew's spans are always enabled, whichever logs `filter` selects.
 ///
-/// Logs and spans share one filter. With a filter per layer, the tracing layer loses the first span of each kind.
+/// Logs and spans share one filter. With a separate filter for each layer, the OpenTelemetry layer loses the first span
+/// from each call site.
 fn subscribe(filter: EnvFilter, provider: &SdkTracerProvider) -> Result<(), Error> {
     let mut filter = filter.add_directive(format!("{}=info", spans::TARGET).parse()?);
-    // Cap these targets at any log level. sea-orm's spans contain the full database URL, and h2 has a span per frame.
+    // Limit these targets to `info`, whatever `RUST_LOG` says. At more verbose levels, sea-orm's spans contain the full
+    // database URL, and h2 creates a span for every frame.
     for quiet in ["sea_orm::database=info", "sea_orm::driver=info", "h2=info"] {
         filter = filter.add_directive(quiet.parse()?);
     }
@@ -190,7 +193,7 @@ fn resource(service: &'static str) -> Resource {
         KeyValue::new("service.version", crate::version()),
         KeyValue::new("service.instance.id", Uuid::new_v4().to_string()),
     ];
-    // Later values win.
+    // Later calls override earlier ones, so the `OTEL_*` variables take precedence over Brew's defaults.
     Resource::builder()
         .with_service_name(service)
         .with_schema_url(attributes, SCHEMA_URL)
@@ -216,7 +219,7 @@ where
     json.boxed()
 }
 
-/// Formats an id of the current span, if the span belongs to a trace.
+/// Applies `format` to the current span's context, to get its trace id or span id. Returns `None` outside a trace.
 fn hex_id(format: impl Fn(&opentelemetry::trace::SpanContext) -> String) -> Option<String> {
     opentelemetry::Context::map_current(|context| {
         let span = context.span();

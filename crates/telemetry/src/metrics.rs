@@ -43,7 +43,7 @@ fn histogram(metric: &Metric, boundaries: Vec<f64>) -> Histogram<f64> {
     meter.f64_histogram(metric.name).with_description(metric.help).with_boundaries(boundaries).build()
 }
 
-/// All metrics of this process, in Prometheus' text format.
+/// Returns all metrics of this process, in Prometheus' text format.
 ///
 /// # Errors
 /// Returns an error if two metrics with the same name are incompatible.
@@ -57,7 +57,7 @@ pub(crate) fn provider(resource: Resource) -> Result<SdkMeterProvider, crate::Er
     // Registration fails harmlessly if a test initializes telemetry twice in one process.
     #[cfg(target_os = "linux")]
     let _ = registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()));
-    // The catalogue's names already have their Prometheus suffixes.
+    // Stop the exporter from adding unit and `_total` suffixes, because the names in `catalogue` already have them.
     let exporter = opentelemetry_prometheus::exporter()
         .with_registry(registry.clone())
         .without_units()

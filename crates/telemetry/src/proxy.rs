@@ -1,14 +1,15 @@
-//! Keeps HTTP calls inside the stack away from the proxy that `http_proxy` names.
+//! Makes HTTP calls to loopback addresses and to Compose or Kubernetes services bypass the proxy in `http_proxy`.
 
 use std::net::IpAddr;
 
-/// A client builder for calls to `url`. It uses the environment's proxy only for hosts outside the stack.
+/// Returns a client builder for calls to `url`. The client ignores the environment's proxy if the host is a loopback
+/// address or a Compose or Kubernetes service.
 pub fn client_for(url: &str) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder();
     if is_internal(url) { builder.no_proxy() } else { builder }
 }
 
-/// Whether the host is on loopback, or has the name of a Compose or Kubernetes service.
+/// Whether the host of `url` is a loopback address, or has the name of a Compose or Kubernetes service.
 pub(crate) fn is_internal(url: &str) -> bool {
     let Ok(url) = reqwest::Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
@@ -23,7 +24,7 @@ mod tests {
     use super::is_internal;
 
     #[test]
-    fn only_hosts_inside_the_stack_bypass_the_proxy() {
+    fn only_loopback_and_compose_or_kubernetes_hosts_bypass_the_http_proxy() {
         for host in
             ["127.0.0.1:80", "[::1]", "localhost", "payment-gateway:8080", "jaeger.brew.svc.cluster.local."]
         {

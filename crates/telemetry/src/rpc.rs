@@ -71,7 +71,7 @@ where
             let code = status(response.headers());
             timer.code = code;
             call_span.record("rpc.response.status_code", code);
-            // A client error does not mark the server's span as failed.
+            // Mark the server's span as failed only for server errors, and not for errors that the client caused.
             if matches!(
                 code,
                 "UNKNOWN" | "DEADLINE_EXCEEDED" | "UNIMPLEMENTED" | "INTERNAL" | "UNAVAILABLE" | "DATA_LOSS"
@@ -87,7 +87,8 @@ where
     }
 }
 
-/// Records a call's duration on drop. This includes calls that the client cancels or the server times out.
+/// Records a gRPC call's duration when it is dropped. It therefore also measures calls that the client cancels or the
+/// server times out.
 struct CallTimer {
     method: String,
     started: Instant,
@@ -151,7 +152,7 @@ where
 /// OpenTelemetry's placeholder for an unknown method.
 const OTHER: &str = "_OTHER";
 
-/// Longer than any method's name.
+/// The length above which a request path is recorded as [`OTHER`]. No real gRPC method has a name this long.
 const MAX_METHOD_BYTES: usize = 100;
 
 /// Returns the method name in the form `package.Service/Method`.
@@ -201,7 +202,7 @@ fn status(headers: &HeaderMap) -> &'static str {
     CODES.get(code.unwrap_or(0)).copied().unwrap_or("UNKNOWN")
 }
 
-/// The trace context in `headers`.
+/// Extracts the trace context headers, `traceparent` and `tracestate`, from `headers`.
 #[must_use]
 pub fn carrier(headers: &HeaderMap) -> BTreeMap<String, String> {
     context::NAMES
@@ -217,7 +218,7 @@ pub fn headers(span: &Span) -> Vec<(String, String)> {
     if spans::enabled() { context::of(span).into_iter().collect() } else { Vec::new() }
 }
 
-/// Creates the span for an outgoing HTTP request. `template` is the path without ids.
+/// Creates the span for an outgoing HTTP request. `template` is the URL path with placeholders instead of ids.
 #[must_use]
 pub fn http_call(method: &'static str, template: &str, host: &str) -> Span {
     if !spans::enabled() {
@@ -229,7 +230,8 @@ pub fn http_call(method: &'static str, template: &str, host: &str) -> Span {
     span
 }
 
-/// Creates the span for an incoming HTTP request, in the caller's trace. `route` is the path without ids.
+/// Creates the span for an incoming HTTP request, in the caller's trace. `route` is the URL path with placeholders
+/// instead of ids.
 #[must_use]
 pub fn http_served(method: &str, route: &str, headers: &HeaderMap) -> Span {
     let span = http("server", method, route);
@@ -270,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlong_method_name_is_replaced_with_a_placeholder() {
+    fn overlong_grpc_method_name_is_recorded_as_a_placeholder() {
         let method_of = |path: &str| method(&Request::builder().uri(path).body(()).unwrap());
         assert_eq!(
             method_of("/brew.order.v1.OrderService/PlaceOrder"),

@@ -21,12 +21,12 @@ use crate::context;
 /// The `tracing` target of all exported spans.
 pub const TARGET: &str = "brew";
 
-/// Set only if spans are exported.
+/// The tracer that creates exported spans. It is set only if this process exports spans.
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 /// Enables span export through `tracer`. Only the first call has an effect.
 pub(crate) fn set_tracer(tracer: SdkTracer) {
-    // A second initialization fails later, when it installs the subscriber.
+    // Ignore the error from a second call. A second initialization fails anyway when it installs the subscriber.
     let _ = TRACER.set(tracer);
 }
 
@@ -36,7 +36,7 @@ pub fn enabled() -> bool {
     TRACER.get().is_some()
 }
 
-/// See [`statements_under`].
+/// The span that [`statements_under`] has chosen as the parent of SQL statement spans.
 struct StatementParent {
     replaces: Option<tracing::Id>,
     trace: BTreeMap<String, String>,
@@ -46,9 +46,11 @@ tokio::task_local! {
     static STATEMENT_PARENT: StatementParent;
 }
 
-/// Runs `work` with the span that `trace` names as the parent of its [`statement`]s, in place of the current span.
+/// Runs `work`, and makes the span that `trace` identifies the parent of the [`statement`] spans that `work` creates.
+/// Their parent would otherwise be the current span.
 ///
-/// A statement serves a whole batch but has one parent. That parent should be an event that the statement affects.
+/// One SQL statement processes a whole batch of events, but its span can have only one parent. Pass the trace context
+/// of an event that the statement affects.
 pub async fn statements_under<T>(trace: &BTreeMap<String, String>, work: impl Future<Output = T>) -> T {
     let parent = StatementParent { replaces: Span::current().id(), trace: trace.clone() };
     STATEMENT_PARENT.scope(parent, work).await
@@ -98,7 +100,7 @@ pub fn step(name: &'static str) -> Span {
 
 /// Creates the span for writing an event. The outbox row and the Kafka record carry this span's context.
 ///
-/// Its parent is the span that `parent` names, or else the current span.
+/// The new span's parent is the span that the headers in `parent` identify, or else the current span.
 #[must_use]
 pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -115,7 +117,8 @@ pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, 
         messaging.message.conversation_id = key,
     );
     let current = Span::current().context().span().span_context().clone();
-    // Link to the current span if it is in another trace, for example when a later call cancels an order.
+    // Link to the current span if it belongs to another trace. For example, a cancellation event joins the trace of the
+    // request that placed the order, and links to the request that cancelled it.
     if let Some(parent) = context::set_parent(&span, parent)
         && current.is_valid()
         && current.trace_id() != parent.trace_id()
@@ -183,7 +186,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// `broker` is the first bootstrap server, as `host:port`.
+    /// Describes a producer for its spans. `broker` is the first bootstrap server, as `host:port`.
     #[must_use]
     pub fn new(client_id: &str, broker: &str) -> Self {
         let (host, port) = broker.rsplit_once(':').unwrap_or((broker, "9092"));
@@ -205,13 +208,15 @@ pub struct Send<'a> {
     pub created: &'a BTreeMap<String, String>,
     /// The producer and its broker.
     pub sender: &'a Sender,
-    /// For an outbox row: its waiting time in milliseconds, and the attempt number, starting at 1.
+    /// If the record comes from an outbox row: the milliseconds since the row was created, and the number of this send
+    /// attempt, starting at 1.
     pub waited: Option<(i64, i64)>,
     /// The reason why the record was not acknowledged, from a small, fixed set of values.
     pub error: Option<&'static str>,
 }
 
-/// Whether tracing is enabled and the trace in `carrier` is sampled. Only the trace flags are checked.
+/// Whether tracing is enabled and the trace in the headers `carrier` is sampled. This reads only the flags at the end
+/// of `traceparent`, and does not validate the rest.
 #[must_use]
 pub fn sampled(carrier: &BTreeMap<String, String>) -> bool {
     let flag = |parent: &String| parent.as_bytes().last().is_some_and(|flags| (flags & 1) == 1);

@@ -12,7 +12,7 @@ use telemetry::{
     metrics,
 };
 
-/// Gives `metric` a value, with each of its labels.
+/// Records one value for `metric`, with all of its labels set.
 fn record(metric: &Metric) {
     let labels: Vec<KeyValue> = metric.labels.iter().map(|label| KeyValue::new(*label, "some")).collect();
     match metric.kind {

@@ -20,7 +20,7 @@ fn read(path: &str) -> String {
 
 /// Panics if `expression` uses an unknown metric, or a label that its metrics do not have.
 fn check_expression(expression: &str) {
-    // Quoted text is a label value, so it is ignored.
+    // Remove quoted text first, because it is a label value and could be mistaken for a metric or label name.
     let bare = Regex::new("\"[^\"]*\"").unwrap().replace_all(expression, "\"\"");
     let names = Regex::new(r"\b(?:brew|rpc|process|target)_[a-z_]+\b|\bup\b").unwrap();
     let found: Vec<&str> = names.find_iter(&bare).map(|name| name.as_str()).collect();
@@ -69,7 +69,7 @@ fn every_metric_is_documented_with_its_kind_and_labels() {
 }
 
 #[test]
-fn dashboard_uses_every_metric_and_no_unknown_ones() {
+fn grafana_dashboard_uses_every_metric_and_no_unknown_ones() {
     let dashboard = read("deploy/grafana/brew.json");
     let parsed: Value = serde_json::from_str(&dashboard).unwrap();
     let panels = parsed["panels"].as_array().unwrap();
@@ -113,12 +113,12 @@ fn every_alert_uses_known_metrics_and_has_tests_and_a_runbook_entry() {
 
 #[test]
 #[should_panic(expected = "unknown metric brew_outbox_pendings")]
-fn unknown_metric_is_detected() {
+fn promql_expression_check_rejects_an_unknown_metric() {
     check_expression("max by (source) (brew_outbox_pendings)");
 }
 
 #[test]
 #[should_panic(expected = "no metric has the label topic")]
-fn unknown_label_is_detected() {
+fn promql_expression_check_rejects_a_label_that_the_metric_lacks() {
     check_expression("max by (topic) (brew_outbox_pending_rows)");
 }

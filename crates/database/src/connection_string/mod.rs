@@ -1,4 +1,5 @@
-//! The one parser for connection strings. It feeds all three Postgres clients, so a string works in all or in none.
+//! Parses Postgres connection strings. This parser configures all three of Brew's Postgres clients (sqlx,
+//! tokio-postgres and the replication client), so a string works either in all of them or in none.
 //!
 //! It follows [libpq](https://www.postgresql.org/docs/current/libpq-connect.html), and also accepts the spellings of
 //! Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
@@ -16,7 +17,7 @@ use ConnectionStringError::Malformed;
 
 const MAX_BYTES: usize = 64 * 1024;
 
-/// Parameters that both sqlx and tokio-postgres take.
+/// The parameters that both sqlx and tokio-postgres accept.
 const COMMON: [&str; 8] =
     ["host", "hostaddr", "port", "user", "password", "dbname", "options", "application_name"];
 const TLS: [&str; 4] = ["sslmode", "sslrootcert", "sslcert", "sslkey"];
@@ -35,7 +36,7 @@ const TOKIO_POSTGRES_ONLY: [&str; 10] = [
 const SQLX_ONLY: [&str; 1] = ["statement-cache-capacity"];
 const INTERPRETED: [&str; 4] = ["gssencmode", "pgbouncer", "schema", "ssl"];
 
-/// Variables that supply a parameter which the string lacks.
+/// The environment variable that supplies each parameter if the connection string does not set it.
 const VARIABLES: [(&str, &str); 9] = [
     ("host", "PGHOST"),
     ("port", "PGPORT"),
@@ -52,10 +53,10 @@ const VARIABLES: [(&str, &str); 9] = [
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectionStringError {
-    /// The text completes the sentence "the database URL must".
+    /// The string is malformed. The field completes the sentence "the database URL must ...".
     #[error("the database URL must {0}")]
     Malformed(&'static str),
-    /// An unknown `sslmode`.
+    /// The string has an unknown `sslmode`.
     #[error("sslmode `{0}` must be one of disable, allow, prefer, require, verify-ca, verify-full")]
     SslMode(String),
     /// Only one of `sslcert` and `sslkey` is set.
@@ -63,7 +64,7 @@ pub enum ConnectionStringError {
     ClientCertificate,
 }
 
-/// A checked connection string, completed from the `PG*` environment variables.
+/// A validated connection string. Parameters that the string lacks are taken from the `PG*` environment variables.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ConnectionString(BTreeMap<String, String>);
 
@@ -85,7 +86,8 @@ impl FromStr for ConnectionString {
             }
         }
         if parsed.is_on("ssl") && matches!(parsed.get("sslmode"), None | Some("allow" | "prefer")) {
-            // pgJDBC verifies the server in this case, and libpq does not.
+            // For `ssl=true`, pgJDBC verifies the server's certificate and libpq does not. Follow pgJDBC for a JDBC
+            // URL.
             let verifies =
                 text.trim_start().starts_with("jdbc:") || parsed.get("sslrootcert") == Some("system");
             parsed.add("sslmode", if verifies { "verify-full" } else { "require" }.to_owned())?;
@@ -110,25 +112,25 @@ impl ConnectionString {
         self
     }
 
-    /// Whether the string has `pgbouncer=true`, which asks for no prepared statements.
+    /// Whether the string has `pgbouncer=true`, which means that clients must not use prepared statements.
     #[must_use]
     pub fn names_pooler(&self) -> bool {
         self.is_on("pgbouncer")
     }
 
-    /// The parameters that no client uses.
+    /// Returns the names of the parameters that none of Brew's Postgres clients supports.
     pub fn ignored(&self) -> impl Iterator<Item = &str> {
         let known = [&COMMON[..], &TLS, &TOKIO_POSTGRES_ONLY, &SQLX_ONLY, &INTERPRETED].concat();
         self.0.keys().map(String::as_str).filter(move |name| !known.contains(name))
     }
 
-    /// The settings for tokio-postgres, apart from TLS. Without a password, this reads `~/.pgpass`.
+    /// Returns the settings for tokio-postgres, apart from TLS. If the string has no password, this reads `~/.pgpass`.
     ///
     /// # Errors
     /// Never fails, because parsing has already checked the parameters.
     pub fn tokio_postgres(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {
         let mut config = self.config_from_parameters()?;
-        // sqlx implements libpq's defaults and the password file.
+        // Take the default user, host and password from sqlx, which implements libpq's defaults and the password file.
         if let Some(defaults) = self.sqlx_urls().first().and_then(|url| url.parse::<PgConnectOptions>().ok())
         {
             config.user(defaults.get_username());
@@ -144,15 +146,16 @@ impl ConnectionString {
         if config.get_hosts().len() > 1 && self.needs_primary() {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
-        // Only this schema, so that a missing table is never found in another outbox.
+        // Put only the configured schema on the search path. Otherwise a missing table could resolve to the table of
+        // another outbox in another schema.
         if let Some(options) = self.options_with_search_path("") {
             config.options(options);
         }
         Ok(config)
     }
 
-    /// Validates a setting through `#[serde(deserialize_with)]`, so that an error names the setting. An empty string
-    /// means "not set".
+    /// Deserializes and validates a connection string. Use it with `#[serde(deserialize_with)]`, so that an error names
+    /// the setting. An empty string is accepted and means "not set".
     ///
     /// # Errors
     /// Returns an error if the string cannot be parsed.
@@ -168,7 +171,7 @@ impl ConnectionString {
         matches!(self.get("target_session_attrs"), None | Some("read-write"))
     }
 
-    /// One URL for each server, because sqlx takes only one.
+    /// Returns one URL for each host in the string, because sqlx accepts only one host per URL.
     pub(crate) fn sqlx_urls(&self) -> Vec<String> {
         let servers = self.get("host").or(self.get("hostaddr")).unwrap_or_default().split(',').count();
         (0..servers).map(|server| self.sqlx_url(server)).collect()
@@ -184,7 +187,7 @@ impl ConnectionString {
         let mut query = url::form_urlencoded::Serializer::new(String::new());
         let names = COMMON.iter().chain(&TLS).chain(&SQLX_ONLY).filter(|name| **name != "options");
         query.extend_pairs(names.filter_map(|name| Some((name, value(name)?))));
-        // A pool also serves the application's own tables.
+        // Keep the default schemas on the search path, because a pool also queries the application's own tables.
         query.extend_pairs(
             self.options_with_search_path(",\"$user\",public").map(|options| ("options", options)),
         );
@@ -205,7 +208,7 @@ impl ConnectionString {
             "gssencmode" if value == "require" => {
                 return Err(Malformed("not have gssencmode=require; use sslmode"));
             }
-            // The rest of a password has become a parameter name.
+            // An `@` in a parameter name means that an unescaped `?` in the password has split the URL too early.
             _ if name.contains('@') => return Err(Malformed(syntax::ESCAPE_PASSWORD)),
             _ => name,
         };
@@ -231,7 +234,8 @@ impl ConnectionString {
             (Some("require"), Some(_)) => "verify-ca",
             (None | Some("allow"), _) => "prefer",
             (Some(mode @ ("disable" | "prefer" | "require" | "verify-ca" | "verify-full")), _) => mode,
-            // A mistyped separator can append the next parameter.
+            // Report the value only up to the first `=`. After a mistyped separator, the value also contains the next
+            // parameter, which may be the password.
             (Some(other), _) => {
                 return Err(ConnectionStringError::SslMode(
                     other.chars().take_while(|c| *c != '=').collect(),
@@ -252,7 +256,8 @@ impl ConnectionString {
             .map_err(|_| Malformed("have a valid port, and values that libpq accepts for its parameters"))
     }
 
-    /// `schema=public` adds nothing, because poolers reject start-up options.
+    /// Returns the `options` parameter, extended by a `search_path` of the configured schema and `further_schemas`. No
+    /// `search_path` is added for `schema=public`, because poolers reject start-up options.
     fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
         let schema = self.get("schema").filter(|schema| *schema != "public");
         let path = schema.map(|schema| format!("\"{}\"{further_schemas}", schema.replace('"', "\"\"")));
@@ -279,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_spelling_maps_to_its_libpq_parameter() {
+    fn parser_maps_each_supported_connection_string_spelling_to_its_libpq_parameter() {
         for (text, name, expected) in [
             ("postgres://u:Sec@ret9@h/d", "password", "Sec@ret9"),
             ("postgres://u:a#b/c?d@h/d", "password", "a#b/c?d"),
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_cause_without_revealing_secrets() {
+    fn connection_string_errors_name_the_cause_without_revealing_the_password() {
         for (text, cause) in [
             ("mysql://u:Secret9@h/d", "postgres://"),
             ("Host=h;Password=Secret9", "keyword=value"),
@@ -323,7 +328,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_password_arrives_unchanged_in_both_syntaxes(password in "[^\\x00]{1,20}") {
+        fn parser_preserves_any_password_in_url_and_keyword_syntax(password in "[^\\x00]{1,20}") {
             prop_assume!(!password.contains("%00"));
             let encoded = percent_encoding::utf8_percent_encode(&password, percent_encoding::NON_ALPHANUMERIC);
             let quoted = password.replace('\\', r"\\").replace('\'', r"\'");

@@ -12,7 +12,7 @@ pub(super) const ESCAPE_PASSWORD: &str = "have %40 for `@`, %2F for `/` and %3F 
 pub(super) fn split(text: &str) -> Result<Parameters, ConnectionStringError> {
     let text = text.trim();
     match text.split_once("://").filter(|(scheme, _)| !scheme.contains('=')) {
-        // SQLAlchemy adds `+driver` to the scheme.
+        // Ignore a `jdbc:` prefix, and the `+driver` suffix that SQLAlchemy adds to the scheme.
         Some((scheme, rest)) => match scheme.to_lowercase().trim_start_matches("jdbc:").split('+').next() {
             Some("postgres" | "postgresql") => url(rest),
             _ => Err(Malformed(EXPECTED_FORM)),
@@ -40,14 +40,15 @@ fn url(rest: &str) -> Result<Parameters, ConnectionStringError> {
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let decoded = |(name, value): (&str, &str)| match name {
-        // Form encoders write `-c+name=value`.
+        // URL form encoders write a space as `+`, as in `-c+name=value`, so turn those back into spaces.
         "options" => (name.to_owned(), decode(&value.replace("-c+", "-c ").replace("+-", " -"))),
         _ => (decode(name), decode(value)),
     };
     Ok(parts.into_iter().chain(query).map(decoded).collect())
 }
 
-/// The position of the `@` before the host. A password may contain `@`, `/`, `?` and `#`, and a query may contain `@`.
+/// Returns the position of the `@` that separates the login from the host, if there is a login. A password may contain
+/// `@`, `/`, `?` and `#`, and the query string may contain `@` too.
 fn login_end(rest: &str) -> Option<usize> {
     let first = rest.find('@')?;
     if let Some((before_query, query)) = rest[..first].split_once('?') {

@@ -4,9 +4,9 @@ use outbox::{Leader, Mode as PublishMode};
 
 use crate::{Mode, Setup};
 
-/// Returns the outbox's publish mode, or polling if this Postgres role cannot stream. For polling, this also releases
-/// the stream's shards and drops its replication slot. Returns `None` if the outbox is set to polling but another
-/// replica still streams.
+/// Returns the outbox's publish mode, or polling if this Postgres role cannot read the WAL. Before it returns polling,
+/// this hands the shards back from CDC and drops the replication slot. Returns `None` if the outbox is set to polling
+/// but another replica is still reading the WAL.
 pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>, outbox::Error> {
     let mut leader = Leader::connect(&setup.options.direct_session(&setup.source)).await?;
     let (mode, cdc_error) = leader.effective_mode().await?;
@@ -16,9 +16,9 @@ pub(crate) async fn effective_mode(setup: &Setup) -> Result<Option<PublishMode>,
     let released = leader.hand_over_to_polling().await?;
     let Some(cdc_error) = cdc_error else { return Ok(released.then_some(PublishMode::Polling)) };
     match (released, setup.mode) {
-        // This role cannot stream and no other replica is streaming, so fall back to polling.
+        // This role cannot read the WAL and no other replica is reading it, so fall back to polling.
         (true, _) => {}
-        // This role cannot stream, but another replica is streaming.
+        // This role cannot read the WAL, but another replica is reading it.
         (false, Mode::UntilDrained) => return Ok(Some(PublishMode::Cdc)),
         (false, Mode::Forever) => return Err(cdc_error),
     }

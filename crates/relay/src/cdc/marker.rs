@@ -1,4 +1,5 @@
-//! Marks streamed rows as published. A background task does this, so that the next batch does not have to wait.
+//! Marks the rows that CDC has sent as published. A background task does this, so that the next batch does not have to
+//! wait.
 
 use std::time::Duration;
 
@@ -9,15 +10,15 @@ use tokio::{
     time::Instant,
 };
 
-/// The number of commands that can be queued. A full queue blocks the stream.
+/// The number of commands that can be queued for the marking task. While the queue is full, no further batch is sent.
 const QUEUE_CAPACITY: usize = 64;
-/// How long the task collects rows before it marks them in one transaction.
+/// How long the marking task collects rows before it marks them in one transaction.
 const MARK_LINGER: Duration = Duration::from_millis(50);
-/// The task stops collecting early once it has this many rows.
+/// The marking task stops collecting early once it has this many rows.
 const MARK_BATCH_ROWS: usize = 5_000;
-/// The wait before the task retries rows that are not yet visible in the table.
+/// The wait before the marking task retries rows that arrived from the WAL but are not yet visible in the table.
 const VISIBILITY_RETRY_WAIT: Duration = Duration::from_millis(5);
-/// How long a closing marker waits for rows to become visible. A row that stays unmarked is sent again.
+/// How long [`Marker::close`] waits for queued rows to become visible. A row that stays unmarked is later sent again.
 const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 enum Command {
@@ -27,7 +28,7 @@ enum Command {
 
 pub(crate) struct Marker {
     commands: mpsc::Sender<Command>,
-    /// Every sent row that was committed up to this LSN is marked, so the slot can be confirmed up to it.
+    /// Every sent row that was committed up to this LSN is marked, so the replication slot may advance to this LSN.
     pub(crate) marked_lsn: watch::Receiver<u64>,
     /// `None` once the task has failed and its error has been returned to a caller.
     task: Option<JoinHandle<Result<(), outbox::Error>>>,
@@ -40,8 +41,8 @@ impl Marker {
         Self { commands, marked_lsn, task: Some(tokio::spawn(mark_batches(marks, receiver, upto))) }
     }
 
-    /// Queues `rows`, which Kafka has acknowledged. `upto` is the LSN that can be confirmed once these rows and all
-    /// earlier queued rows are marked.
+    /// Queues `rows`, which Kafka has acknowledged, to be marked. `upto` is the LSN to which the replication slot may
+    /// advance once these rows and all earlier queued rows are marked.
     pub(crate) async fn mark(&mut self, rows: Vec<Mark>, upto: Option<u64>) -> Result<(), outbox::Error> {
         self.enqueue(Command::Mark(rows, upto)).await
     }
@@ -121,7 +122,7 @@ async fn mark_batches(
         fail::fail_point!("relay-committed", |_| std::process::abort());
         if marks.is_empty() {
             for done in flushes.drain(..) {
-                // The caller may have cancelled the flush.
+                // Ignore a send error, because the caller may have cancelled the flush.
                 let _cancelled = done.send(());
             }
         }

@@ -3,9 +3,13 @@
 //! The **leader** is the replica whose [`Leader`] session holds the advisory lock. Only the leader reads the WAL. The
 //! other replicas stand by.
 //!
-//! The stream retries nothing. A row that it cannot send stays pending. A **sweep** publishes such rows from the table
-//! with the ordinary publish loop. Every stream starts with a sweep, because only the table shows every pending row.
-//! A sweep also runs when the stream has skipped or missed rows, when a retry is due, and when rows have been requeued.
+//! The **stream** is the leader's logical replication stream. Each row from the stream gets one attempt to be sent. If
+//! that fails, the row stays pending. A **sweep** publishes such rows by reading the outbox table, with the ordinary
+//! publish loop.
+//!
+//! Every stream starts with a sweep, because only the table shows every pending row. A sweep also runs when the stream
+//! has skipped or missed rows, when a retry is due, and when published or parked rows have been requeued, which makes
+//! them pending again.
 
 mod handover;
 mod marker;
@@ -35,32 +39,36 @@ use sweep::Sweep;
 
 /// How often a standby replica tries to take the leader lock.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
-/// How often the leader queries the outbox for changes that the stream does not carry, such as a pause.
+/// How often the leader queries the outbox for changes that the replication stream does not report, such as an operator
+/// pausing the outbox.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A batch of at least this many rows suggests that more are coming, so the next batch waits for [`BATCH_LINGER`].
 const BUSY_BATCH_ROWS: usize = 100;
-/// How long the batch after a busy one waits for more rows. Larger batches cost less per row.
+/// How long a batch waits for more rows if the previous batch had at least [`BUSY_BATCH_ROWS`]. Larger batches cost
+/// less per row.
 const BATCH_LINGER: Duration = Duration::from_millis(15);
-/// How long a batch waits for its commits to become visible. A later sweep publishes the rows that are still invisible.
+/// How long to wait until the rows that arrived from the WAL are visible to queries. Rows that are still invisible then
+/// are skipped, and are later published from the table.
 const VISIBILITY_WAIT: Duration = Duration::from_millis(100);
 /// The time limit for closing the replication connection cleanly.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How an attempt to lead ended.
+/// The ways in which [`Stream::try_lead`] can end without an error.
 enum Exit {
-    /// The stream did not start, and the table was polled instead.
+    /// The replication stream could not start, and the table was polled instead.
     Polled,
-    /// The stream may have omitted rows, and must start again.
+    /// The Postgres publication has changed. The replication stream may have omitted rows, and must start again.
     PublicationChanged,
     /// Another replica is the leader.
     Standby,
-    /// A stop was requested, or a sweep found the outbox paused in [`Mode::UntilDrained`].
+    /// A stop was requested, or the outbox is paused and the relay runs in [`Mode::UntilDrained`].
     Stopped,
     /// Nothing is left to publish in [`Mode::UntilDrained`].
     Drained,
 }
 
-/// Publishes from the WAL until `stop`, or until the outbox is drained if the setup asks for that.
+/// Publishes from the WAL until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the outbox is
+/// drained.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
     let options = Options { max_shards: 64, ..setup.options.clone() };
     let mut stream = Stream {
@@ -104,11 +112,12 @@ struct Stream<'s> {
     gauges: StreamGauges,
     /// The session that a standby replica reuses for its next attempt to take the leader lock.
     leader: Option<Leader>,
-    /// Kafka partitions that recently refused writes, remembered for the next producer.
+    /// Kafka partitions that recently refused writes. They are kept here so that a replacement producer avoids them
+    /// too.
     avoided: Avoided,
     next_start: StreamStart,
-    /// The start LSN of the last stream that Postgres ended with an error. A second error from the same LSN causes the
-    /// slot to be recreated.
+    /// The start LSN of the last replication stream that Postgres ended with an error. If a second stream from the same
+    /// LSN fails too, the replication slot is recreated.
     failed_start_lsn: Option<u64>,
     tracker: Tracker<'s>,
 }
@@ -119,24 +128,26 @@ struct StreamState {
     producer: Producer,
     metrics: BatchMetrics,
     marker: Marker,
-    /// Aggregates that have an unsent row in the table. The stream skips their later rows to preserve order. Each sweep
-    /// rebuilds this set.
+    /// Aggregates that have an unsent row in the table. Their later rows from the WAL are skipped to preserve order.
+    /// Each call to [`Stream::sweep`] rebuilds this set.
     skipped_aggregates: HashSet<String>,
-    /// Unsent rows that no sweep has seen yet, each with its aggregate id. The slot must not be confirmed past them.
+    /// Rows from the WAL that were not sent, each with its aggregate id. The replication slot must not advance past
+    /// them until [`Stream::sweep`] has found them in the table.
     unswept: Vec<(Mark, String)>,
-    /// The LSN to pass to the marker once `unswept` is empty.
+    /// The LSN to which the replication slot may advance once `unswept` is empty.
     deferred_lsn: Option<u64>,
-    /// A sweep may already have published rows that were committed up to this LSN.
+    /// Rows that were committed up to this LSN may already have been published from the table by [`Stream::sweep`].
     swept_lsn: u64,
-    /// The sum of the shards' epochs before the last sweep. The sum grows when rows are requeued.
+    /// The sum of `outbox_shard.epoch` over all shards, read before the last [`Stream::sweep`]. The sum grows when rows
+    /// become pending again, so a change means that the table must be read again.
     epochs: i64,
-    /// The stream has delivered every transaction that was committed up to this LSN.
+    /// The replication stream has delivered every transaction that was committed up to this LSN.
     received_lsn: u64,
     /// The size of the previous batch. See [`BUSY_BATCH_ROWS`].
     last_batch_rows: usize,
     /// The commit time of the newest transaction received.
     committed_at: Option<time::OffsetDateTime>,
-    /// The oldest pending row at the last poll of the table.
+    /// The id of the oldest pending row at the last poll of the table.
     oldest_pending: Option<i64>,
     polled_at: Instant,
     heartbeat_at: Instant,
@@ -145,7 +156,7 @@ struct StreamState {
 }
 
 impl Stream<'_> {
-    /// Tries to take the leader lock. If that succeeds, publishes until the stream ends.
+    /// Tries to take the leader lock. If that succeeds, publishes until the replication stream ends.
     async fn try_lead(&mut self, stop: &CancellationToken) -> Result<Exit, TurnError> {
         let mut leader = match self.leader.take() {
             Some(leader) => leader,
@@ -159,7 +170,7 @@ impl Stream<'_> {
             self.leader = Some(leader);
             return Ok(if drained { Exit::Drained } else { Exit::Standby });
         }
-        // Creating a slot waits for the server's open transactions.
+        // This call must be cancellable, because creating a replication slot waits for all open transactions.
         let Some(started) = stop.run_until_cancelled(leader.start_stream(self.next_start)).await else {
             return Ok(Exit::Stopped);
         };
@@ -167,7 +178,8 @@ impl Stream<'_> {
             Ok(started) => started,
             Err(error) => return self.poll_instead(leader, error.into(), stop).await,
         };
-        // The slot has just been recreated, so the next attempt need not recreate it.
+        // If `next_start` asked for a new replication slot, that slot now exists. Do not recreate it in the next
+        // attempt.
         self.next_start = StreamStart::Anew;
         let mut state = self.open(started).await?;
         let from = state.received_lsn;
@@ -175,7 +187,7 @@ impl Stream<'_> {
         let StreamState { mut changes, producer, marker, .. } = state;
         let (marked, marker_result) = marker.close().await;
         changes.confirm(marked);
-        // Closing can hang on a partly received message if the server has vanished.
+        // Close with a timeout, because closing can hang on a partly received message if the server has vanished.
         let _closed = tokio::time::timeout(CLOSE_TIMEOUT, changes.close()).await;
         self.avoided = producer.avoided();
         producer.retire().await;
@@ -192,10 +204,12 @@ impl Stream<'_> {
                 source = self.setup.source.name,
                 "the publication has changed; restarting the stream"
             );
-            // Creating a slot waits for the open transactions, which may have rows that the stream would omit.
+            // Recreate the replication slot. Its creation waits for all open transactions, which may have written rows
+            // that the changed publication would omit.
             self.next_start = StreamStart::NewSlot;
         }
-        // Draining publishes only from the table. Unless the slot is advanced, it retains WAL indefinitely.
+        // In this mode, rows are published only from the table, and the replication slot is never read. Advance the
+        // slot explicitly, or it would retain WAL indefinitely.
         if self.setup.mode == Mode::UntilDrained {
             stop.run_until_cancelled(leader.advance_slot()).await.transpose()?;
         }
@@ -273,7 +287,7 @@ impl Stream<'_> {
         }
     }
 
-    /// Sends one batch from the WAL. Returns false, and sends nothing, if the publication has changed.
+    /// Sends one batch from the WAL. Returns false, and sends nothing, if the Postgres publication has changed.
     async fn publish(
         &mut self,
         leader: &Leader,
@@ -306,7 +320,8 @@ impl Stream<'_> {
         if !rows.is_empty() {
             self.send(state, &rows).await?;
         }
-        // Only this process knows of the unswept rows. A stream that resumed past them would miss them.
+        // Do not advance the replication slot while `unswept` has rows. That list exists only in memory, so a replica
+        // that resumed from a later LSN would miss those rows.
         if !state.unswept.is_empty() {
             state.deferred_lsn = state.deferred_lsn.max(upto);
         } else {
@@ -326,7 +341,7 @@ impl Stream<'_> {
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let started = SystemTime::now();
         let StreamState { producer, changes: stream, .. } = state;
-        // Read the next batch during the send. Larger batches cost less per row.
+        // Collect the next batch from the WAL during the send, because larger batches cost less per row.
         let outcome = tokio::select! {
             outcome = producer.send(decoded.records(), deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},
@@ -359,7 +374,8 @@ impl Stream<'_> {
     }
 }
 
-/// Returns the ids of the rows that are still invisible after [`VISIBILITY_WAIT`].
+/// Waits up to [`VISIBILITY_WAIT`] for `rows` to become visible to queries. Returns the ids of the rows that are still
+/// invisible.
 ///
 /// A commit appears in the WAL before a synchronous standby has confirmed it. A failover could still undo that commit,
 /// so its events must not be sent yet.

@@ -1,4 +1,4 @@
-//! Sweeps: publishes from the table the rows that the stream cannot send.
+//! A sweep reads the outbox table in CDC mode, and publishes the pending rows that were not sent from the WAL.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -12,17 +12,19 @@ use crate::{
     publish::{Choice, Strategy},
 };
 
-/// How often the leader writes a heartbeat to the WAL. Otherwise an idle outbox would retain a busy server's WAL.
+/// How often the leader writes a heartbeat to the WAL, so that the replication slot can advance. Otherwise the slot of
+/// an idle outbox would retain all the WAL that a busy server writes.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the leader polls the table for a row that the stream has missed.
+/// How often the leader polls the table to detect a row that the replication stream has missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The wait after a sweep iteration that could send nothing.
+/// How long [`Stream::sweep`] waits after an iteration that could send nothing.
 const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
 
-/// How long to poll before the next attempt to start the stream.
+/// How long to poll the table before the next attempt to start the replication stream.
 const RETRY_STREAM: Duration = Duration::from_secs(5);
 
-/// Claims every shard that is assigned to the stream and has work.
+/// The strategy for publishing from the table in CDC mode. It claims every shard that is assigned to CDC and has
+/// pending rows.
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
@@ -36,7 +38,8 @@ impl Strategy for Sweep {
 }
 
 impl Stream<'_> {
-    /// Polls the table for [`RETRY_STREAM`], because `cause` prevented the stream from starting.
+    /// Publishes by polling the table for [`RETRY_STREAM`], because `cause` prevented the replication stream from
+    /// starting.
     pub(super) async fn poll_instead(
         &mut self,
         mut leader: Leader,
@@ -65,8 +68,9 @@ impl Stream<'_> {
         Ok(Exit::Polled)
     }
 
-    /// Checks for changes that the stream does not carry: a pause, due retries, and rows that an operator has requeued.
-    /// Sends the heartbeat and runs a sweep when they are needed. Returns false if the stream should stop.
+    /// Checks for changes that the replication stream does not report: a paused outbox, retries that are due, and rows
+    /// that an operator has made pending again. Writes the WAL heartbeat if it is due, and calls [`Self::sweep`] if
+    /// rows must be published from the table. Returns false if the leader should stop.
     pub(super) async fn check_outbox(
         &mut self,
         leader: &Leader,
@@ -110,13 +114,13 @@ impl Stream<'_> {
         Ok(true)
     }
 
-    /// Polls the table, and returns whether its oldest pending row is the same as at the previous poll. The stream has
-    /// then missed that row, or is far behind.
+    /// Polls the table, and returns whether its oldest pending row is the same as at the previous poll. If so, the
+    /// replication stream has missed that row, or is far behind.
     async fn has_stuck_row(&mut self, state: &mut StreamState) -> Result<bool, TurnError> {
         state.polled_at = Instant::now();
         let poll = async |_: &mut _, session: &mut Session| {
             let pending = session.poll().await?;
-            // No claim advances the watermark while the stream is publishing.
+            // Save the watermark here. Claims normally advance it, but none run while rows are published from the WAL.
             session.save_watermark().await?;
             Ok(pending.oldest_id)
         };
@@ -133,8 +137,8 @@ impl Stream<'_> {
         Ok(is_stuck)
     }
 
-    /// Runs the publish loop until no sendable row is pending up to the highest id allocated before the call.
-    /// Returns false after `stop`, or if the outbox is paused in [`Mode::UntilDrained`].
+    /// Publishes from the table until no sendable row is pending up to the highest id allocated before this call.
+    /// Returns false if `stop` is cancelled, or if the outbox is paused in [`Mode::UntilDrained`].
     pub(super) async fn sweep(
         &mut self,
         leader: &Leader,
@@ -142,7 +146,8 @@ impl Stream<'_> {
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
         let (highest, epochs) = (leader.highest_id().await?, leader.status().await?.epochs);
-        // A row can arrive from the WAL before it is visible in the table. Such rows need a later sweep.
+        // A row can arrive from the WAL before it is visible in the table. Such rows stay in `unswept` for a later
+        // call.
         let invisible = match state.unswept.as_slice() {
             [] => HashSet::new(),
             rows => leader.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,
@@ -152,8 +157,8 @@ impl Stream<'_> {
             if stop.is_cancelled() {
                 return Ok(false);
             }
-            // Query the blocked aggregates before the pending rows. If an aggregate is unblocked between the two
-            // queries, the second one finds its rows.
+            // Query the aggregates that a rejected row blocks before querying the pending rows. If an aggregate is
+            // unblocked between the two queries, the second query finds its rows.
             state.skipped_aggregates = leader.blocked().await?;
             let drains = self.setup.mode == Mode::UntilDrained;
             let status = leader.status().await?;
@@ -161,8 +166,9 @@ impl Stream<'_> {
                 return Ok(false);
             }
             let retries = drains && self.sweeper.has_scheduled_retries().await;
-            // The first iteration validates the watermark and sends due retries. With thousands of blocked aggregates,
-            // some retry is always due, so the next `check_outbox` handles the rest.
+            // Always run one iteration, which validates the watermark and sends the retries that are due. Do not wait
+            // for all retries here, because with thousands of blocked aggregates some retry is always due. The next
+            // `check_outbox` handles the remaining ones.
             if tried && !retries && !leader.has_pending_up_to(highest).await? {
                 break;
             }

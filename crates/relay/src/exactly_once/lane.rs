@@ -1,4 +1,4 @@
-//! A lane's Kafka transactions and progress records.
+//! A lane's Kafka transactions, and the progress records that list the events which each transaction published.
 
 use std::time::Duration;
 
@@ -14,13 +14,14 @@ use crate::{Setup, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
-/// Progress records are read and applied in chunks of this size. After a database restore, there may be days of them.
+/// Progress records are read and applied in chunks of this size. After a database restore, several days of them may
+/// have to be read again.
 const CHUNK_BYTES: usize = 4 << 20;
 
 /// A worker's state for its lane.
 pub(crate) struct Lane {
     pub(crate) number: i16,
-    /// The progress topic.
+    /// The name of the Kafka topic that holds the outbox's progress records.
     topic: String,
 }
 
@@ -29,7 +30,8 @@ impl Lane {
         Self { number, topic: String::new() }
     }
 
-    /// Fences the lane's previous producer, marks the rows that it committed, and returns a new producer.
+    /// Connects a producer with the lane's transactional id, which makes Kafka fence the previous producer. Then marks
+    /// the rows that earlier Kafka transactions published, and returns the new producer.
     pub(crate) async fn open(&mut self, session: &mut Session, setup: &Setup) -> Result<Producer, TurnError> {
         let Setup { target, options, .. } = setup;
         let timeout = options.connect_timeout();
@@ -102,8 +104,9 @@ impl Lane {
         }
     }
 
-    /// Commits the transaction with a progress record for `sent`, and returns the offset after that record. If the
-    /// commit is not certain, clears the acks in `outcome` and sets its failure.
+    /// Commits the Kafka transaction with a progress record for `sent`, and returns the offset after that record.
+    /// Aborts the transaction if `sent` is `None`. If the commit fails or its outcome is unknown, this clears the acks
+    /// in `outcome` and sets `outcome.failure`, so that no row is marked.
     pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,
@@ -161,11 +164,12 @@ impl Lane {
 }
 
 fn time_left(deadline: Instant) -> Duration {
-    // librdkafka rejects a timeout of zero.
+    // Allow at least 100 ms, because librdkafka rejects a timeout of zero.
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(100))
 }
 
-/// Classifies a failed progress record. If it is too large, the worker retries with fewer rows.
+/// Classifies the failure to write a progress record. If the record is too large, the result is `BadRecord`, which
+/// makes the worker retry with fewer rows.
 fn progress_failure(sent: &Progress, outcome: &SendOutcome) -> ProducerFailure {
     let why = format!("failed to write the progress record: {}", outcome.why().unwrap_or_default());
     let too_large = matches!(outcome.failure, Some(ProducerFailure::BadRecord(_)))
@@ -186,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_lane_key_hashes_to_its_own_partition() {
+    fn progress_record_key_of_each_lane_hashes_to_that_lanes_partition() {
         for number in 0..LANES {
             let lane = Lane::new(number);
             assert_eq!(partition_of(lane.key().as_bytes(), PROGRESS_PARTITIONS), lane.partition());

@@ -3,9 +3,9 @@
 //! A **lane** is a quarter of the shards with its own transactional id. One worker of one replica owns it at a time.
 //! Each transaction also contains a **progress record** that identifies its events.
 //!
-//! A new producer first fences its predecessor, which makes the broker commit or abort any open transaction. It then
-//! reads the progress records, marks their rows, and only then claims. A row is therefore sent again only if it never
-//! became visible.
+//! A new producer first fences the lane's previous producer, which makes the broker commit or abort any open
+//! transaction. The worker then reads the progress records and marks the rows that they list. Only then does it claim
+//! pending rows. A row is therefore sent again only if its record never became visible to `read_committed` consumers.
 
 mod lane;
 
@@ -24,9 +24,10 @@ const PROGRESS_BYTES_PER_EVENT: usize = 60;
 /// The size of a progress record's other fields, its key and Kafka's framing.
 const PROGRESS_OVERHEAD_BYTES: usize = 500;
 
-/// Runs one worker per lane until `stop`, or until the outbox is drained if the setup asks for that.
+/// Runs one worker per lane until `stop` is cancelled. In `Mode::UntilDrained`, this also returns once the outbox is
+/// drained.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
-    // A batch's progress record must fit into one Kafka record.
+    // Limit the batch size, because the progress record that lists a batch's events must fit into one Kafka record.
     let mut setup = setup.clone();
     let room = setup.target.kafka.max_message_bytes.saturating_sub(PROGRESS_OVERHEAD_BYTES);
     setup.options.batch_size = setup.options.batch_size.min(room / PROGRESS_BYTES_PER_EVENT).max(1);
@@ -36,7 +37,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Repor
 
 struct ExactlyOnce {
     lane: Lane,
-    /// The session holds the lane's advisory lock.
+    /// Whether this worker's session holds the lane's advisory lock.
     owned: bool,
 }
 

@@ -1,11 +1,12 @@
-//! At-least-once polling, the default mode: which shards each worker of each replica tries to lock.
+//! At-least-once polling, the default mode. This module decides which shards each worker of each replica tries to lock.
 //!
-//! * **At low load, one worker takes everything.** A replica that finds all the shards it wants locked stands by, and
-//!   polls only every 200 ms. Each replica's first worker is its **lead**. The others are **helpers**, and sleep.
-//! * **Under a backlog, every worker takes its own slice of the shards.** See [`replica`]. One worker can then fetch
+//! * **At low load, one worker claims all shards.** Each replica's first worker is its **lead**. The other workers are
+//!   **helpers**, which sleep at low load. If another replica has locked all the shards that the lead wants, the lead
+//!   stands by, and polls only every 200 ms.
+//! * **Under a backlog, every worker claims its own slice of the shards.** See [`replica`]. One worker can then fetch
 //!   while another produces or marks.
-//! * **If a poll finds that the oldest pending row has stopped moving, the worker takes whatever is unlocked.** That
-//!   covers a replica that has died, and any disagreement about the slices.
+//! * **If the oldest pending row stays the same for 200 ms, a worker claims any unlocked shard with pending rows.**
+//!   That covers a replica that has died, and replicas that disagree about the slices.
 
 mod replica;
 
@@ -21,21 +22,26 @@ use crate::{
 };
 use replica::Replica;
 
-/// This many pending rows are a backlog. With fewer, splitting them costs more than it saves.
+/// This many pending rows count as a backlog. With fewer, dividing the shards among workers costs more than it saves.
 const BACKLOG_ROWS: i64 = 1000;
-/// How long the oldest pending row is left to another worker. A full batch can take 150 ms on a slow machine.
+/// How long the oldest pending row may stay unpublished before a worker takes over shards from other workers. This must
+/// exceed the duration of a full batch, which can be 150 ms on a slow machine.
 const TAKEOVER_AFTER: Duration = Duration::from_millis(200);
-/// How often the lead announces its replica. It also polls then, even under a backlog.
+/// How often the lead worker records in `outbox_replicas` that its replica is alive. The worker also polls the table at
+/// this interval, even under a backlog.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long helpers may still hold shards after the lead last saw a backlog.
+/// How long this replica's other workers may still hold shard locks after the lead worker last saw a backlog.
 const BACKLOG_TAIL: Duration = Duration::from_secs(2);
-/// After this many batches in a row, the next iteration expects rows too.
+/// After this many iterations in a row have published rows, the worker expects more rows and claims without polling
+/// first.
 const STEADY_STREAK: u32 = 3;
 
-/// Runs this replica's workers until `stop`, or until the outbox is drained if the setup asks for that.
+/// Runs this replica's workers until `stop` is cancelled. In `Mode::UntilDrained`, this also returns once the outbox is
+/// drained.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
-    // Small batches are meant for observing one batch at a time, as the lab does, so they get a single worker.
+    // Use a single worker if the batch size is small. That setting is meant for observing one batch at a time, as the
+    // tutorial in `docs/shop/lab.md` does.
     let count =
         if setup.options.batch_size < BACKLOG_ROWS as usize { 1 } else { setup.source.workers.max(1) };
     let replica = Arc::new(Replica::new(&setup.source.name, count));
@@ -57,11 +63,12 @@ enum Role {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Low load, and this worker takes every shard that has work.
+    /// The load is low, and this worker claims every shard that has pending rows.
     Active,
-    /// Low load, and another replica is publishing. A standby holds no locks, so one replica always stays active.
+    /// The load is low, and another replica is publishing. A standby holds no locks, so it cannot push the last active
+    /// replica into standby too.
     Standby,
-    /// This worker takes its slice.
+    /// There is a backlog, and this worker claims only its own slice of the shards.
     Backlog,
 }
 
@@ -72,12 +79,12 @@ pub(crate) struct Polling {
     role: Role,
     state: State,
     may_stand_by: bool,
-    /// The oldest pending row at the last poll.
+    /// The id of the oldest pending row at the last poll.
     oldest_id: Option<i64>,
-    /// When a poll first found that row to be the oldest.
+    /// When a poll first found the row `oldest_id` to be the oldest pending row.
     oldest_since: Instant,
     backlog_seen_at: Option<Instant>,
-    /// When the lead next announces its replica and polls.
+    /// When the lead worker must next record that its replica is alive, and poll the table.
     poll_due: Instant,
     /// Whether one claim can lock every shard.
     may_lock_all: bool,
@@ -88,7 +95,8 @@ pub(crate) struct Polling {
 
 impl Polling {
     fn new(setup: &Setup, replica: Arc<Replica>, index: usize, role: Role) -> Self {
-        // With a lower `max_shards`, the operator has asked replicas to work side by side.
+        // Never stand by if `max_shards` is below 64. With that setting, the operator wants replicas to publish in
+        // parallel.
         let may_stand_by = setup.source.stands_by && setup.options.max_shards >= SHARDS as usize;
         Self {
             replica,
@@ -107,12 +115,13 @@ impl Polling {
         }
     }
 
-    /// Returns the shards to lock if this worker expects rows. Locking them is then quicker than polling first.
+    /// Returns the shards to lock without polling first, or `None` if a poll is needed. When the worker expects pending
+    /// rows, skipping the poll is quicker.
     fn shards_without_poll(&self, truncated: bool, was_woken: bool) -> Option<Vec<i16>> {
         let expects_rows = was_woken || self.streak >= STEADY_STREAK;
         match (self.state, &self.role) {
             (State::Backlog, _) if truncated => Some(self.replica.slice(self.index)),
-            // After a truncated batch, a poll decides whether this is a backlog.
+            // If the last batch left rows behind (`truncated`), poll instead, to find out whether there is a backlog.
             (State::Active, Role::Lead { .. }) if expects_rows && !truncated && self.may_lock_all => {
                 Some((0..SHARDS).collect())
             }
@@ -120,7 +129,7 @@ impl Polling {
         }
     }
 
-    /// A replica with a single worker.
+    /// Creates the strategy for a replica that has a single worker.
     pub(crate) fn single(setup: &Setup) -> Self {
         let role = Role::Lead { call_helpers: watch::Sender::new(()) };
         Self::new(setup, Arc::new(Replica::new(&setup.source.name, 1)), 0, role)
@@ -132,7 +141,7 @@ impl Strategy for Polling {
         match (&mut self.role, self.state) {
             (_, State::Backlog) | (Role::Lead { .. }, State::Active) => {}
             (Role::Lead { .. }, State::Standby) => tokio::time::sleep(TAKEOVER_AFTER).await,
-            // The channel closes when the lead has finished.
+            // Wait until the lead worker finds a backlog. The channel closes when the lead has stopped.
             (Role::Helper { calls }, _) => return calls.changed().await.is_ok(),
         }
         true
@@ -140,7 +149,8 @@ impl Strategy for Polling {
 
     async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         let mut options = setup.options.session(&setup.source);
-        // Heartbeats keep a live claim open, so the timeout can be shorter than a send. The default becomes 10 s.
+        // Cut the idle timeout to a third, which is 10 s by default. It may be shorter than a send, because the worker
+        // sends heartbeats to Postgres while it waits for Kafka.
         options.idle_in_transaction_timeout /= 3;
         Session::connect(&options).await
     }
@@ -149,7 +159,8 @@ impl Strategy for Polling {
         let was_woken = self.wake_ups.borrow_and_update().has_changed();
         if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
             self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
-            // While the lead fails, the other replicas take over this one's slice.
+            // Do not announce this replica while its lead worker is failing, so that other replicas take over its
+            // shards.
             if !self.replica.is_failing(self.index) {
                 self.replica.announce(session).await?;
             }
@@ -159,7 +170,8 @@ impl Strategy for Polling {
 
         let pending = session.poll().await?;
         let oldest_moved = pending.oldest_id.is_some() && pending.oldest_id != self.oldest_id;
-        // Rows do not move while the outbox is paused, and no worker is to blame.
+        // Also restart the takeover timer if no shard can be claimed. While the outbox is paused, the oldest row stays
+        // the same although no worker is stuck.
         if oldest_moved || pending.shards.is_empty() {
             (self.oldest_id, self.oldest_since) = (pending.oldest_id, Instant::now());
         }
@@ -176,7 +188,8 @@ impl Strategy for Polling {
         if self.state == State::Backlog {
             self.state = State::Active;
         }
-        // A standby takes over when two polls in a row find the same oldest row.
+        // A standby leaves the rows to the active replica as long as the oldest pending row keeps changing. It takes
+        // over when two polls in a row find the same oldest row.
         let leave_to_others =
             matches!(self.role, Role::Helper { .. }) || (self.state == State::Standby && oldest_moved);
         if leave_to_others && !pending.shards.is_empty() {
@@ -187,7 +200,7 @@ impl Strategy for Polling {
 
     fn claimed(&mut self, claim: &Claim<'_>) {
         if self.state != State::Backlog {
-            // At the end of a backlog, the shards may be held by this replica's own helpers.
+            // Do not stand by just after a backlog, because this replica's own workers may still hold the shard locks.
             let locked_by_other_replica =
                 claim.is_shut_out() && self.backlog_seen_at.is_none_or(|seen| seen.elapsed() > BACKLOG_TAIL);
             self.state =

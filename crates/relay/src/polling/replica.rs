@@ -1,7 +1,7 @@
 //! Divides the shards among the live replicas, and each replica's part among its workers.
 //!
-//! A worker keeps its slice from batch to batch. Watermarks belong to a session, so a worker that changed shards would
-//! rescan rows that another worker has just published.
+//! A worker keeps the same slice of the shards from batch to batch. Each session tracks its own watermarks, so a worker
+//! that changed shards would rescan rows that another worker has just published.
 
 use std::{
     ops::Range,
@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 const ALL_SHARDS: Range<usize> = 0..SHARDS as usize;
 
-/// What the workers of one replica share.
+/// The state that the workers of one replica share.
 pub(super) struct Replica {
     pub(super) id: Uuid,
     source: String,
@@ -26,7 +26,7 @@ pub(super) struct Replica {
     failing: Vec<AtomicBool>,
     warned: Once,
     shards: Mutex<Range<usize>>,
-    /// Rows published since the last announcement.
+    /// The number of rows published since the last call to [`Self::announce`].
     published: AtomicI64,
 }
 
@@ -42,7 +42,8 @@ impl Replica {
         }
     }
 
-    /// Tells the other replicas that this one is alive, and updates its part of the shards.
+    /// Records in `outbox_replicas` that this replica is alive, and recomputes its range of the shards from the list of
+    /// live replicas.
     pub(super) async fn announce(&self, session: &mut Session) -> Result<(), outbox::Error> {
         let name =
             format!("{}/{}", std::env::var("HOSTNAME").as_deref().unwrap_or("publisher"), std::process::id());
@@ -64,7 +65,8 @@ impl Replica {
         Ok(())
     }
 
-    /// The shards of one worker. The slices of failing workers go to the others.
+    /// Returns the shards that `worker` claims under a backlog. The shards of failing workers are divided among the
+    /// other workers.
     pub(super) fn slice(&self, worker: usize) -> Vec<i16> {
         let shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         let sharing: Vec<usize> =
@@ -87,7 +89,8 @@ impl Replica {
     }
 }
 
-/// One of `count` nearly equal parts of `whole`. With more parts than shards, parts overlap instead of being empty.
+/// Divides `whole` into `count` nearly equal parts, and returns the part at `index`. With more parts than shards, parts
+/// overlap instead of being empty.
 fn part(whole: &Range<usize>, index: usize, count: usize) -> Range<usize> {
     let boundary = |index| whole.start + whole.len() * index / count;
     boundary(index)..boundary(index + 1).max(boundary(index) + 1)
@@ -98,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failing_workers_slice_is_reassigned() {
+    fn shards_of_a_failing_worker_are_reassigned_to_the_other_worker() {
         let replica = Replica::new("shop", 2);
         assert_eq!(replica.slice(0), (0..32).collect::<Vec<_>>());
         replica.set_failing(1, true);
@@ -106,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_cover_every_shard_and_overlap_only_above_64_parts() {
+    fn dividing_the_shards_covers_all_of_them_and_overlaps_only_with_more_than_64_parts() {
         for count in 1..200 {
             let mut shards: Vec<usize> =
                 (0..count).flat_map(|index| part(&ALL_SHARDS, index, count)).collect();

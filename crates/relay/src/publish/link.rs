@@ -1,4 +1,4 @@
-//! A worker's producer, and the batch size and deadline that suit the broker at the moment.
+//! Manages a worker's Kafka producer, and adapts the batch size and the send deadline after failed sends.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,26 +9,29 @@ use tokio::time::Instant;
 use crate::{Options, Target, TurnError};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// The broker rejects a whole request for one invalid record. To find that record, records go one by one for this long.
+/// How long records are sent one per request after the broker has rejected a request as invalid. The broker rejects a
+/// whole request for one invalid record, and sending them singly identifies that record.
 const ISOLATION_TIME: Duration = Duration::from_secs(10);
-/// The batch size during that time.
+/// The maximum batch size while records are sent one per request.
 const ISOLATION_ROWS: usize = 500;
 const ACL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const ACL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A check delays its batch, so checks of different topics are this far apart.
+/// The minimum time between two ACL checks, even for different topics, because each check delays a batch.
 const ACL_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct KafkaLink {
     options: Options,
-    /// Taken out during a batch, so that a cancelled send never shares its producer with the next one.
+    /// The producer is taken out of this field during a batch. A cancelled send therefore drops it, and the next batch
+    /// gets a new one.
     producer: Option<Producer>,
-    /// Partitions that refused writes, remembered for the next producer.
+    /// Kafka partitions that refused writes. They are kept here so that a replacement producer avoids them too.
     avoided: Avoided,
     topics_refreshed_at: Instant,
     max_rows: usize,
     deadline_ms: u64,
     isolate_until: Option<Instant>,
-    /// For recent unknown topics, whether the cause is an ACL and when that was checked.
+    /// For each topic that the broker recently reported as unknown: whether an ACL denies access to it, and when that
+    /// was checked.
     denials: BTreeMap<String, (bool, Instant)>,
 }
 
@@ -85,7 +88,8 @@ impl KafkaLink {
         Instant::now() + Duration::from_millis(self.deadline_ms)
     }
 
-    /// Returns the topics that are unknown because of an ACL. Checks at most one topic per batch.
+    /// Returns the topics that appear to be unknown only because an ACL denies access to them. Queries the broker about
+    /// at most one topic per batch, and uses cached results for the others.
     pub(super) async fn denied_topics(
         &mut self,
         target: &Target,
@@ -109,7 +113,8 @@ impl KafkaLink {
         self.denials.iter().filter(|(_, (denied, _))| *denied).map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Ends a batch. After any failure the producer is closed, so that nothing can overtake the failed records.
+    /// Ends a batch, and adapts the batch size and the deadline to its outcome. After any failure the producer is
+    /// closed, so that later records cannot overtake the failed ones.
     pub(super) async fn finish_batch(
         &mut self,
         mut producer: Producer,
@@ -142,7 +147,7 @@ impl KafkaLink {
         }
     }
 
-    /// Connection events pile up in an idle producer unless it is polled.
+    /// Polls the producer, because librdkafka's connection events would otherwise pile up while the producer is idle.
     pub(super) fn drain_events(&self) {
         if let Some(producer) = &self.producer {
             producer.poll_events();

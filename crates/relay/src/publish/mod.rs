@@ -1,8 +1,8 @@
 //! The publish loop: lock shards, fetch, produce, mark, commit.
 //!
 //! A **worker** has one Postgres session and one Kafka producer, and handles one batch at a time. Its [`Strategy`]
-//! chooses which shards to try. Order does not depend on that choice: a shard's lock is held from the fetch to the
-//! commit, so its next batch cannot start before the previous one is settled.
+//! chooses which shards to try. Event order does not depend on that choice. A shard's lock is held from the fetch to
+//! the commit, so the shard's next batch cannot start before the previous claim has ended.
 //!
 //! `outbox/src/claim/mod.rs` defines shards, claims, watermarks and blocked aggregates.
 
@@ -30,28 +30,30 @@ pub(crate) use strategy::{Batch, Choice, Strategy};
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
 const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The wait after [`Turn::Elsewhere`]. A row may have reached a shard after its holder's fetch.
+/// The wait after [`Turn::Elsewhere`]. It is short, because a new row may have arrived after the worker that holds the
+/// shard's lock fetched its batch.
 const CONTENDED_WAIT: Duration = Duration::from_millis(10);
-/// The wait while another replica holds an exclusive lock. Polling takes no such lock.
+/// The wait after [`Turn::Standby`], when another replica owns the lane. Only exactly-once delivery has lanes.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
     setup: Setup,
     strategy: S,
-    /// Taken out during an iteration, so that a database error or a cancellation closes it.
+    /// The session is taken out of this field during an iteration, so that a database error or a cancellation drops and
+    /// closes it.
     session: Option<Session>,
     kafka: KafkaLink,
     deferred: DeferredRejections,
     metrics: BatchMetrics,
     /// The shard from which the next claim starts locking.
     next_shard: i16,
-    /// The last fetch may have left rows behind.
+    /// Whether the last fetch reached its limit, and so may have left pending rows behind.
     truncated: bool,
     watermark_saved_at: Instant,
 }
 
 impl<S: Strategy> Worker<S> {
-    /// The worker connects in its first iteration.
+    /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
     pub(crate) fn new(setup: Setup, strategy: S) -> Self {
         Self {
             strategy,
@@ -75,8 +77,8 @@ impl<S: Strategy> Worker<S> {
     ) -> Result<Turn, TurnError> {
         let Setup { source, options, .. } = &self.setup;
 
-        // 1. Lock shards. A small batch locks few of them, so that it rotates past a shard whose first row keeps
-        //    failing.
+        // 1. Lock shards, but no more shards than the batch may have rows. If failures have shrunk the batch,
+        //    successive claims then rotate through the shards, and get past one whose first row keeps failing.
         let max_rows = self.kafka.max_rows();
         let mut claim =
             session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;
@@ -106,7 +108,8 @@ impl<S: Strategy> Worker<S> {
         self.metrics.sent(&rows, &outcome, started);
         let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.target, &rows, &outcome)).await;
 
-        // 4. Mark, and 5. commit. A crash before the commit makes the next holder send these rows again.
+        // 4. Mark the acknowledged rows, and 5. commit. After a crash before the commit, the next worker that locks
+        //    these shards sends the rows again.
         let Rejections { waiting, parked } =
             rejections::classify(&source.name, &rows, &outcome, &denied, options);
         let settlement = Settlement {
@@ -125,7 +128,7 @@ impl<S: Strategy> Worker<S> {
         }
 
         match outcome.failure {
-            // The invalid row is known now, so the other rows can be retried at once.
+            // The broker has identified the invalid row, so the other rows can be retried without a delay.
             Some(ProducerFailure::BadRecord(_)) if found_invalid_row => {
                 Ok(Turn::Moved { rows: acknowledged })
             }
@@ -135,7 +138,7 @@ impl<S: Strategy> Worker<S> {
         }
     }
 
-    /// One iteration: chooses shards and publishes a batch from them.
+    /// Runs one iteration: chooses shards and publishes a batch from them.
     pub(crate) async fn iterate(&mut self) -> Result<Turn, TurnError> {
         let result = self
             .with_session(async |worker, session| {
@@ -149,7 +152,7 @@ impl<S: Strategy> Worker<S> {
                         Choice::Claim(shards) => shards,
                         Choice::Skip(turn) => return Ok(turn),
                     };
-                // Connect first, so that a worker that cannot reach Kafka locks nothing.
+                // Connect to Kafka before locking shards, so that a worker that cannot reach Kafka locks nothing.
                 let connect = worker.strategy.connect_producer(&worker.setup, session);
                 let producer = worker.kafka.take_producer(&worker.setup.target, connect).await?;
                 let started = Instant::now();
@@ -162,7 +165,7 @@ impl<S: Strategy> Worker<S> {
         result
     }
 
-    /// Iterates until `stop`, or until the outbox is drained if the setup asks for that.
+    /// Iterates until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the outbox is drained.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Report {
         let setup = self.setup.clone();
         let [gather, poll_min, poll_max] =
@@ -180,7 +183,8 @@ impl<S: Strategy> Worker<S> {
                 Ok(Turn::Idle) if setup.mode == Mode::UntilDrained && !self.has_scheduled_retries().await => {
                     break;
                 }
-                // Writers that send wake-ups will announce their next commit.
+                // A writer has recently woken this worker, and will do so again after its next commit. Polling can
+                // therefore use the longest interval.
                 Ok(Turn::Idle) if woken_at.is_some_and(|at| at.elapsed() < TRUST_WAKE_UPS_FOR) => poll_max,
                 Ok(Turn::Idle | Turn::Held) => {
                     let next = (poll_interval * 2).min(poll_max);
@@ -188,7 +192,7 @@ impl<S: Strategy> Worker<S> {
                 }
                 Ok(Turn::Moved { .. }) => {
                     poll_interval = poll_min;
-                    // Let a few rows gather, unless more are waiting already.
+                    // Wait briefly so that the next batch has more rows, unless the last fetch left rows behind.
                     if self.truncated { Duration::ZERO } else { gather.saturating_sub(started.elapsed()) }
                 }
                 Ok(Turn::Elsewhere) => CONTENDED_WAIT,
@@ -233,11 +237,11 @@ impl<S: Strategy> Worker<S> {
             self.session = is_usable.then_some(session);
             result
         };
-        // A pooler answers TCP keepalives for a server that has vanished.
+        // TCP keepalive cannot replace this timeout, because a pooler answers keepalives after its server has vanished.
         timeout(limit, connected).await.unwrap_or(Err(outbox::Error::Silent(limit).into()))
     }
 
-    /// False also if the database cannot be reached.
+    /// Whether a rejected row has a retry scheduled. Returns false if the database cannot be reached.
     pub(crate) async fn has_scheduled_retries(&self) -> bool {
         let Some(session) = &self.session else { return false };
         session.has_scheduled_retries().await.unwrap_or(false)
@@ -253,8 +257,8 @@ impl<S: Strategy> Worker<S> {
     }
 }
 
-/// Reports the acknowledged rows to the observer and returns their positions.
-/// Contains the crash point between the acks and the mark.
+/// Reports the acknowledged rows to the observer and returns their positions in `rows`. Fault injection can crash the
+/// process here, after the acks and before the rows are marked.
 pub(crate) fn report_acks(
     setup: &Setup,
     rows: &[outbox::PendingRow<'_>],

@@ -1,4 +1,5 @@
-//! Decides whether a rejected row is retried or parked. A broker or network failure rejects no row.
+//! Decides whether a rejected row is retried or parked. A broker outage or a network failure does not count as a
+//! rejection.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,20 +13,23 @@ use tokio::time::Instant;
 
 use crate::options::Options;
 
-/// The delay doubles between these limits for a row whose topic is missing or whose partition refuses writes.
+/// The limits of the retry delay for a row whose topic is missing or whose partition refuses writes. The delay doubles
+/// with each attempt.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// How long a deferred rejection stays valid.
+/// How long [`DeferredRejections`] remembers a rejected row.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
 /// Rows that the broker rejected while an earlier row of their aggregate was still unsent. Parking such a row at once
-/// would block the earlier one. The next batch therefore skips it, and parks it once the earlier row is acknowledged.
+/// would block the earlier row too. The next batch therefore skips the rejected row, and parks it once the earlier row
+/// is acknowledged.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredRejections(HashMap<(i64, OffsetDateTime), (String, Instant)>);
 
 impl DeferredRejections {
-    /// The positions in `rows` that must not be sent again, with the reason.
+    /// Returns the positions in `rows` that the broker has already rejected and that must not be sent again, each with
+    /// the reason.
     pub(crate) fn among(&self, rows: &[PendingRow<'_>]) -> BTreeMap<usize, RefusedReason> {
         if self.0.is_empty() {
             return BTreeMap::new();
@@ -37,7 +41,8 @@ impl DeferredRejections {
         known.collect()
     }
 
-    /// Moves the rejections that must be deferred out of `outcome`. Returns whether the broker named a new invalid row.
+    /// Removes from `outcome` each rejection whose aggregate has an earlier unsent row, and remembers it for the next
+    /// batch. Returns whether the broker identified an invalid row that was not known before.
     pub(crate) fn defer(&mut self, rows: &[PendingRow<'_>], outcome: &mut SendOutcome) -> bool {
         if outcome.refused.is_empty() {
             return false;
@@ -71,7 +76,8 @@ fn key(row: &PendingRow<'_>) -> (i64, OffsetDateTime) {
     (row.id, row.created_at)
 }
 
-/// Positions in the batch, as [`outbox::Settlement`] takes them.
+/// The rows to retry later (`waiting`) and the rows to park. Each is identified by its position in the batch, as
+/// [`outbox::Settlement`] requires.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rejections {
     pub(crate) waiting: Vec<(usize, String, Duration)>,
@@ -99,7 +105,7 @@ pub(crate) fn classify(
             RefusedReason::PartitionAway(_) => {
                 rejections.waiting.push((*position, reason.to_string(), retry_delay(row)))
             }
-            // Nothing is wrong with the row.
+            // The producer's queue was full. The row is valid, so it stays pending for the next batch.
             RefusedReason::QueueFull => {}
         }
     }
@@ -118,7 +124,8 @@ fn unknown_topic(
     let is_denied = denied_topics.iter().any(|topic| topic == row.topic);
     let state = if is_denied { "not authorized by the ACLs" } else { "unknown to the broker" };
     let waits = format!("topic {} is {state}", row.topic);
-    // Count only the time in which this reason held and a publisher was retrying.
+    // Only the time spent retrying this topic counts towards the grace period. Capping the age by the number of
+    // attempts excludes periods in which no publisher was running.
     let age = row.blocked.filter(|blocked| blocked.reason == waits).map_or(Duration::ZERO, |blocked| {
         blocked.age.min(MAX_RETRY_DELAY * u32::try_from(blocked.attempts).unwrap_or_default())
     });
@@ -130,7 +137,7 @@ fn unknown_topic(
     }
 }
 
-/// The delay doubles with each attempt.
+/// Returns the delay before `row` is retried. It doubles with each attempt, up to [`MAX_RETRY_DELAY`].
 fn retry_delay(row: &PendingRow<'_>) -> Duration {
     let attempts = row.blocked.map_or(0, |blocked| blocked.attempts);
     let doublings = u32::try_from(attempts.clamp(0, 10)).unwrap_or_default();
@@ -138,7 +145,7 @@ fn retry_delay(row: &PendingRow<'_>) -> Duration {
 }
 
 fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate_waits: bool) {
-    // One line covers all retries, because there may be thousands.
+    // Log only the first row that will be retried and the number of others, because there may be thousands.
     if let Some((position, reason, pause)) = rejections.waiting.first()
         && let Some(PendingRow { id, aggregate_id, topic, .. }) = rows.get(*position)
     {

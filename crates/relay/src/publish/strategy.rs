@@ -1,4 +1,4 @@
-//! The parts of the publish loop that a mode supplies.
+//! The steps of the publish loop that differ between polling, CDC and exactly-once delivery.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{Setup, Turn, TurnError, records::Decoded};
 pub(crate) enum Choice {
     /// Try to lock these shards.
     Claim(Vec<i16>),
-    /// Lock nothing, and end with this result.
+    /// Lock nothing, and end the iteration with this result.
     Skip(Turn),
 }
 
@@ -22,10 +22,11 @@ impl Choice {
     }
 }
 
-/// Rows on their way to Kafka.
+/// The rows to send to Kafka in one iteration.
 pub(crate) struct Batch<'a> {
     pub(crate) rows: &'a [PendingRow<'a>],
-    /// Positions that the broker has already rejected. Neither they nor later rows of their aggregates are sent.
+    /// The positions in `rows` that the broker has already rejected. These rows are not sent, and neither are later
+    /// rows of their aggregates.
     pub(crate) skip: BTreeMap<usize, RefusedReason>,
     pub(crate) deadline: Instant,
 }
@@ -36,20 +37,21 @@ impl Batch<'_> {
     }
 }
 
-/// The methods are listed in the order in which an iteration calls them.
+/// Adapts the publish loop to one mode. The methods are listed in the order in which an iteration calls them.
 pub(crate) trait Strategy {
-    /// Whether the session holds a lock between batches. Session and producer are then replaced together, so that
-    /// another replica can take over when Kafka is unreachable from this one.
+    /// Whether the session holds an exclusive lock between batches. If so, the session and the producer are replaced
+    /// together. That releases the lock, so another replica can take over when this one cannot reach Kafka.
     const EXCLUSIVE: bool = false;
 
-    /// Delays the iteration while other workers are enough. Returns false to stop this worker.
+    /// Waits until this worker is needed for another iteration. Returns false to stop this worker.
     async fn wait_until_needed(&mut self) -> bool {
         true
     }
 
     async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error>;
 
-    /// `truncated` is true if the previous iteration left rows behind in its shards.
+    /// Chooses the shards to lock in this iteration. `truncated` is true if the previous iteration left pending rows
+    /// behind in its shards.
     async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error>;
 
     async fn connect_producer(
@@ -61,7 +63,7 @@ pub(crate) trait Strategy {
             .await?)
     }
 
-    /// Called after the fetch.
+    /// Called after the fetch, so that the strategy can see which shards were locked.
     fn claimed(&mut self, _claim: &Claim<'_>) {}
 
     async fn produce(

@@ -1,4 +1,5 @@
-//! Broker errors and delays, injected through the embedded broker because a real one cannot produce them on demand.
+//! Tests with broker errors and delays. They use the in-process broker, because a real broker cannot produce these
+//! faults on demand.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -44,7 +45,7 @@ impl Fixture {
 
 /// An out-of-order sequence error is fatal for a librdkafka producer, so the relay must create a new one.
 #[tokio::test]
-async fn fatal_error_replaces_the_producer_and_marks_only_acknowledged_rows() {
+async fn relay_replaces_its_producer_after_a_fatal_error_and_marks_only_acknowledged_rows() {
     let fixture = Fixture::new().await;
     let target = Target { kafka: fixture.kafka.clone(), declared: BTreeMap::new() };
     let options = Options { max_shards: 64, batch_size: 1000, ..relay_options() };
@@ -70,9 +71,9 @@ async fn fatal_error_replaces_the_producer_and_marks_only_acknowledged_rows() {
 }
 
 /// A slow broker must not burden the database. Each relay holds at most one transaction, and writers do not wait. If
-/// Postgres terminates a claim, no event is lost or reordered.
+/// Postgres terminates a session during a claim, no event is lost or reordered.
 #[tokio::test]
-async fn slow_broker_holds_one_transaction_per_relay_and_blocks_no_writer() {
+async fn relay_holds_at_most_one_transaction_and_blocks_no_writer_while_the_broker_is_slow() {
     let fixture = Fixture::new().await;
     fixture.broker.delay(Duration::from_secs(1)).unwrap();
     let shutdown = CancellationToken::new();
@@ -81,7 +82,8 @@ async fn slow_broker_holds_one_transaction_per_relay_and_blocks_no_writer() {
     let relays = [start(), start(), start()];
     let writer = fixture.database.client().await;
     writer.batch_execute("set lock_timeout = '500ms'").await.unwrap();
-    // Gauges and maintenance have brief transactions of their own. These count only if they stay open.
+    // Count the open claims. Gauge queries and partition maintenance have brief transactions of their own, which this
+    // query counts only if they stay open for over a second.
     let claims = "from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'
                    and (xact_start < now() - interval '1 second'
@@ -119,7 +121,7 @@ async fn slow_broker_holds_one_transaction_per_relay_and_blocks_no_writer() {
 /// A partition can refuse writes for a long time if it lacks a leader or in-sync replicas. Only that partition's rows
 /// wait, and no row is parked.
 #[tokio::test]
-async fn unwritable_partition_does_not_block_other_partitions() {
+async fn relay_keeps_publishing_to_other_partitions_while_one_partition_has_no_leader() {
     tokio::join!(with_leaderless_partition(false), with_leaderless_partition(true));
 }
 

@@ -36,7 +36,7 @@ async fn pending(database: &TestDatabase) -> i64 {
 }
 
 #[tokio::test]
-async fn broker_outage_locks_no_shard_and_loses_no_row() {
+async fn relay_locks_no_shard_and_loses_no_row_while_the_broker_is_unreachable() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -46,12 +46,14 @@ async fn broker_outage_locks_no_shard_and_loses_no_row() {
     let unreachable = KafkaOptions { brokers: broker.local_addr().unwrap().to_string(), ..kafka.clone() };
     let mut relay = worker(&database, &unreachable, BTreeMap::new());
     let mut turn = tokio::spawn(async move { (relay.drain_once().await, relay) });
-    // The worker first polls in short transactions. Its wait for the broker starts with this connection.
+    // Wait until the worker connects to the fake broker. Before that, it polls Postgres in short transactions, which
+    // the check below must not count.
     tokio::select! {
         accepted = broker.accept() => drop((accepted.unwrap(), broker)),
         _ = &mut turn => panic!("the worker never contacted the broker"),
     }
-    // xact_start would also match an idle session while it processes cache invalidations.
+    // Filter on `state`. A filter on `xact_start` would also count an idle session that is processing cache
+    // invalidations.
     let in_transaction = "select count(*) from pg_stat_activity where datname = current_database()
                            and application_name = 'brew-relay' and state like 'idle in transaction%'";
     while !turn.is_finished() {
@@ -67,10 +69,10 @@ async fn broker_outage_locks_no_shard_and_loses_no_row() {
     assert_eq!(history(&testkit::read(&topic).await).ids.len(), 10);
 }
 
-/// The broker rejects a record in the middle of an aggregate. That aggregate stops there, and nothing overtakes the
-/// record. All other aggregates are published, including those in the same shard.
+/// The broker rejects the fourth of an aggregate's seven records. None of that aggregate's later records may overtake
+/// the rejected one. All other aggregates are published, including those in the same shard.
 #[tokio::test]
-async fn rejected_record_blocks_only_its_aggregate() {
+async fn record_rejected_by_the_broker_blocks_only_its_own_aggregate() {
     for replicas in [1, 2, 4] {
         with_one_rejected_record(replicas).await;
     }
@@ -118,9 +120,9 @@ async fn with_one_rejected_record(replicas: usize) {
     assert_eq!((parked.len(), parked[0].outbox_id, parked[0].aggregate_id.as_str()), (1, 4, "bad"));
 }
 
-/// The relay isolates a rejected record even under continuous writes, and publishes all other rows.
+/// The relay identifies and parks the rejected row even under continuous writes, and publishes all other rows.
 #[tokio::test]
-async fn rejected_record_is_isolated_under_continuous_writes() {
+async fn relay_parks_only_the_rejected_row_while_writers_keep_inserting() {
     let kafka = testkit::kafka();
     let narrow = KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
     let topic = testkit::topic(&narrow, None).await;
@@ -149,9 +151,9 @@ async fn rejected_record_is_isolated_under_continuous_writes() {
 }
 
 /// An oversized row is detected before it is sent, so it causes no duplicates. After the limit is raised and the row is
-/// redriven, it is published before its successors.
+/// redriven, it is published before the later rows of its aggregate.
 #[tokio::test]
-async fn oversized_row_is_parked_and_published_first_after_a_redrive() {
+async fn oversized_row_is_parked_and_after_a_redrive_is_published_before_later_rows() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -177,9 +179,10 @@ async fn oversized_row_is_parked_and_published_first_after_a_redrive() {
     assert_eq!(pending(&database).await, 0);
 }
 
-/// The grace period counts only the time spent retrying the unknown topic, not the row's total waiting time.
+/// A row for an unknown topic is parked after a grace period. That period counts only the time spent retrying the
+/// unknown topic, not the row's total waiting time.
 #[tokio::test]
-async fn unknown_topic_grace_counts_only_time_spent_retrying() {
+async fn grace_period_before_parking_a_row_for_an_unknown_topic_counts_only_time_spent_retrying() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     insert(&database, "a", "no.such.topic", 1).await;
     let mut relay = worker(&database, &kafka, BTreeMap::new());
@@ -187,7 +190,7 @@ async fn unknown_topic_grace_counts_only_time_spent_retrying() {
     let client = database.client().await;
     for (changed, parked) in [
         ("reason = 'the partition is not accepting writes', attempts = 100", false),
-        // Few attempts in an hour mean that no publisher was running.
+        // Only three attempts in an hour mean that no publisher was running for most of that hour.
         ("attempts = 3", false),
         ("attempts = 100", true),
     ] {
@@ -198,9 +201,9 @@ async fn unknown_topic_grace_counts_only_time_spent_retrying() {
     }
 }
 
-/// With `parked_aggregates_wait = false`, later rows do not wait.
+/// With `parked_aggregates_wait = false`, a parked row does not block the later rows of its aggregate.
 #[tokio::test]
-async fn later_rows_overtake_a_parked_row_if_configured() {
+async fn later_rows_overtake_a_parked_row_if_parked_aggregates_wait_is_false() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -236,7 +239,7 @@ async fn many_rows_for_an_unknown_topic_do_not_block_their_shard() {
 }
 
 #[tokio::test]
-async fn partition_count_mismatch_stops_publishing() {
+async fn relay_publishes_nothing_if_a_topics_partition_count_differs_from_the_declared_one() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -256,7 +259,7 @@ async fn partition_count_mismatch_stops_publishing() {
 
 /// Simulates a pooler whose server has vanished: connections stay open, but queries get no response.
 #[tokio::test]
-async fn unresponsive_database_connection_is_replaced() {
+async fn relay_reconnects_if_its_database_connection_stops_responding() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -284,7 +287,7 @@ async fn unresponsive_database_connection_is_replaced() {
 
 /// A paused outbox counts as idle, so a relay that exits when drained does not wait for an operator to resume it.
 #[tokio::test]
-async fn outbox_paused_during_a_drain_is_idle() {
+async fn worker_reports_idle_while_the_outbox_is_paused_and_continues_after_it_is_resumed() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -304,7 +307,7 @@ async fn outbox_paused_during_a_drain_is_idle() {
 }
 
 #[tokio::test]
-async fn invalid_options_are_rejected_before_connecting() {
+async fn relay_rejects_invalid_options_before_connecting() {
     let options = Options { keepalive_ms: 1, ..relay_options() };
     let setup = testkit::relay_setup("nowhere", &testkit::kafka(), options, Mode::Forever);
     let result = relay::run(setup, CancellationToken::new()).await;

@@ -47,7 +47,7 @@ async fn standby_takes_over_when_two_polls_find_the_same_oldest_row() {
     client.batch_execute(&append).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Moved { rows: 20 }, "the replica must stay active");
 
-    // A standby must also publish a requeued row, even if no other row is pending.
+    // A standby must also publish a row that has been made pending again, even if no other row is pending.
     client.batch_execute(&append).await.unwrap();
     let claim = other.claim(&all_shards, 0, ALL).await.unwrap();
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Elsewhere);
@@ -56,7 +56,8 @@ async fn standby_takes_over_when_two_polls_find_the_same_oldest_row() {
                  insert into outbox_recalled (shard, id, created_at)
                  select shard, id, created_at from outbox where id = 1";
     client.batch_execute(requeue).await.unwrap();
-    // This can take a second poll, if a transaction elsewhere on the server delays the watermark.
+    // Run two iterations, because an open transaction elsewhere on the server can delay the watermark. The takeover
+    // then needs a second poll.
     let turns = [relay.drain_once().await.unwrap(), relay.drain_once().await.unwrap()];
     assert!(turns.contains(&Turn::Moved { rows: 1 }), "{turns:?}");
     relay.close().await;
@@ -65,7 +66,7 @@ async fn standby_takes_over_when_two_polls_find_the_same_oldest_row() {
 /// Two replicas can each lock some of the shards. If both then stood by, nothing would be published until the next
 /// poll.
 #[tokio::test]
-async fn replica_that_locks_some_shards_stays_active() {
+async fn replica_does_not_stand_by_if_it_can_lock_at_least_one_shard() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -86,9 +87,9 @@ async fn replica_that_locks_some_shards_stays_active() {
     relay.close().await;
 }
 
-/// Under a backlog, the helper workers of one replica claim, send and mark concurrently.
+/// Under a backlog, the three workers of one replica claim, send and mark concurrently.
 #[tokio::test]
-async fn concurrent_workers_preserve_order() {
+async fn concurrent_workers_of_one_replica_publish_a_backlog_in_order_without_duplicates() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -111,7 +112,7 @@ async fn concurrent_workers_preserve_order() {
 }
 
 #[tokio::test]
-async fn replicas_share_a_backlog_on_default_settings() {
+async fn three_replicas_with_default_settings_each_publish_a_share_of_a_backlog() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

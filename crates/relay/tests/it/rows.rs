@@ -16,7 +16,7 @@ async fn published(insert: &str) -> messaging::Received {
 }
 
 #[tokio::test]
-async fn a_plain_insert_from_psql_is_published() {
+async fn row_from_a_plain_sql_insert_is_published_with_its_key_payload_and_headers() {
     let record = published(
         "insert into outbox (aggregate_id, topic, payload) values ('order-42', '$topic', '{\"type\": \"told\"}')",
     )
@@ -33,7 +33,7 @@ async fn a_plain_insert_from_psql_is_published() {
 }
 
 #[tokio::test]
-async fn row_headers_are_forwarded_but_cannot_override_identity_headers() {
+async fn row_headers_reach_kafka_but_cannot_override_the_outbox_id_or_event_type() {
     let record = published(
         "insert into outbox (aggregate_id, topic, payload, event_type, headers)
          values ('order-42', '$topic', '\"\u{1f980}\"', 'told', '{\"traceparent\": \"00-a-b-01\", \"outbox-id\": \"7\",
@@ -51,7 +51,7 @@ async fn row_headers_are_forwarded_but_cannot_override_identity_headers() {
 /// Kafka receives exactly the bytes that Postgres returns. The payloads range from one byte to the size limit, and
 /// include unusual text and numbers that an `f64` cannot represent.
 #[tokio::test]
-async fn payloads_are_passed_on_byte_for_byte() {
+async fn payloads_reach_kafka_byte_for_byte_as_postgres_returns_them() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -83,7 +83,7 @@ async fn payloads_are_passed_on_byte_for_byte() {
 
 /// Every row that the table accepts must be published, because an unreadable row would block other rows.
 #[tokio::test]
-async fn odd_rows_are_published_too() {
+async fn rows_with_unusual_payloads_headers_or_aggregate_ids_are_published() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

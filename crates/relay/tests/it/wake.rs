@@ -4,7 +4,7 @@ use relay::{Mode, Options, Setup};
 use testkit::{TestDatabase, relay_options, relay_setup, until};
 use tokio_util::sync::CancellationToken;
 
-/// The poll interval exceeds every timeout in these tests.
+/// Returns options whose poll interval exceeds every timeout in these tests, so that only a wake-up can make them pass.
 fn slow_polling() -> Options {
     Options { poll_min_ms: 600_000, poll_max_ms: 600_000, ..relay_options() }
 }
@@ -33,7 +33,7 @@ async fn start_idle_relay(change: impl FnOnce(Setup) -> Setup) -> (TestDatabase,
 }
 
 #[tokio::test]
-async fn a_relay_is_woken_in_memory() {
+async fn idle_relay_publishes_at_once_after_an_in_process_wake_up() {
     let mut wake = None;
     let (database, topic, shutdown) = start_idle_relay(|setup| {
         wake = Some(setup.wake.clone());
@@ -49,7 +49,7 @@ async fn a_relay_is_woken_in_memory() {
 /// The writer's wake-up reaches the publisher through `NOTIFY` and `LISTEN`. The test terminates the listening
 /// connection, and the relay must reconnect.
 #[tokio::test]
-async fn notify_wakes_the_relay_even_after_its_listener_reconnects() {
+async fn postgres_notify_wakes_the_relay_even_after_its_listen_connection_was_terminated() {
     let (database, topic, shutdown) = start_idle_relay(|mut setup| {
         setup.source.listen = true;
         setup

@@ -28,7 +28,7 @@ struct Pooler {
 impl Pooler {
     /// Starts PgBouncer in front of the server of `database`.
     async fn start(database: &TestDatabase) -> Self {
-        // postgres://user:password@host:port/name
+        // The URL has the form `postgres://user:password@host:port/name`.
         let (user, password, address) = parts(&database.url);
         let (host, port) = address.rsplit_once(':').unwrap();
         let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -80,7 +80,7 @@ impl Drop for Pooler {
 }
 
 #[tokio::test]
-async fn replicas_sharing_server_connections_preserve_order_without_duplicates() {
+async fn replicas_behind_pgbouncer_publish_in_order_without_duplicates() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -105,7 +105,8 @@ async fn replicas_sharing_server_connections_preserve_order_without_duplicates()
     database.client().await.batch_execute(&fill).await.unwrap();
     let pending = "select count(*) from outbox where published_at is null";
     until("all to be published", async || (database.number(pending).await == 0).then_some(())).await;
-    // Exclude the listener and the mode check, which use the direct URL.
+    // Count the relays' server connections, except those that run `LISTEN` or read the publish mode. These two use the
+    // direct URL.
     let connections = "select query from pg_stat_activity
                         where datname = current_database() and application_name = 'brew-relay'
                           and query not in ('listen brew_outbox', 'select mode from outbox_control')";
@@ -130,7 +131,8 @@ async fn publish(session: &mut Session) -> u64 {
     settle_all(session.claim(&all_shards, 0, limits).await.unwrap()).await
 }
 
-/// Opens a publisher session through the pooler. It survives the loss of the server behind the pooler.
+/// Opens a publisher session through the pooler. The session stays connected even if the server behind the pooler
+/// fails.
 async fn pooled(pooler: &Pooler, database: &TestDatabase) -> Session {
     let options = SessionOptions { prepared: false, pooled: true, ..session_options(&pooler.url(database)) };
     Session::connect(&options).await.unwrap()
@@ -156,8 +158,8 @@ async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase,
     until("the watermark to advance", known).await;
 }
 
-/// Checks that all `rows` pending rows are published, although the newest reuse ids up to `last` that were published
-/// before.
+/// Checks that all `rows` pending rows are published. The newest of them have ids up to `last`, which the session has
+/// already published for rows that the server then lost.
 async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows: u64, last: i64) {
     let newest = database.number("select max(id) from outbox").await;
     assert!(newest <= last, "expected only reused ids: {newest}");
@@ -172,7 +174,7 @@ async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows
 /// A failover loses the transactions that the standby had not received, so their ids are allocated again. The
 /// publisher's session survives in the pooler, with a watermark that is already past those ids.
 #[tokio::test]
-async fn ids_reused_after_a_failover_are_published() {
+async fn session_behind_pgbouncer_publishes_rows_whose_ids_are_reused_after_a_failover() {
     let mut server = Server::start().await;
     server.add_standby(false).await;
     let database = server.database(outbox::migrations("shop")).await;
@@ -186,13 +188,13 @@ async fn ids_reused_after_a_failover_are_published() {
 
     server.fail_over(false).await;
     append(&database, 50).await;
-    // The first hundred rows are published again too, because their marks were lost.
+    // Expect the 50 new rows and the first 100 rows, because the failover lost the update that marked those 100.
     publish_reused_ids(&mut session, &database, 150, 200).await;
 }
 
 /// Ids are also reused when a backend crashes and crash recovery loses asynchronous commits.
 #[tokio::test]
-async fn ids_reused_after_a_crash_are_published() {
+async fn session_behind_pgbouncer_publishes_rows_whose_ids_are_reused_after_a_postgres_crash() {
     let server = Server::start().await;
     let database = server.database(outbox::migrations("shop")).await;
     server.stop_wal_writer().await;
@@ -207,7 +209,7 @@ async fn ids_reused_after_a_crash_are_published() {
 }
 
 #[tokio::test]
-async fn a_relay_without_direct_url_leaves_no_setting_on_the_poolers_connections() {
+async fn relay_without_a_direct_url_leaves_no_session_settings_on_pgbouncers_connections() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -224,7 +226,8 @@ async fn a_relay_without_direct_url_leaves_no_setting_on_the_poolers_connections
     shutdown.cancel();
     relay.await.unwrap().unwrap();
 
-    // Each open transaction holds one server connection, so together they see all of them.
+    // Each open transaction holds one server connection, so these clients together inspect all of PgBouncer's
+    // connections.
     let mut clients = Vec::new();
     for _ in 0..CONNECTIONS {
         let client = pooled.client().await;
@@ -239,9 +242,10 @@ async fn a_relay_without_direct_url_leaves_no_setting_on_the_poolers_connections
     }
 }
 
-/// This PgBouncer has no `ignore_startup_parameters`.
+/// This PgBouncer has no `ignore_startup_parameters`, so it would refuse a client that sent settings as start-up
+/// options.
 #[tokio::test]
-async fn a_pool_connects_without_startup_options_and_leaves_no_setting() {
+async fn pool_connects_through_pgbouncer_and_sets_lock_timeout_only_on_direct_connections() {
     use sea_orm::ConnectionTrait;
     let database = testkit::database(Vec::new()).await;
     let pooler = Pooler::start(&database).await;

@@ -12,9 +12,9 @@ use super::incorrect::{self, Mistake};
 pub(crate) enum Driver {
     /// A standalone publisher that polls the table.
     Polling,
-    /// Each batch is a Kafka transaction.
+    /// A publisher with exactly-once delivery, which sends each batch as a Kafka transaction.
     ExactlyOnce,
-    /// One replica reads the WAL, and the others stand by.
+    /// A publisher in CDC mode: one replica reads the WAL, and the others stand by.
     Cdc,
     /// A relay in the writer's process, woken in memory after each commit.
     InProcess,

@@ -1,4 +1,4 @@
-//! The conformance fixture: an outbox, a topic, and the replicas of one driver.
+//! The fixture for the conformance scenarios: an outbox, a topic, and replicas that all use one relay configuration.
 
 use messaging::KafkaOptions;
 use relay::Wake;
@@ -10,7 +10,7 @@ use super::driver::Driver;
 
 pub(crate) const PENDING: &str = "select count(*) from outbox where published_at is null";
 
-/// Counts the sessions of all relays, including the incorrect ones.
+/// Counts the Postgres sessions of all relays, including the deliberately incorrect relays.
 const SESSIONS: &str = "select count(*) from pg_stat_activity
                          where datname = current_database() and application_name = 'brew-relay'";
 
@@ -35,7 +35,7 @@ impl Fixture {
             testkit::progress_topic(&kafka, &source).await;
         }
         let database = testkit::database(outbox::migrations(&source)).await;
-        // These ids are too large for an `f64` to represent exactly.
+        // Start with ids that are too large for an `f64` to represent exactly, to detect any conversion to a float.
         let large = "alter sequence outbox_id_seq restart with 9007199254740993";
         database.client().await.batch_execute(large).await.unwrap();
         if matches!(driver, Driver::Cdc) {
@@ -56,7 +56,7 @@ impl Fixture {
         testkit::until("every replica to connect", connected).await;
     }
 
-    /// Runs `sql`, which commits, and then wakes the drivers as a writer does.
+    /// Runs and commits `sql`, and then sends an in-process wake-up to the relays, as a writer does.
     pub(crate) async fn write(&self, sql: &str) {
         self.database.client().await.batch_execute(sql).await.unwrap();
         self.wake.wake();

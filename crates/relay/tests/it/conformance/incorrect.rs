@@ -12,13 +12,13 @@ use tokio_util::sync::CancellationToken;
 pub(crate) enum Mistake {
     /// Marks rows before sending them, so a rejected row is never sent.
     MarksBeforeAck,
-    /// Reads only above the last id that it saw, although ids commit out of order.
+    /// Reads only rows above the last id that it saw. It therefore misses a row with a lower id that commits later.
     CursorById,
     /// Locks rows instead of shards, so a second replica can send an aggregate's later rows first. A delay between the
     /// claim and the send simulates a slow broker.
     LocksRows,
-    /// Locks and fetches in one statement. Its snapshot predates its lock, so it sees rows that another replica has
-    /// since marked. A delay between the snapshot and the lock simulates a busy server.
+    /// Locks and fetches in one statement. The statement's snapshot predates its lock, so it returns rows that another
+    /// replica has since marked. A delay between the snapshot and the lock simulates a busy server.
     LocksAndReadsAtOnce,
 }
 

@@ -28,46 +28,46 @@ async fn conforms(driver: Driver) {
 }
 
 #[tokio::test]
-async fn polling_conforms() {
+async fn polling_relay_passes_all_conformance_scenarios() {
     conforms(Driver::Polling).await;
 }
 
-/// In this mode, a duplicate fails every scenario.
+/// With exactly-once delivery, every scenario also checks that no event is duplicated.
 #[tokio::test]
-async fn exactly_once_conforms() {
+async fn exactly_once_relay_passes_all_conformance_scenarios() {
     conforms(Driver::ExactlyOnce).await;
 }
 
 #[tokio::test]
-async fn cdc_conforms() {
+async fn cdc_relay_passes_all_conformance_scenarios() {
     conforms(Driver::Cdc).await;
 }
 
 #[tokio::test]
-async fn in_process_conforms() {
+async fn in_process_relay_passes_all_conformance_scenarios() {
     conforms(Driver::InProcess).await;
 }
 
 #[tokio::test]
-async fn a_relay_that_marks_before_the_ack_fails() {
+async fn scenarios_detect_lost_events_if_a_relay_marks_rows_before_the_ack() {
     let verdict = rejected_record_is_not_lost(Driver::Incorrect(Mistake::MarksBeforeAck)).await;
     assert!(verdict.clone().unwrap_err().contains("lost"), "{verdict:?}");
 }
 
 #[tokio::test]
-async fn a_relay_with_a_cursor_by_id_fails() {
+async fn scenarios_detect_lost_events_if_a_relay_reads_only_above_the_last_seen_id() {
     let verdict = late_commit_is_not_skipped(Driver::Incorrect(Mistake::CursorById), false).await;
     assert!(verdict.clone().unwrap_err().contains("lost"), "{verdict:?}");
 }
 
 #[tokio::test]
-async fn a_relay_that_locks_rows_fails() {
+async fn scenarios_detect_reordering_if_a_relay_locks_rows_instead_of_shards() {
     let verdict = replicas_keep_order(Driver::Incorrect(Mistake::LocksRows), 2).await;
     assert!(verdict.clone().unwrap_err().contains("out of order"), "{verdict:?}");
 }
 
 #[tokio::test]
-async fn a_relay_that_locks_and_reads_in_one_statement_fails() {
+async fn scenarios_detect_duplicates_if_a_relay_locks_and_fetches_in_one_statement() {
     let verdict = replicas_keep_order(Driver::Incorrect(Mistake::LocksAndReadsAtOnce), 2).await;
     assert!(verdict.clone().unwrap_err().contains("repeats"), "{verdict:?}");
 }

@@ -13,8 +13,9 @@ fn expect_no_duplicates(repeats: usize) -> Verdict {
     if repeats == 0 { Ok(()) } else { Err(format!("{repeats} repeats although nothing failed")) }
 }
 
-/// A row gets its id first, but commits after rows with higher ids are published. The relay may restart in between.
-/// Once a later row of the same aggregate is published, the late row must have been published too.
+/// One row gets the lowest id, but commits only after rows with higher ids have been published. If `restarted` is true,
+/// the relay restarts before that commit. Once a newer row of the same aggregate is published, the row that committed
+/// late must have been published too.
 pub(crate) async fn late_commit_is_not_skipped(driver: Driver, restarted: bool) -> Verdict {
     let mut fixture = Fixture::new(driver).await;
     fixture.start(1).await;
@@ -127,7 +128,7 @@ pub(crate) async fn terminated_sessions_reconnect(driver: Driver) -> Verdict {
     fixture.check_topic(&fixture.topic).await.map(drop)
 }
 
-/// Several replicas compete for 10,000 events of 100 aggregates.
+/// Several replicas compete for 10,000 events of 100 aggregates. Each event must be published once and in order.
 pub(crate) async fn replicas_keep_order(driver: Driver, replicas: usize) -> Verdict {
     let mut fixture = Fixture::new(driver).await;
     fixture.start(replicas).await;
