@@ -9,21 +9,21 @@ use crate::error::Error;
 
 pub(crate) const COOKIE: &str = "brew_console";
 
-/// The rules for access to the console.
+/// The rules that decide who may use the console, and what they may do.
 pub struct Access {
     /// Verifies JWTs, and holds the TLS certificate.
     pub guard: Guard,
     /// A token that gives operator access to any request that carries it.
     pub shared_token: Option<SecretString>,
-    /// Enables the crash lab, and allows a console without any token.
+    /// Enables the crash lab page, and lets the console run without authentication.
     pub development: bool,
-    /// Refuses every change.
+    /// Makes the console refuse every request that would change data.
     pub read_only: bool,
     /// The allowed values of the `Host` header, in addition to the loopback names.
     pub allowed_hosts: Vec<String>,
 }
 
-/// The sender of an admitted request.
+/// The user or program that sent a request which passed the access checks.
 #[derive(Clone)]
 pub(crate) struct Visitor {
     pub(crate) caller: Caller,
@@ -32,7 +32,8 @@ pub(crate) struct Visitor {
 }
 
 impl Access {
-    /// Refuses options that would leave the console open by accident.
+    /// Checks these options. Fails if authentication is off outside development mode, which would leave the console
+    /// open by accident. Also fails if the shared token or an allowed host is malformed.
     pub fn validate(&self) -> Result<(), Error> {
         let fits_cookie = |token: &str| {
             token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte))
@@ -70,7 +71,8 @@ impl Access {
         }
     }
 
-    /// Checking the host stops a page of another site from reaching the console through DNS rebinding.
+    /// Returns whether the host name in a request is allowed. This check stops a page of another site from reaching the
+    /// console through DNS rebinding.
     pub(crate) fn allows(&self, authority: &Authority) -> bool {
         let mut known = ["localhost", "127.0.0.1", "[::1]"]
             .into_iter()

@@ -1,4 +1,4 @@
-//! HTTP/JSON under `/api/v1`. The OpenAPI document is generated from the handlers and their doc comments.
+//! The JSON API under `/api/v1`. Its OpenAPI document is generated from the handlers and their doc comments.
 
 use axum::{Json, response::IntoResponse};
 use serde::Serialize;
@@ -7,8 +7,8 @@ use utoipa::{
     openapi::security::{Http, HttpAuthScheme, SecurityScheme},
 };
 
-// The glob imports the types that utoipa generates for the shop's handlers. Naming a handler by its module path in
-// `paths` would add that path to the document as a tag.
+// The glob import brings in the types that utoipa generates for the shop's handlers, so `paths` can list the handlers
+// by their bare names. If `paths` used module paths, utoipa would add them to the document as tags.
 use crate::{monitor::Backlog, problem::Problem, shop::api::*, state::App};
 
 #[derive(OpenApi)]
@@ -26,7 +26,7 @@ pub(crate) async fn document() -> impl IntoResponse {
     Json(document)
 }
 
-/// An outbox has either a status or an error.
+/// The result of reading one outbox. `status` is set if the read succeeded, and `error` is set if it failed.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Outbox {
     name: String,
@@ -34,7 +34,7 @@ pub(crate) struct Outbox {
     error: Option<String>,
 }
 
-/// Read the status of every outbox. Only for operators.
+/// Read the status of every outbox. Only operators may call this endpoint.
 #[utoipa::path(get, path = "/api/v1/outboxes", responses(
     (status = 200, description = "The figures may be ten seconds old", body = Vec<Outbox>),
     (status = "default", description = "An error", body = Problem)))]

@@ -1,4 +1,5 @@
-//! The crash lab: a small shop with its own database and topic, and a real publisher process that crashes.
+//! The crash lab, a demonstration that crashes a real publisher process and shows that each event takes effect once. It
+//! has its own database and topic.
 
 use std::{collections::BTreeSet, os::unix::process::ExitStatusExt, time::Duration};
 
@@ -27,7 +28,8 @@ const ORDERS: i32 = 20;
 const ACKS_BEFORE_CRASH: &str = "5";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `receipts` has no unique key, so only the inbox prevents a second effect.
+/// Creates the lab's tables. `receipts` has no unique key on purpose, so that only the inbox prevents a duplicate
+/// record from writing a second receipt.
 const TABLES: &str = "
     create table run (topic text not null, steps_done int not null);
     create table orders (number int primary key);
@@ -104,7 +106,7 @@ impl CrashLab {
         })
     }
 
-    /// Runs a step. The first step resets the lab and is always allowed. The other steps must run in order.
+    /// Runs one step of the lab. `Step::Place` resets the lab and is always allowed. The other steps must run in order.
     pub(crate) async fn run(&self, step: Step) -> Result<()> {
         let current = self.current_run().await?;
         let mut run = match current {
@@ -127,7 +129,7 @@ impl CrashLab {
         }
         let client = connect(&self.url).await?;
         let row = match client.query_opt("select topic, steps_done from run", &[]).await {
-            // The first step was interrupted.
+            // `reset` was interrupted after it created the database and before it created the tables.
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => None,
             row => row?,
         };
@@ -147,7 +149,8 @@ impl CrashLab {
         server.batch_execute(&format!("create database {DATABASE}")).await?;
         brew_outbox::migrate(&self.url, NAME).await?;
 
-        // Kafka deletes topics in the background, so each run has a new name. One partition keeps the order of sending.
+        // Give each run a new topic name, because Kafka deletes the previous topic in the background. The topic has one
+        // partition, so that its records are listed in the order in which they were sent.
         let topic = format!("brew.{NAME}.{}", uuid::Uuid::new_v4().simple());
         brew_outbox::create_topic(&KafkaOptions { partitions: 1, ..self.kafka.clone() }, &topic).await?;
         let client = connect(&self.url).await?;
@@ -165,7 +168,7 @@ impl CrashLab {
         publisher
             .arg("--exit-when-drained")
             .kill_on_drop(true)
-            // The console's own variables may name real outboxes.
+            // Do not pass on the console's `BREW` variables, which could point this publisher at real outboxes.
             .env_clear()
             .envs(std::env::vars().filter(|(name, _)| !name.starts_with("BREW") && !name.starts_with("OTEL")))
             .envs(

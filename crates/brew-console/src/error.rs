@@ -1,13 +1,13 @@
-//! The error that stops the console. `problem` has the error of a single request.
+//! The error that stops the console. The `problem` module defines the error that fails only one request.
 
 /// Why the console cannot run.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The access options are incomplete.
+    /// The access options are incomplete or invalid.
     #[error("{0}")]
     Access(&'static str),
-    /// The listener failed.
+    /// The HTTP server could not start, or failed while it was running.
     #[error("failed to serve the console")]
     Serve(#[from] std::io::Error),
 }

@@ -1,7 +1,7 @@
 //! The web console and the HTTP API.
 //!
-//! `routes` lists every route with its audience, and `middleware` enforces that. Pages are askama templates, which
-//! escape every value. A live page receives each new version of its changing part as a server-sent event.
+//! `routes` lists every route and who may use it, and `middleware` enforces those permissions. Pages are askama
+//! templates, which escape every value. A page with live data receives its updated HTML as server-sent events.
 //!
 //! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `shop`, `pages`, `crash_lab`,
 //! `state`, `monitor`, `options`, `access`, `problem`, `error`.
@@ -31,7 +31,7 @@ pub use error::Error;
 pub use options::Options;
 pub use routes::route_names;
 
-/// The limit is low because most requests open database connections.
+/// The maximum number of concurrent requests. It is low because most requests open database connections.
 const MAX_REQUESTS: usize = 16;
 const MAX_STREAMS: usize = 64;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

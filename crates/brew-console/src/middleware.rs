@@ -1,4 +1,4 @@
-//! The layers around every handler: admission, error rendering and security headers.
+//! The middleware around every handler: access checks, error rendering and security headers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,8 @@ pub(crate) enum Audience {
     Operators,
 }
 
-/// Checks a request's host, origin and token, and read-only mode. Then runs the handler with a timeout.
+/// Checks a request's host, origin and token, and rejects a write if the console is read-only. Then runs the handler
+/// with a timeout.
 pub(crate) async fn admit(
     State((console, audience)): State<(Arc<Console>, Audience)>,
     mut request: Request,
@@ -42,7 +43,7 @@ pub(crate) async fn admit(
     let (access, headers, is_write) =
         (&console.options.access, request.headers(), !request.method().is_safe());
     let forbidden = |why| Problem::new(StatusCode::FORBIDDEN, why);
-    // Probes use the pod's address as the host.
+    // Skip the checks for readiness probes, because Kubernetes sends the pod's IP address as the host name.
     if request.uri().path() == "/readyz" {
         return Ok(next.run(request).await);
     }
@@ -72,7 +73,8 @@ pub(crate) async fn admit(
         let _held = permit;
         tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await
     };
-    // A closed tab drops this future. A change must still finish, and reach the audit trail.
+    // Run a write in its own task, because this future is dropped if the user closes the browser tab. The write must
+    // still finish and be recorded in the audit trail.
     let response =
         if is_write { tokio::spawn(handle).await.map_err(Problem::unavailable)? } else { handle.await };
     response.map_err(|_| {
@@ -80,7 +82,9 @@ pub(crate) async fn admit(
     })
 }
 
-/// Browsers send at least one of these headers with a write. Other clients cannot be tricked into sending a request.
+/// Detects cross-site request forgery from the `Sec-Fetch-Site` and `Origin` headers. A browser sends at least one of
+/// them with a write. A request with neither is allowed, because another site cannot forge requests from a client that
+/// is not a browser.
 fn is_cross_site(headers: &HeaderMap, own: &Authority) -> bool {
     match (access::header(headers, "sec-fetch-site"), access::header(headers, "origin")) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),
@@ -96,7 +100,7 @@ struct ErrorPage {
     problem: Problem,
 }
 
-/// Converts every error response: to JSON for the API, and to an HTML page otherwise.
+/// Converts every error response to JSON for an API request, or to an HTML page for any other request.
 pub(crate) async fn render_errors(console: App, request: Request, next: Next) -> Response {
     let (is_api, is_read) = (request.uri().path().starts_with("/api/"), request.method().is_safe());
     let path = request.uri().path().to_owned();

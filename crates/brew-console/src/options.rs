@@ -7,13 +7,13 @@ use crate::access::Access;
 
 /// The systems that the console connects to, and its access rules.
 pub struct Options {
-    /// The access rules.
+    /// The rules for who may use the console.
     pub access: Access,
     /// The databases with the outboxes and inboxes.
     pub databases: Databases,
     /// The Kafka brokers and credentials.
     pub kafka: KafkaOptions,
-    /// The address of order-service. It is used only with the shop's databases.
+    /// The address of order-service. The console calls it only if `databases` are the shop's databases.
     pub order_service: Server,
     /// The base URL of links to Jaeger.
     pub jaeger: String,

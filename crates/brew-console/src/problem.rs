@@ -1,4 +1,4 @@
-//! The error of a request, or of one panel of a page.
+//! The error that fails one request, or one panel (a section that loads its own data) of a page.
 
 use std::time::Duration;
 
@@ -44,7 +44,8 @@ impl Problem {
     }
 }
 
-/// Reads the data of one panel from `source`. A source that is down must not hold up the rest of the page.
+/// Runs `read`, which loads the data for one section of a page. Gives up after `PANEL_TIMEOUT`, so that a server that
+/// is down does not delay the rest of the page. `source` names that server or its data in the error message.
 pub(crate) async fn panel<T, E: Into<Problem>>(
     source: &str,
     read: impl Future<Output = std::result::Result<T, E>>,
@@ -100,7 +101,8 @@ impl From<tonic::Status> for Problem {
     }
 }
 
-/// The body is plain text, like axum's own rejections. `middleware::render_errors` converts both to JSON or HTML.
+/// Responds with a plain-text body, as axum does when it rejects a request. `middleware::render_errors` then converts
+/// both kinds of response to JSON or HTML.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         (self.status, self.error).into_response()

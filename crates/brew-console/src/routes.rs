@@ -1,4 +1,4 @@
-//! Lists every route with the audience that may use it.
+//! Lists every route, and who may use it.
 
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ fn post<T: 'static>(path: &'static str, audience: Audience, handler: impl Handle
     Route { method: "POST", path, audience, handler: routing::post(handler) }
 }
 
-/// Each route as `METHOD /path`, so that a test can check that it covers them all.
+/// Returns each route as `METHOD /path`, so that the access test can check that it covers every route.
 #[doc(hidden)]
 pub fn route_names() -> Vec<String> {
     routes().iter().map(|route| format!("{} {}", route.method, route.path)).collect()

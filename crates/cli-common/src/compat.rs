@@ -1,4 +1,4 @@
-//! Released names that have been replaced.
+//! Deprecated aliases that keep the public names of earlier releases working.
 
 use crate::interrupt::Interrupt;
 

@@ -1,4 +1,4 @@
-//! Prints the result of `verify`.
+//! Prints the result of `brewctl verify`, and chooses its exit code.
 
 use std::process::ExitCode;
 

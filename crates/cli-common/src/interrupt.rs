@@ -3,8 +3,8 @@
 use anyhow::anyhow;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Catches SIGINT and SIGTERM from the moment it is created. A command creates it before it starts servers, so that it
-/// can still remove them after a signal.
+/// Catches SIGINT and SIGTERM from the moment it is created. A command that starts temporary servers creates an
+/// `Interrupt` first, so that a signal cannot kill the command before it has removed those servers.
 pub struct Interrupt {
     interrupt: Signal,
     term: Signal,
@@ -16,7 +16,7 @@ impl Interrupt {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, term: signal(SignalKind::terminate())? })
     }
 
-    /// Waits until either signal has arrived.
+    /// Waits until SIGINT or SIGTERM has arrived.
     pub async fn wait(mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -24,7 +24,7 @@ impl Interrupt {
         }
     }
 
-    /// Returns the result of `work`. If a signal arrives first, drops `work` and returns an error.
+    /// Runs `work` and returns its result. If a signal arrives first, drops `work` and returns an error.
     pub async fn run_until_signal<T>(
         self,
         work: impl Future<Output = anyhow::Result<T>>,

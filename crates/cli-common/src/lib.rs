@@ -1,4 +1,5 @@
-//! The parts of `brewctl` that both the operator commands and the lab use: output, shared options and signals.
+//! Output, command-line options and signal handling for `brewctl`. Both its operator commands and the demo and
+//! benchmark commands in `dev/lab` use this crate.
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]
 
 mod compat;

@@ -1,4 +1,4 @@
-//! The options for a service that requires authentication or TLS.
+//! The command-line options for connecting to a service that requires authentication or TLS.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use operations::shop::client::Server;
 
 #[derive(clap::Args)]
 pub struct Login {
-    /// The bearer token to send. Prefer the variable, because other users can see a command line.
+    /// The bearer token to send. Prefer the environment variable, because other users can see a command line.
     #[arg(long, env = "BREW_TOKEN", hide_env_values = true, global = true)]
     auth_token: Option<String>,
     /// A PEM file with the certificate authority of an https:// service. The default is the system's authorities.
@@ -16,7 +16,8 @@ pub struct Login {
 }
 
 impl Login {
-    /// The gRPC server at `url`, with this token and certificate authority.
+    /// Returns the connection settings for the gRPC server at `url`, with the token from `--auth-token` and the
+    /// certificate authority from `--ca`.
     pub fn server(&self, url: &str) -> anyhow::Result<Server> {
         let ca = self.ca.as_ref().map(std::fs::read).transpose().context("cannot read --ca")?;
         let server =

@@ -31,7 +31,8 @@ pub fn align_numbers(table: &mut Table) {
     }
 }
 
-/// Colours `text` green or red, if standard output is a terminal and `NO_COLOR` is not set.
+/// Colours `text` green if `good` is true, and red otherwise. Adds no colour if standard output is not a terminal or
+/// `NO_COLOR` is set.
 pub fn verdict(text: &str, good: bool) -> String {
     if std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none() {
         format!("\u{1b}[{}m{text}\u{1b}[0m", if good { "32" } else { "31" })
@@ -40,7 +41,8 @@ pub fn verdict(text: &str, good: bool) -> String {
     }
 }
 
-/// Replaces control characters, so that stored text cannot send commands to the terminal.
+/// Replaces control characters with spaces, so that text from a database or Kafka cannot send escape sequences to the
+/// terminal.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

@@ -1,4 +1,5 @@
-//! Finds the shop's Postgres and Kafka: in the environment, or in the state file that `brewctl local up` writes.
+//! Finds the addresses of the shop's Postgres and Kafka, either in environment variables or in the state file that
+//! `brewctl local up` writes.
 
 use std::path::PathBuf;
 
@@ -19,7 +20,7 @@ pub struct Profile {
     /// Also start Jaeger in Docker, or use the one at JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT.
     #[arg(long, hide = true)]
     pub jaeger: bool,
-    /// For benchmarks: more memory, full JIT compilation in Kafka, and no scheduled checkpoints.
+    /// Tunes the servers for benchmarks: more memory, full JIT compilation in Kafka, and no scheduled checkpoints.
     #[arg(skip)]
     pub measured: bool,
 }
@@ -70,7 +71,8 @@ impl Addresses {
         Some(Self { postgres: Some(postgres), brokers: Some(brokers), from_environment: true })
     }
 
-    /// Reads the environment and the state file. The environment takes precedence, because the file may be stale.
+    /// Reads the addresses from the environment variables, or else from the profile's state file. The variables take
+    /// precedence, because the file may be stale.
     pub fn find(profile: &Profile) -> anyhow::Result<Option<Self>> {
         let local = profile.read_state::<serde_json::Value>()?.map(|state| Self {
             postgres: state["postgres"]["url"].as_str().map(str::to_owned),
@@ -80,7 +82,8 @@ impl Addresses {
         Ok(Self::from_environment().or(local))
     }
 
-    /// If the addresses come from the environment, `BREW_<DATABASE>_DATABASE_URL` can place a database elsewhere.
+    /// Converts the addresses to connection settings, and fails if Postgres or Kafka has not been started. If the
+    /// addresses come from the environment, `BREW_<DATABASE>_DATABASE_URL` overrides the URL of one database.
     pub fn into_servers(self) -> anyhow::Result<Servers> {
         let variable = |database: &'static str| {
             Some((database, std::env::var(format!("BREW_{}_DATABASE_URL", database.to_uppercase())).ok()?))
@@ -93,12 +96,12 @@ impl Addresses {
     }
 }
 
-/// The shop's servers, for a command that cannot work without them.
+/// Returns the connection settings for the shop's Postgres and Kafka. Fails if either address is unknown.
 pub fn shop_servers(profile: &Profile) -> anyhow::Result<Servers> {
     Addresses::find(profile)?.context(Addresses::NOT_RUNNING)?.into_servers()
 }
 
-/// The options for `brokers`, with the credentials from the `BREW__KAFKA__CLIENT__` variables.
+/// Returns the Kafka options for `brokers`, with the credentials from the `BREW__KAFKA__CLIENT__` variables.
 pub fn kafka_options(brokers: &str) -> anyhow::Result<KafkaOptions> {
     let login = settings::variables(std::env::vars())?.into_iter().filter_map(|(name, value)| {
         Some((name.strip_prefix("BREW__KAFKA__CLIENT__")?.to_lowercase(), value.into()))

@@ -6,11 +6,11 @@ use outbox::Decider;
 
 #[derive(Args)]
 pub(crate) struct Attribution {
-    /// The reason, recorded with the decision. Required for `discard`, `skip-head` and `prune-adopted`.
-    /// `republish`, `release` and `reconcile` need it unless --dry-run is set.
+    /// The reason for this action, recorded in the audit trail. Required for `discard`, `skip-head` and
+    /// `prune-adopted`. `republish`, `release` and `reconcile` need it unless --dry-run is set.
     #[arg(long, default_value = "")]
     why: String,
-    /// The operator's name, recorded with the decision.
+    /// The operator's name, recorded in the audit trail.
     #[arg(long, env = "USER", default_value = "unknown")]
     by: String,
 }

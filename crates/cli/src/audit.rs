@@ -1,4 +1,4 @@
-//! `brewctl audit`.
+//! `brewctl audit`, which lists the latest operator actions.
 
 use std::process::ExitCode;
 

@@ -45,7 +45,7 @@ enum Command {
     ///
     /// Exit codes: 0 if all invariants hold, 1 if any is broken, 2 if some could not be checked.
     Verify(shop::verify::Args),
-    /// After a database restore, list what was recovered and what was lost, and acknowledge it.
+    /// After a database restore, list what was recovered and what was lost, and record that you have seen the list.
     Reconcile(shop::reconcile::Args),
     /// Print a shell completion script.
     ///
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn argument_definitions_are_consistent() {
+    fn command_line_definition_passes_the_consistency_checks_of_clap() {
         Args::command().debug_assert();
     }
 }

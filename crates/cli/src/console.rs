@@ -1,4 +1,4 @@
-//! `brewctl console`.
+//! `brewctl console`, which serves the web console and the HTTP API.
 
 use std::{net::SocketAddr, process::ExitCode, time::Duration};
 
@@ -20,10 +20,11 @@ pub(crate) struct Args {
     /// The address to listen on.
     #[arg(long, env = "BREW_CONSOLE_LISTEN", default_value = "127.0.0.1:8088")]
     listen: SocketAddr,
-    /// Allow running without a token, and enable the crash lab, which creates a database and a topic.
+    /// Allow running without a token, and enable the crash lab page, which creates its own database and topic.
     #[arg(long)]
     development: bool,
-    /// A shared operator token of at least 16 characters. Prefer the variable.
+    /// A shared operator token of at least 16 characters. Prefer the environment variable, because other users can see
+    /// a command line.
     #[arg(long, env = "BREW_CONSOLE_TOKEN", hide_env_values = true)]
     console_token: Option<String>,
     /// Refuse every request that would change something.
@@ -32,7 +33,7 @@ pub(crate) struct Args {
     /// A host name or address, without a port, by which browsers reach the console. Loopback is always allowed.
     #[arg(long, env = "BREW_CONSOLE_HOSTS", value_delimiter = ',', value_name = "HOST")]
     allowed_host: Vec<String>,
-    /// The URL of a consumer's admin port, from which skipped duplicates are read. Can be repeated.
+    /// The URL of a consumer's admin port, whose metrics give the number of skipped duplicates. Can be repeated.
     #[arg(long, env = "BREW_CONSOLE_METRICS", value_delimiter = ',', value_name = "URL")]
     metrics: Vec<url::Url>,
     /// URL of order-service.
@@ -43,7 +44,7 @@ pub(crate) struct Args {
     /// The address of the Jaeger UI for a browser. The default is JAEGER_URL, or http://127.0.0.1:16686.
     #[arg(long, env = "JAEGER_LINK")]
     jaeger_link: Option<String>,
-    /// Check that a console without TLS answers at --listen, then exit.
+    /// Check that a console is already running at --listen, then exit. Works only if that console does not use TLS.
     #[arg(long)]
     healthcheck: bool,
 }
@@ -71,7 +72,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if databases.is_shop()
         && let Ok(url) = std::env::var("DATABASE_URL")
     {
-        // If that database is down, `Target::databases` mistakes a user's own outbox for the shop. Fail instead.
+        // Fail if `DATABASE_URL` is unreachable. `Target::databases` falls back to the shop's databases in that case,
+        // so the console would show the shop even if the URL points to the user's own outbox.
         operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
     }
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());

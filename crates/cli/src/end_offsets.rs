@@ -1,4 +1,4 @@
-//! `brewctl end-offsets`.
+//! `brewctl end-offsets`, which prints the end offset of each Kafka partition.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
-    /// Show this topic instead of the shop's. Can be repeated.
+    /// Show this topic instead of the shop's topics. Can be repeated.
     #[arg(long)]
     topic: Vec<String>,
     /// Print JSON, for scripts.

@@ -1,10 +1,11 @@
-//! The subcommands of the `lab` feature.
+//! The demo, benchmark and local-server subcommands, which are built only with the `lab` feature.
 
 use std::process::ExitCode;
 
 use lab::{bench, demo, dual_write, load, local, shop, steps, trace};
 
-/// The position of `order` in the help. clap sorts commands with equal positions by name.
+/// The position of the `order` command in the `--help` list. A command with the same position is listed next to
+/// `order`, because clap sorts commands with equal positions by name.
 const NEXT_TO_ORDER: usize = 1;
 
 #[derive(clap::Subcommand)]
@@ -18,7 +19,7 @@ pub(crate) enum Command {
     /// Manage a local Postgres and Kafka, with or without Docker.
     #[command(subcommand)]
     Local(local::Command),
-    /// Run one step of the lab (docs/shop/lab.md). Run `brewctl local up` first.
+    /// Run one step of the lab tutorial (docs/shop/lab.md). Run `brewctl local up` first.
     #[command(subcommand)]
     Lab(steps::Command),
     /// Place orders, crash a publisher, and check that each event takes effect exactly once.

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Runs the command line of this process.
+/// Parses this process's arguments, runs the subcommand and returns its exit code.
 #[tokio::main]
 pub async fn main() -> ExitCode {
     match commands::run(commands::Args::parse()).await {

@@ -1,4 +1,5 @@
-//! Where an operator command connects: to a URL, to the sources in a publisher's settings file, or to the shop.
+//! Decides which databases and Kafka brokers an operator command connects to. They come from environment variables,
+//! from a publisher's settings file, or from the locally running shop.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -85,7 +86,8 @@ impl Target {
         Ok(Databases::Shop(SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<_>>()?))
     }
 
-    /// Takes the brokers from `--config`, from the shop if `for_shop` is set, or else from `KAFKA_BROKERS`.
+    /// Returns the Kafka options. The brokers come from `--config` if it is given, and otherwise from the shop if
+    /// `for_shop` is set. In the remaining case, and as a fallback, they come from `KAFKA_BROKERS`.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
         let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);
@@ -113,7 +115,7 @@ impl Target {
         let variables = settings::variables(std::env::vars())?.into_iter().collect();
         let environment = Environment::with_prefix("BREW").separator("__").source(Some(variables));
         let merged = Config::builder().add_source(files).add_source(environment).build();
-        // The parser's error would quote the line, which may hold a password.
+        // Drop the parser's error, because it would quote the invalid line, which may contain a password.
         merged
             .and_then(Config::try_deserialize)
             .ok()

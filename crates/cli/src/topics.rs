@@ -1,4 +1,4 @@
-//! `brewctl topics`. A deployment runs it as a job before the services start.
+//! `brewctl topics`, which creates missing Kafka topics. A deployment runs it as a job before the services start.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -23,21 +23,22 @@ pub(crate) struct Args {
     brokers: String,
     #[command(flatten)]
     target: Target,
-    /// Create this topic instead of the shop's. Can be repeated.
+    /// Create this topic instead of the shop's topics. Can be repeated.
     #[arg(long, value_parser = topic_name)]
     topic: Vec<String>,
     /// Also create this consumer's dead letter topic for each --topic. Can be repeated.
     #[arg(long, requires = "topic", value_parser = topic_name)]
     consumer: Vec<String>,
-    /// Create the progress topic that exactly-once delivery needs for the outbox of this name. Can be repeated.
+    /// For the outbox with this name, create the topic in which exactly-once publishers record their progress. Can be
+    /// repeated.
     #[arg(long, value_parser = topic_name)]
     outbox: Vec<String>,
     /// Partitions per topic, 6 by default. Must match `kafka.partitions` in the services and publishers.
     #[arg(long, env = "BREW__KAFKA__PARTITIONS")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: Option<u16>,
-    /// Replication factor, at most the number of brokers. min.insync.replicas is set to one less, but at least 1.
-    /// The default is the number of brokers, up to 3.
+    /// Replication factor, at most the number of brokers. The default is the number of brokers, up to 3.
+    /// min.insync.replicas is set to one less than the replication factor, but to at least 1.
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=10))]
     replication: Option<i32>,
     /// How long to wait for Kafka to become reachable.
@@ -51,8 +52,9 @@ fn topic_name(name: &str) -> Result<String, &'static str> {
         .ok_or("use 1 to 249 letters, digits, dots, underscores and hyphens")
 }
 
-/// Fails if Kafka stays unreachable or rejects a request, or if an existing topic has another number of partitions.
-/// The command never changes that number. docs/operations/runbook.md describes how to do so.
+/// Creates the missing topics. Fails if Kafka stays unreachable or rejects a request, or if an existing topic has a
+/// different number of partitions. The command never changes a topic's partition count. docs/operations/runbook.md
+/// describes how to change it.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let kafka =
         if args.target.config.is_some() { args.target.kafka(false)? } else { kafka_options(&args.brokers)? };

@@ -21,19 +21,19 @@ const API: &str =
 pub struct Entry {
     /// The time of the action, in RFC 3339 and UTC.
     pub at: String,
-    /// The database that recorded it.
+    /// The name of the database in which the action is recorded.
     pub database: String,
     /// The kind of action, for example `redrive`.
     pub action: String,
-    /// The row, dead letter, order or stock, if the action had one.
+    /// The outbox row, dead letter, order or stock item that the action applied to. Empty if there was none.
     pub subject: String,
-    /// The operator.
+    /// The name of the operator who took the action.
     pub by: String,
-    /// The operator's reason. Calls to a service's API have none.
+    /// The reason that the operator gave. Empty for an action that was taken through a service's API.
     pub why: String,
 }
 
-/// The last `limit` entries from each of the audit tables that `database` has.
+/// Reads the newest `limit` entries from each of the audit tables that exist in `database`.
 pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
     let (client, mut entries) = (database.open().await?, Vec::new());
     for sql in [OUTBOX, INBOX, API] {

@@ -1,4 +1,4 @@
-//! Released names that have been replaced. The `verify` module exports them.
+//! Deprecated aliases that keep the public names of earlier releases working. The `verify` module exports them.
 
 #[doc(hidden)]
 #[deprecated(note = "use `WaitLimits`")]

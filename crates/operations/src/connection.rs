@@ -1,4 +1,4 @@
-//! The databases that operations connect to.
+//! Selects and connects to the databases that the operator's commands work on.
 
 use tokio_postgres::Client;
 
@@ -28,7 +28,7 @@ impl Database {
     }
 }
 
-/// The databases of one system.
+/// All databases of one application, which is either the coffee shop or the user's own.
 pub enum Databases {
     /// The coffee shop's databases, each named after its service.
     Shop(Vec<Database>),
@@ -48,7 +48,8 @@ impl Databases {
         matches!(self, Self::Shop(_))
     }
 
-    /// The database called `name`. Without a name, it is the only one, or order-service's in the shop.
+    /// Returns the database called `name`. If `name` is `None`, returns the only database, or order-service's database
+    /// in the shop. `option` names the command-line option or form field in the error message.
     pub fn select(&self, name: Option<&str>, option: &str) -> Result<Database> {
         let all = self.all();
         let has_default = self.is_shop() || all.len() == 1;
@@ -63,7 +64,9 @@ pub fn database_url(url: &str, database: &str) -> Result<String> {
     let url = url.trim();
     let parsed: ::database::ConnectionString = url.parse()?;
     let old = format!("/{}", parsed.get("dbname").unwrap_or_default());
-    // A later `dbname` overrides an earlier one in any syntax. The first form keeps a plain URL plain.
+    // Try each way to write the new name, and use the first that parses to the wanted settings. Replacing the URL's
+    // path comes first, because it keeps the URL simple. The other forms append a `dbname` parameter, which overrides
+    // an earlier name in both URL and key=value syntax.
     let forms = [
         url.replace(&old, &format!("/{database}")),
         format!("{url}?dbname={database}"),
@@ -77,13 +80,13 @@ pub fn database_url(url: &str, database: &str) -> Result<String> {
         .ok_or_else(|| Error::Invalid("cannot change the database in the URL".to_owned()))
 }
 
-/// Connects to Postgres within five seconds.
+/// Connects to Postgres, with a connect timeout of five seconds.
 pub async fn connect(url: &str) -> Result<Client> {
     let (client, connection) = outbox::connect_to(url, |config| {
         config.connect_timeout(std::time::Duration::from_secs(5)).application_name("brew");
     })
     .await?;
-    // If the connection fails, the client's next call returns an error.
+    // The task's result can be ignored: if the connection fails, the client's next query returns an error.
     tokio::spawn(connection);
     Ok(client)
 }
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn database_url_changes_only_the_database() {
+    fn database_url_replaces_the_database_name_and_keeps_the_other_connection_settings() {
         let url = |text| database_url(text, "orders").unwrap();
         assert_eq!(url("postgres://u:p@h:1/postgres"), "postgres://u:p@h:1/orders");
         assert_eq!(url("host=h dbname=x"), "host=h dbname=x dbname=orders");

@@ -17,10 +17,12 @@ pub use inbox::is_blocked_reason;
 
 /// The timeout for reading a whole dead letter topic.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// The most dead letters to pass to one [`Queue::redrive`]. A crash during the call sends them again.
+/// The maximum number of dead letters to pass to one [`Queue::redrive`]. If the process crashes during that call, the
+/// next redrive may send all of them again.
 pub const REDRIVE_BATCH: usize = 500;
 
-/// The consumers that use an inbox. The recursion reads one index entry for each.
+/// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
+/// instead of scanning the table.
 const CONSUMERS: &str = "
     with recursive known (consumer) as (
         select min(consumer) from processed_outbox_ids
@@ -29,12 +31,12 @@ const CONSUMERS: &str = "
           from known where consumer is not null)
     select array(select consumer from known where consumer is not null union select consumer from dead_letter_waits)";
 
-/// Limits [`subscriptions`].
+/// Restricts which subscriptions [`subscriptions`] returns.
 #[derive(Default, Clone, Copy)]
 pub struct Filter<'a> {
-    /// Only this consumer.
+    /// If set, selects only this consumer.
     pub consumer: Option<&'a str>,
-    /// Only this dead letter topic.
+    /// If set, selects only this dead letter topic.
     pub topic: Option<&'a str>,
 }
 
@@ -67,7 +69,8 @@ pub async fn all_subscriptions(databases: &Databases, kafka: &KafkaOptions) -> R
     subscriptions(databases, &topics(kafka).await?, Filter::default()).await
 }
 
-/// Matches the dead letter [`topics`] with the consumers in `databases`.
+/// Returns a subscription for each of the dead letter [`topics`] that passes `filter` and is named after a consumer in
+/// `databases`.
 pub async fn subscriptions(
     databases: &Databases,
     topics: &[String],
@@ -92,13 +95,14 @@ pub async fn subscriptions(
             }
         }
     }
-    // The shop's topics keep their released order.
+    // List the shop's subscriptions in the order of `shop::CONSUMERS`, which is the order that earlier releases
+    // printed.
     found.sort_by_key(|one| shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer)));
     Ok(found)
 }
 
-/// Lists the consumers in a database's inbox. A consumer that has applied nothing yet has no rows there, so a consumer
-/// that `filter` names is added, provided that there is no other database.
+/// Lists the consumers in a database's inbox. A consumer that has not applied any event yet has no inbox rows. The
+/// consumer that `filter` names is therefore added to the list, but only if this is the only database (`is_only`).
 async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Result<Vec<String>> {
     let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(Vec::new()),
@@ -111,7 +115,7 @@ async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Re
     Ok(known)
 }
 
-/// The unresolved dead letters of one subscription.
+/// The dead letters of one subscription that have not been redriven or discarded.
 pub struct Queue {
     /// The dead letter topic.
     pub topic: String,
@@ -119,7 +123,7 @@ pub struct Queue {
     pub consumer: String,
     /// The dead letters, in the order of their original records.
     pub letters: Vec<DeadLetter>,
-    /// The blocked aggregates, with the number of their dead letters.
+    /// The aggregates that are blocked by dead letters, each with its number of dead letters.
     pub waiting: BTreeMap<String, i64>,
     event_topic: String,
     kafka: KafkaOptions,
@@ -156,12 +160,13 @@ impl Queue {
         }
     }
 
-    /// Takes dead letters out of the list, to redrive or discard them.
+    /// Removes the selected dead letters from `self.letters` and returns them, for the caller to redrive or discard.
     pub fn take(&mut self, is_selected: impl Fn(&DeadLetter) -> bool) -> Vec<DeadLetter> {
         self.letters.extract_if(.., |letter| is_selected(letter)).collect()
     }
 
-    /// Sends the original records again, and stores a decision for each record that Kafka acknowledges.
+    /// Sends `letters` back to their original topics. Each one that Kafka acks is recorded as redriven in the
+    /// consumer's database.
     pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
         let all: Vec<&DeadLetter> = letters.iter().collect();
         let outcome = messaging::redrive(&self.kafka, &all, TIMEOUT).await?;
@@ -182,18 +187,19 @@ impl Queue {
         self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await
     }
 
-    /// The original positions of the dead letters that block `aggregate` and that Kafka has deleted.
+    /// Finds the dead letters that still block `aggregate` although Kafka has deleted them. Returns the positions of
+    /// their original records in the event topic.
     pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
         let mut expired =
             inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
-        // Read the topic after the inbox, and include redriven dead letters. Otherwise a dead letter that is being
-        // redriven could be mistaken for an expired one.
+        // Read the dead letter topic after the inbox, and include dead letters that were already redriven. Otherwise a
+        // dead letter whose redrive is in progress could be mistaken for one that Kafka has deleted.
         let stored = messaging::dead_letters(&self.kafka, &self.topic, &BTreeSet::new(), TIMEOUT).await?;
         expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
         Ok(expired)
     }
 
-    /// Stops waiting for an [expired](Self::expired) dead letter.
+    /// Stops the [expired](Self::expired) dead letter of the record at `position` from blocking its aggregate.
     pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
         Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
     }
@@ -203,7 +209,8 @@ impl Queue {
         let remaining: BTreeSet<EventId> =
             self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
         for letter in letters {
-            // An event that was published twice may have a second dead letter, which can still be redriven.
+            // An event that was published twice may have a second dead letter. In that case, leave out the event, so
+            // that a discard does not add it to the inbox and the second dead letter can still be redriven.
             let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
             let (place, origin, first_place) =
                 (&letter.received.place(), &letter.origin, &letter.first_place);

@@ -1,4 +1,4 @@
-//! The error of every operation.
+//! The error type that this crate's functions return.
 
 /// The result of an operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -7,19 +7,19 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// An argument cannot be used.
+    /// An argument is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The operation stopped early, and can be run again.
     #[error("{0}")]
     Unfinished(String),
-    /// A named step failed.
+    /// One step of an operation failed. The string describes the step, and the boxed error is the cause.
     #[error("{0}")]
     Step(String, #[source] Box<Self>),
     /// A connection string cannot be parsed.
     #[error(transparent)]
     Url(#[from] database::ConnectionStringError),
-    /// A statement failed.
+    /// A Postgres statement failed.
     #[error(transparent)]
     Postgres(#[from] tokio_postgres::Error),
     /// An outbox is unreachable or rejected the operation.
@@ -37,10 +37,10 @@ pub enum Error {
     /// A file cannot be read or written.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// The temporary file of `verify` is damaged.
+    /// The temporary file in which a `verify` command stores rows and records is damaged.
     #[error(transparent)]
     Spool(#[from] postcard::Error),
-    /// A blocking task failed.
+    /// A task on a blocking thread panicked or was cancelled.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }

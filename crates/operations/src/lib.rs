@@ -1,4 +1,5 @@
-//! The operator's queries and actions, as functions that return data. The CLI and the console both call them.
+//! The queries and actions that an operator can run. They return data instead of printing it, so that both the CLI and
+//! the console can call them.
 //!
 //! [`shop`] holds the parts that apply only to the coffee shop.
 

@@ -1,8 +1,8 @@
 //! Divides facts into buckets that each fit into memory, as a hash join does.
 //!
-//! A **fact** is one database row or Kafka record that a `verify` command has read.
-//! Every check compares only facts about one event or one aggregate, so the buckets can be checked one at a time.
-//! They share one temporary file. A small input fits into the write buffers and needs no file.
+//! A **fact** is one database row or Kafka record that a `verify` command has read. Every check compares only facts
+//! about one event or one aggregate, so the buckets can be checked one at a time. A **spool** stores all of its buckets
+//! in one temporary file. A small input fits into the write buffers and needs no file.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
@@ -27,8 +27,9 @@ pub(crate) fn hash(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
-/// A bucket is a chain of chunks. Each chunk begins with the file range of the one before it, which is empty for the
-/// first. Only the newest chunk of each bucket is in memory.
+/// Stores facts in buckets, in a temporary file. Each bucket is a linked list of chunks, of which only the newest is in
+/// memory. A chunk begins with the byte range of the bucket's previous chunk in the file. That range is empty in a
+/// bucket's first chunk.
 pub(crate) struct Spool<F> {
     file: SpooledTempFile,
     buckets: Vec<Vec<u8>>,
@@ -46,7 +47,7 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
         Ok(Self { file: SpooledTempFile::new(0), buckets, chunk_bytes, facts: PhantomData })
     }
 
-    /// Facts with equal keys go to the same bucket.
+    /// Appends `fact` to the bucket that the hash of `key` selects, so facts with equal keys share a bucket.
     pub(crate) fn add(&mut self, key: impl Hash, fact: &F) -> Result<()> {
         let bucket = hash(key) % self.buckets.len() as u64;
         let chunk = &mut self.buckets[bucket as usize];
@@ -63,7 +64,8 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
         Ok(())
     }
 
-    /// Loads one bucket at a time, and shows a progress bar. The facts keep the order in which they were added.
+    /// Loads one bucket at a time and passes it to `visit`, while showing a progress bar. Within a bucket, the facts
+    /// keep the order in which they were added.
     pub(crate) fn for_each_bucket<B: Default + Extend<F>>(
         mut self,
         mut visit: impl FnMut(B) -> Result<()>,
@@ -77,8 +79,8 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
     }
 }
 
-/// Runs `read`, and passes the facts that it sends to `add`, on a thread that may block. Returns the filled `spools`,
-/// and the result of `read`.
+/// Fills `spools` with the facts that `read` sends to its channel. `add` stores each fact, and runs on a blocking
+/// thread. Returns the filled `spools` and the result of `read`.
 pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
     mut spools: S,
     add: fn(&mut S, &F) -> Result<()>,
@@ -95,7 +97,7 @@ pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
         Result::<_>::Ok(spools)
     });
     let read = read(sender).await;
-    // If the spool fails, `read` fails too. Return the spool's error, because it is the cause.
+    // If `add` fails, the channel closes and `read` fails too. Return the error from `add`, because it is the cause.
     Ok((spooling.await??, read?))
 }
 
@@ -104,7 +106,7 @@ pub(crate) async fn send<F>(facts: &mpsc::Sender<F>, fact: F) -> Result<()> {
     facts.send(fact).await.map_err(|_| Error::Unfinished("the temporary file was closed".to_owned()))
 }
 
-/// The bar is shown only if standard error is a terminal.
+/// Creates a progress bar, which is shown only if standard error is a terminal.
 fn progress(step: &'static str, length: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{msg:9}{bar:40} {percent}%, {eta} left")
         .unwrap_or_else(|_| ProgressStyle::default_bar());
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_with_equal_keys_share_a_bucket_and_keep_their_order() {
+    fn spool_returns_items_with_equal_keys_in_one_bucket_and_in_insertion_order() {
         let mut spool = Spool { chunk_bytes: 200, ..Spool::new(6 * FACTS_PER_BUCKET).unwrap() };
         for id in 0..1000 {
             let aggregate = format!("order-{}", id % 100);

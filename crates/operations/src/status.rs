@@ -1,4 +1,4 @@
-//! The backlog of an outbox.
+//! Reads the backlog and the publisher replicas of an outbox.
 
 use tokio_postgres::Client;
 
@@ -8,15 +8,15 @@ use crate::{Result, error::Context};
 pub struct OutboxStatus {
     /// The outbox's name.
     pub service: String,
-    /// Figures that are cheap to read, however many published rows the table has.
+    /// The backlog figures, which are cheap to read however many published rows the table has.
     pub gauges: outbox::Gauges,
-    /// Exact counts, if they were requested.
+    /// The exact number of rows in each state, if the caller requested a count.
     pub counted: Option<outbox::Status>,
-    /// The live polling replicas.
+    /// The running publisher replicas that poll this outbox.
     pub replicas: Vec<outbox::Replica>,
 }
 
-/// Reads the status of the outbox `name`. With `count`, it scans the whole table.
+/// Reads the status of the outbox `name`. If `count` is set, also scans the whole table to count its rows exactly.
 pub async fn status(client: &mut Client, name: &str, count: bool) -> Result<OutboxStatus> {
     let read = async {
         Ok::<_, outbox::Error>(OutboxStatus {

@@ -1,4 +1,5 @@
-//! Creates the event, dead letter and progress topics.
+//! Creates the event topics, the dead letter topics, and the topics in which exactly-once publishers record their
+//! progress.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use messaging::{
 
 use crate::shop::{CONSUMERS, SERVICES};
 
-/// The default number of partitions per topic. It matches every service's default settings.
+/// The default number of partitions per topic. It equals the default of `kafka.partitions` in every service.
 pub const PARTITIONS: usize = 6;
 
 const WEEK_MS: i64 = 7 * 24 * 3600 * 1000;
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct TopicNames<'a> {
     /// The topics that carry events.
     pub events: &'a [&'a str],
-    /// Each pair of a topic and its consumer has a dead letter topic.
+    /// Pairs of an event topic and a consumer that reads it. A dead letter topic is created for each pair.
     pub consumers: &'a [(&'a str, &'a str)],
     /// The names of the outboxes that need a progress topic for exactly-once delivery.
     pub outboxes: &'a [&'a str],
@@ -30,7 +31,7 @@ impl TopicNames<'_> {
     /// The coffee shop's topics.
     pub const SHOP: Self = Self { events: &topic::ALL, consumers: &CONSUMERS, outboxes: &SERVICES };
 
-    /// The settings of each topic.
+    /// Returns the Kafka settings for each of these topics.
     pub fn specs(&self, partitions: usize, replication: i32) -> Vec<TopicSpec> {
         let plain = |name| spec(name, partitions, replication);
         let events = self.events.iter().map(|name| plain((*name).to_owned()));
@@ -57,7 +58,7 @@ fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
         name,
         partitions,
         replication,
-        // One replica may be down.
+        // Keep accepting writes while one of a partition's Kafka replicas is down.
         min_in_sync: (replication - 1).max(1),
         retention_ms: WEEK_MS,
         extra_bytes: 0,
@@ -65,7 +66,8 @@ fn spec(name: String, partitions: usize, replication: i32) -> TopicSpec {
     }
 }
 
-/// Creates the missing topics, and returns a description of each.
+/// Creates the topics that do not exist yet. Returns one line per topic, which reports whether it was created or
+/// already existed.
 pub async fn create(
     kafka: &KafkaOptions,
     names: &TopicNames<'_>,

@@ -1,4 +1,4 @@
-//! Reads each consumer's lag from Kafka, and its skipped duplicates from its metrics.
+//! Reads each consumer's lag from Kafka, and its counts of applied and skipped events from its metrics endpoint.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,8 @@ pub(crate) struct Consumers {
 pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
-    /// `None` if no consumer group of this name has committed an offset.
+    /// The number of unread records. `None` if the topics have records but the consumer group of this name has never
+    /// committed an offset.
     pub(crate) lag: Option<i64>,
     pub(crate) applied: Option<i64>,
     pub(crate) skipped: Option<i64>,

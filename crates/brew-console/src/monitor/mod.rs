@@ -1,4 +1,5 @@
-//! Reads and caches the live figures. All viewers share one reading, and nothing is read while no page is open.
+//! Reads and caches the outbox backlogs and consumer lags that the console shows. All visitors share the cached values,
+//! which are refreshed only when a page or an API request needs them.
 
 mod consumers;
 mod outboxes;
@@ -12,10 +13,10 @@ use crate::{options::Options, problem::Result};
 pub(crate) use consumers::Consumers;
 pub(crate) use outboxes::Backlog;
 
-/// The shortest time for which a reading is cached.
+/// The minimum time for which a result is cached, and the pause between updates of the Pipeline page.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// A reading is cached for this multiple of the time that it took, up to `MAX_INTERVAL`.
+/// A result is cached for this many times as long as it took to read, up to `MAX_INTERVAL`.
 const CACHE_FACTOR: u32 = 25;
 
 /// The name and the backlog of each outbox.
@@ -39,7 +40,8 @@ impl<R, T> Cache<R, T> {
         self.fresh_until.is_none_or(|until| Instant::now() >= until)
     }
 
-    /// A slow reading is reused for longer, so that the console adds little load to a busy server.
+    /// Caches `value`, whose read started at `began`. The slower the read was, the longer the value is cached, so that
+    /// the console adds little load to a busy server.
     fn store(&mut self, value: T, began: Instant) {
         self.value = value;
         self.fresh_until =

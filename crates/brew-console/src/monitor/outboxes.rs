@@ -1,4 +1,4 @@
-//! Reads an outbox's backlog and its publishers' rates.
+//! Reads an outbox's backlog, and how many rows per second each publisher replica sends.
 
 use std::{
     collections::VecDeque,
@@ -21,14 +21,14 @@ type History = VecDeque<(Instant, i64)>;
 
 #[derive(Clone, Serialize, ToSchema)]
 pub(crate) struct Backlog {
-    /// Unpublished rows. Above 10,000, this is an estimate.
+    /// The number of rows that are waiting to be published. Above 10,000, this is an estimate.
     pub(crate) pending: i64,
     pub(crate) oldest_pending_age_ms: u64,
     pub(crate) parked: i64,
     pub(crate) paused: bool,
-    /// The live polling replicas.
+    /// The running publisher replicas that poll this outbox.
     pub(crate) replicas: Vec<Replica>,
-    /// The pending rows at each reading of the last minute.
+    /// The time and the number of pending rows for each read of the outbox in the last minute.
     #[serde(skip)]
     pub(crate) history: History,
 }
@@ -36,15 +36,16 @@ pub(crate) struct Backlog {
 #[derive(Clone, Serialize, ToSchema)]
 pub(crate) struct Replica {
     pub(crate) name: String,
-    /// Its fraction of the recently published rows.
+    /// The fraction of the recently published rows that this replica sent.
     pub(crate) share: f64,
-    /// Null unless the outbox was also read in the previous minute.
+    /// The replica's publish rate. It needs two samples, so it is null unless the console also read this outbox within
+    /// the previous minute.
     pub(crate) rows_per_second: Option<f64>,
 }
 
 #[derive(Default)]
 pub(super) struct Reader {
-    /// The connection is reused between readings, and closed after an error.
+    /// The Postgres connection, which is kept open between reads and closed after an error.
     client: Option<Client>,
     replicas: Vec<outbox::Replica>,
     history: History,

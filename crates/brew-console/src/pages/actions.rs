@@ -1,4 +1,5 @@
-//! The forms of the Failures page. Each names the failures that the operator saw, so newer ones are never affected.
+//! Handles the forms of the Failures page. A form to redrive or discard submits the ids of the failures that the
+//! operator saw, so it never affects a failure that occurred after the page was loaded.
 
 use axum::{Extension, Form, response::Redirect};
 use operations::dead_letters::{Queue, all_subscriptions, position};
@@ -28,7 +29,7 @@ pub(crate) struct Decision {
     ids: String,
     action: Action,
     reason: String,
-    /// The checkbox that a discard needs.
+    /// The confirmation checkbox, which the operator must tick to discard.
     confirmed: Option<String>,
 }
 
@@ -75,7 +76,7 @@ pub(crate) async fn on_rows(
     for id in ids {
         match outbox::decide(&mut client, action, id, decider, false).await {
             Ok(_) => count += 1,
-            // It was published or discarded after the page was loaded.
+            // The row was published or discarded after the page was loaded.
             Err(outbox::Error::NotParked(_)) => {}
             Err(error) => return Err(error.into()),
         }

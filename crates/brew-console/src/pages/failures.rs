@@ -18,7 +18,7 @@ use crate::{
     state::App,
 };
 
-/// How many failures of each outbox and topic the page offers to act on.
+/// The maximum number of failures that the page lists for each outbox and each dead letter topic.
 const OFFERED: usize = REDRIVE_BATCH;
 const PREVIEW_CHARS: usize = 300;
 
@@ -50,10 +50,10 @@ impl Section {
     }
 }
 
-/// An outbox or a dead letter topic.
+/// One outbox or one dead letter topic, with its failures.
 struct Source {
     name: String,
-    /// The failures, grouped by cause. Each group starts with the failure to redrive first.
+    /// The failures, grouped by cause. Within a group, they are in the order in which they should be redriven.
     causes: Vec<Vec<Failure>>,
     has_more: bool,
 }
@@ -68,13 +68,15 @@ struct Failure {
 }
 
 impl Source {
-    /// Reasons that differ only in their numbers, such as sizes and offsets, count as one cause.
+    /// Groups `failures` by cause. Error messages that differ only in their numbers, such as sizes and offsets, count
+    /// as one cause.
     fn group(name: &str, failures: impl ExactSizeIterator<Item = Failure>) -> Self {
         let cause = |failure: &Failure| failure.reason.replace(|c: char| c.is_ascii_digit(), "");
         let has_more = failures.len() > OFFERED;
         let mut groups: Vec<(String, Vec<Failure>)> = Vec::new();
         for (cause, failure) in failures.take(OFFERED).map(|failure| (cause(&failure), failure)) {
-            // A dead letter that is blocked by another one joins its group, so that both are redriven together.
+            // A record can be dead-lettered only because an earlier dead letter blocks its aggregate. Put it in the
+            // group of that earlier dead letter, so that both are redriven together.
             let is_head =
                 |other: &Failure| is_blocked_reason(&failure.reason) && other.aggregate == failure.aggregate;
             match groups.iter_mut().find(|(known, group)| *known == cause || group.iter().any(is_head)) {

@@ -1,4 +1,4 @@
-//! The Find page, which follows an event from its row to each consumer.
+//! The Find page, which follows an event from its outbox row through Kafka to each consumer.
 
 use askama::Template;
 use axum::extract::Query;

@@ -1,4 +1,4 @@
-//! Signing in stores an operator's token in a cookie. The console keeps no sessions.
+//! The sign-in page. Signing in stores the operator's token in a cookie, so the server keeps no session state.
 
 use askama::Template;
 use axum::{
@@ -46,7 +46,7 @@ pub(crate) async fn sign_in(
         return Err(Problem::invalid("this console needs no token"));
     }
     access.identify(Some(token)).await?.caller.require_operator()?;
-    // The `Origin` header shows HTTPS even if a reverse proxy terminates TLS.
+    // Detect HTTPS from the `Origin` header, which has the browser's scheme even if a reverse proxy terminates TLS.
     let is_https = header(&headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = format!("{COOKIE}={token}; Path=/; HttpOnly; SameSite=Strict{secure}");

@@ -26,12 +26,13 @@ use crate::{
     state::Console,
 };
 
-/// A stream ends after this time. The browser then reconnects, and its token is checked again.
+/// The server closes a stream of server-sent events after this time. The browser then reconnects, and its token is
+/// checked again.
 const STREAM_LIFETIME: Duration = Duration::from_secs(300);
 
 pub(crate) type Rendered = Result<Html<String>>;
 
-/// The data of `frame.html`, which surrounds every page.
+/// The values for `frame.html`, the layout template that surrounds every page.
 pub(crate) struct Frame {
     pub(crate) title: &'static str,
     /// The path and title of each navigation link.
@@ -56,7 +57,8 @@ pub(crate) fn html(page: impl Template) -> Rendered {
     Ok(Html(page.render()?))
 }
 
-/// Sends each fragment to `console.js`, which puts it into the page.
+/// Renders each of the `fragments` to HTML and sends it as a server-sent event. In the browser, `console.js` inserts
+/// the HTML into the page.
 pub(crate) fn live<T: Template>(
     console: &Console,
     fragments: impl Stream<Item = Result<T>> + Send + 'static,

@@ -67,7 +67,8 @@ fn peak(backlog: &Backlog) -> i64 {
     backlog.history.iter().map(|(_, pending)| *pending).max().unwrap_or_default()
 }
 
-/// The points of an SVG line. Its x is seconds before now, and its y is a percentage of the peak.
+/// Returns the points of the SVG line that charts the backlog. For each point, x is the sample's age in seconds, and y
+/// is its pending rows as a percentage of the peak. Both are negated, so the line extends left and up.
 fn chart(backlog: &Backlog) -> String {
     let top = peak(backlog).max(10);
     backlog

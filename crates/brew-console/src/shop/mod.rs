@@ -1,4 +1,4 @@
-//! The coffee shop's pages and HTTP API. Both call order-service through `orders`.
+//! The coffee shop's pages and HTTP API. Both call order-service through the `orders` module.
 
 pub(crate) mod api;
 mod orders;

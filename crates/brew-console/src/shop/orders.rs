@@ -1,4 +1,5 @@
-//! Calls order-service for a visitor. Ownership is checked here too, because that service may have authentication off.
+//! Calls order-service on behalf of the console's user. This module also checks that a customer accesses only their own
+//! orders, because order-service may be running without authentication.
 
 use futures::{Stream, StreamExt};
 use operations::shop::{client, money};
@@ -16,11 +17,11 @@ use crate::{
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewOrder {
-    /// A customer's token implies this field.
+    /// The customer who places the order. With a customer's bearer token, it defaults to the token's subject.
     #[serde(default)]
     pub(crate) customer: String,
     pub(crate) lines: Vec<Line>,
-    /// In the sandbox, `tok_declined` makes the payment fail.
+    /// The token for the payment method. With the simulated provider, `tok_declined` makes the payment fail.
     #[serde(default)]
     pub(crate) payment_token: String,
 }
@@ -38,14 +39,14 @@ pub(crate) struct Line {
 pub(crate) struct Order {
     pub(crate) order_id: String,
     pub(crate) customer: String,
-    /// `pending`, `confirmed`, `completed` or `cancelled`.
+    /// The order's status: `pending`, `confirmed`, `completed` or `cancelled`.
     pub(crate) status: String,
     pub(crate) cancel_reason: Option<String>,
     pub(crate) lines: Vec<Line>,
-    /// In the currency's minor unit, such as cents.
+    /// The total price in the currency's minor unit, such as cents.
     total_minor: i64,
     currency: String,
-    /// Increases with every change.
+    /// The order's version, which increases with every change to the order.
     version: i64,
 }
 
@@ -78,9 +79,9 @@ impl Order {
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct Selection {
-    /// Without it, operators get all orders and customers get their own.
+    /// List only this customer's orders. By default, an operator gets all orders and a customer gets their own.
     customer: String,
-    /// At most 100. The default is 20.
+    /// The number of orders per page, at most 100. The default is 20.
     page_size: i32,
     /// The `next_page_token` of the previous page.
     page_token: String,
@@ -89,7 +90,7 @@ pub(crate) struct Selection {
 #[derive(Serialize, ToSchema)]
 pub(crate) struct OrderPage {
     pub(crate) orders: Vec<Order>,
-    /// Empty on the last page.
+    /// The `page_token` with which to request the next page. It is empty on the last page.
     next_page_token: String,
 }
 

@@ -26,7 +26,7 @@ struct Page {
     frame: Frame,
     menu: Result<Vec<MenuItem>>,
     recent: Result<OrderPage>,
-    /// A hidden form field, so that submitting the form twice places one order.
+    /// Sent back in a hidden form field, so that submitting the form twice places only one order.
     idempotency_key: Uuid,
 }
 

@@ -1,11 +1,11 @@
-//! Checks the outbox table, using the writer's role. Every statement is rolled back.
+//! Checks the outbox table while connected as the writer's Postgres role. Every insert is rolled back.
 
 use anyhow::Context;
 use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::Check;
 
-/// This row is never committed, so no relay publishes it.
+/// Inserts a minimal valid row. The row is never committed, so no relay publishes it.
 const INSERT: &str =
     "insert into outbox (aggregate_id, topic, payload) values ('selftest', 'selftest', '{}')";
 
@@ -37,7 +37,8 @@ pub(super) async fn check(url: &str) -> anyhow::Result<Vec<Check>> {
 
 pub(super) async fn open(url: &str) -> anyhow::Result<Client> {
     let client = operations::connect(url).await.context("failed to connect to the outbox (--url)")?;
-    // A writer may be subject to row-level security, unlike Brew's own sessions.
+    // Brew's own sessions turn `row_security` off. Restore the default, so that the checks are subject to the same
+    // row-level security policies as a real writer.
     client.batch_execute("reset row_security").await?;
     Ok(client)
 }
@@ -109,7 +110,8 @@ async fn rejects_invalid_rows(client: &Client) -> Result<String, String> {
     Ok(columns.join(", "))
 }
 
-/// Checks that an open `outbox_append()` blocks an append to the same aggregate, but not to another aggregate.
+/// Checks that an uncommitted `outbox_append()` blocks another append to the same aggregate, and does not block an
+/// append to a different aggregate.
 async fn append_waits(one: &Client, two: &Client) -> Result<String, String> {
     let append = |aggregate: &str| {
         format!("set local lock_timeout = '300ms'; select outbox_append('{aggregate}', 'selftest', '{{}}')")

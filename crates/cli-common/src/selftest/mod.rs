@@ -1,4 +1,4 @@
-//! Checks that an outbox, and a program that writes to it, follow the writer contract.
+//! Checks that an outbox, and a program that writes to it, follow the rules in `docs/outbox/writers.md`.
 //!
 //! The checks insert and delete rows, so they are meant for a development database.
 
@@ -19,8 +19,8 @@ pub struct Args {
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
-    /// The writer command to test, after `--`. It gets a new aggregate id as its last argument and the database in
-    /// DATABASE_URL. It must append one event for that aggregate and commit.
+    /// The writer command to test, after `--`. It gets a new aggregate id as its last argument, and the database's URL
+    /// in DATABASE_URL. It must append one event for that aggregate and commit.
     #[arg(last = true)]
     writer: Vec<String>,
 }
@@ -28,7 +28,7 @@ pub struct Args {
 /// The result of one check.
 struct Check {
     name: &'static str,
-    /// A description of the finding. An `Err` describes the problem and how to fix it.
+    /// `Ok` describes what the check found. `Err` describes the problem and how to fix it.
     result: Result<String, String>,
 }
 
@@ -45,7 +45,8 @@ impl Check {
         self.result.as_ref().unwrap_or_else(|problem| problem)
     }
 
-    /// The title in the table. The JSON output has `name` instead, which scripts match on and which must not change.
+    /// Returns the check's title for the printed table. The JSON output uses `name` instead, which must not change
+    /// because scripts depend on it.
     fn title(&self) -> &'static str {
         match self.name {
             "three columns are enough" => "a three-column INSERT works",

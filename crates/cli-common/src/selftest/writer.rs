@@ -1,8 +1,9 @@
 //! Checks a writer program, in any language, by running it.
 //!
-//! The stored rows do not show whether an aggregate's ids were committed in order. The check therefore runs two writers
-//! of one aggregate concurrently. A deferred trigger, the **gate**, holds the first writer in its commit, after it has
-//! drawn its id. The second writer must then block before it reaches the gate.
+//! The stored rows do not show whether an aggregate's events were committed in id order. The check therefore runs the
+//! program twice, concurrently, for one aggregate. A deferred trigger, called the **gate**, pauses the first writer
+//! during its commit, when its row already has an id. A correct second writer then waits for the first one, so it does
+//! not reach the gate.
 
 use std::{process::Output, time::Duration};
 
@@ -18,7 +19,8 @@ use super::{Check, database::open};
 const WRITER_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The advisory lock that the gate waits for. The number is arbitrary, and is repeated in `CREATE_GATE`.
+/// The key of the advisory lock on which the gate trigger blocks. The number is arbitrary, and is repeated in
+/// `CREATE_GATE`.
 const GATE: i64 = 4_711_002;
 
 const CREATE_GATE: &str = "
@@ -127,7 +129,7 @@ async fn readable(client: &Client, aggregate: &str) -> anyhow::Result<Result<Str
     Ok(Ok(format!("`{event_type}` for {topic}; {trace}")))
 }
 
-/// Counts this database's sessions that wait at the gate, and the sessions that wait for any lock.
+/// Returns two counts of this database's sessions: those blocked in the gate trigger, and those blocked on any lock.
 async fn lock_waits(client: &Client) -> anyhow::Result<(i64, i64)> {
     let sql = "select count(*) filter (where locktype = 'advisory' and objid::bigint = $1
                                              and mode = 'ShareLock') as at_gate, count(*) as total
@@ -166,7 +168,8 @@ async fn in_order(
         return Ok(Err("the writer did not reach its commit on the second run".to_owned()));
     }
     let second = run();
-    // The second writer blocks too. A correct one waits for the first writer, and an incorrect one reaches the gate.
+    // Wait until both writers are blocked. A correct second writer blocks on a lock that the first writer holds. An
+    // incorrect one gets as far as its commit, and blocks in the gate trigger.
     let both_wait = poll_until(client, &second, |(_, all)| all == 2).await?;
     let (gate, _) = lock_waits(client).await?;
     client.execute("select pg_advisory_unlock($1)", &[&GATE]).await?;

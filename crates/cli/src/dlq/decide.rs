@@ -38,7 +38,7 @@ impl Decision {
         self.all || self.key.iter().any(is_key) || self.at.contains(&position(&letter.received.place()))
     }
 
-    /// Reads each queue, and moves the selected dead letters out of it.
+    /// Reads each selected dead letter topic. Returns its selected dead letters, and a `Queue` that holds the rest.
     async fn open(&self) -> anyhow::Result<Vec<(Vec<DeadLetter>, Queue)>> {
         let queues = self.selector.open().await?.into_iter();
         let selected: Vec<_> =

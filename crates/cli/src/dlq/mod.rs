@@ -43,7 +43,7 @@ pub(crate) enum Command {
     Redrive(decide::Decision),
     /// Discard dead letters permanently and unblock their aggregates.
     Discard(decide::Decision),
-    /// Unblock an aggregate that waits for a dead letter which Kafka has deleted.
+    /// Unblock an aggregate that is blocked by a dead letter which Kafka has since deleted.
     Release(release::Args),
 }
 
@@ -61,13 +61,13 @@ pub(crate) struct QueueSelector {
     /// URL of the consumer's database, which holds its inbox.
     #[arg(long, env = "BREW_INBOX_URL", hide_env_values = true)]
     url: Option<String>,
-    /// The source in --config whose database holds the inbox.
+    /// The name of the source in --config whose database holds the consumer's inbox.
     #[arg(long, requires = "config", conflicts_with = "url")]
     source: Option<String>,
 }
 
 impl QueueSelector {
-    /// Reads the unresolved dead letters of the selected topics.
+    /// Reads the selected topics' dead letters that have not been redriven or discarded.
     async fn open(&self) -> anyhow::Result<Vec<Queue>> {
         let databases = match (&self.url, &self.source) {
             (Some(url), _) => Databases::Own(vec![Database::at(url).context("--url")?]),

@@ -1,4 +1,4 @@
-//! `brewctl dlq release`.
+//! `brewctl dlq release`, which unblocks an aggregate whose dead letter Kafka has deleted.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! The commands that change a setting of the whole outbox: pause, mode, name, binary payloads and pruning.
+//! The commands that change a setting of the whole outbox: `pause`, `resume`, `mode`, `rename`, `enable-binary` and
+//! `prune-adopted`.
 
 use std::process::ExitCode;
 

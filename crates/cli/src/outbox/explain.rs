@@ -1,4 +1,4 @@
-//! `brewctl outbox explain`.
+//! `brewctl outbox explain`, which shows a row's state and what keeps it from being published.
 
 use std::process::ExitCode;
 

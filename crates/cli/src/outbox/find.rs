@@ -1,4 +1,4 @@
-//! `brewctl outbox find`.
+//! `brewctl outbox find`, which follows an event from its outbox row through Kafka to each consumer.
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ pub(crate) struct Args {
     selector: OutboxSelector,
     /// An order id, aggregate id, outbox id or event id.
     id: String,
-    /// Search this many of the newest rows of each outbox. An outbox id is found at any age.
+    /// Search this many of the newest rows of each outbox. A search by outbox id also finds older rows.
     #[arg(long, default_value_t = DEFAULT_DEPTH, value_parser = clap::value_parser!(u32).range(1..))]
     depth: u32,
     /// Print JSON, for scripts.

@@ -20,7 +20,8 @@ use crate::target::Target;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Show each outbox's pending rows, the age of the oldest, its parked rows, and each polling replica's share.
+    /// Show each outbox's pending rows, the age of the oldest, its parked rows, and the share of recent rows that each
+    /// polling replica published.
     Status {
         #[command(flatten)]
         selector: OutboxSelector,
@@ -40,14 +41,14 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Retry failed rows now. Each aggregate is unblocked once its row is published.
+    /// Retry rows that failed to publish. The later events of an aggregate follow once its failed row is published.
     Redrive(parked::Decision),
     /// Leave rows parked, but publish the later events of their aggregates.
     SkipHead(parked::Decision),
     /// Discard failed rows permanently and unblock their aggregates.
     Discard(parked::Decision),
-    /// Send published rows again, selected by id, topic, aggregate or time. Consumers skip the events they have
-    /// applied.
+    /// Send published rows again, selected by id, topic, aggregate or time. Consumers skip the events that they have
+    /// already applied.
     Republish(republish::Args),
     /// Check that every published row is in Kafka with the same key and value. Publishers can keep running.
     ///
@@ -67,21 +68,24 @@ pub(crate) enum Command {
     },
     /// Pause publishing after the batches in flight have finished.
     ///
-    /// New events stay in the outbox, and none is lost. The pause does not count against `orders.answer_timeout_ms`.
-    /// Orders that are still pending after `orders.max_wait_ms` (one hour by default) are cancelled.
+    /// New events stay in the outbox, and none is lost. In the shop, the paused time does not count towards an order's
+    /// `orders.answer_timeout_ms`. Orders that are still pending after `orders.max_wait_ms` (one hour by default) are
+    /// cancelled.
     Pause(control::Change),
     /// Resume publishing.
     Resume(control::Change),
     /// Allow binary payloads and tombstones. Upgrade every publisher first.
     ///
-    /// A publisher of the first release, or Debezium, would send such a row as JSON.
+    /// A publisher of the first release, or Debezium, would wrongly send a binary payload or a tombstone as JSON.
     EnableBinary(control::Change),
-    /// Let publishers prune the rows that `migrate --adopt` took over, once `upkeep.retention_hours` has passed.
+    /// Let publishers delete the rows that were already in the table when `migrate --adopt` ran, once they are older
+    /// than `upkeep.retention_hours`.
     PruneAdopted(control::Change),
     /// Change the outbox's name. Two outboxes with exactly-once delivery must not share a name on one Kafka cluster.
     ///
-    /// Stop publishers that use exactly-once delivery first. Afterwards, create the new progress topic with
-    /// `brewctl topics --outbox NAME`. Existing rows keep the old name in their `outbox-source` header.
+    /// Stop publishers that use exactly-once delivery first. Afterwards, run `brewctl topics --outbox NAME` to create
+    /// the progress topic that they need under the new name. Existing rows keep the old name in their `outbox-source`
+    /// header.
     Rename {
         /// Up to 63 lowercase letters, digits and hyphens, starting with a letter.
         name: String,
@@ -99,7 +103,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         change: control::Change,
     },
-    /// Check an outbox, and a program that writes to it, against the contract (docs/outbox/writers.md).
+    /// Check that an outbox, and a program that writes to it, follow the rules for writers (docs/outbox/writers.md).
     ///
     /// Use a test database with no publisher running. To test a writer, the command adds a temporary trigger to the
     /// outbox and deletes the writer's rows afterwards.
@@ -114,8 +118,8 @@ pub(crate) enum Command {
 pub(crate) struct OutboxSelector {
     #[command(flatten)]
     pub(crate) target: Target,
-    /// A source in --config, or a service of the shop: order-service (the default), inventory-service or
-    /// payment-service.
+    /// The outbox to use: the name of a source in --config, or one of the shop's services, which are order-service (the
+    /// default), inventory-service and payment-service.
     #[arg(long)]
     of: Option<String>,
     /// URL of the outbox's database (postgres://user:password@host:port/name). --of and --config take precedence.
@@ -124,7 +128,8 @@ pub(crate) struct OutboxSelector {
 }
 
 impl OutboxSelector {
-    /// The options that select this outbox, for use in a suggested command. The URL is omitted to hide its password.
+    /// Returns the command-line options that select this outbox, for use in a command that is suggested to the
+    /// operator. The value of `--url` is left out, because it may contain a password.
     fn option(&self) -> String {
         let config = self.target.config.as_ref().map(|path| format!("--config {}", path.display()));
         let of = self.of.as_ref().map(|of| format!("--of {of}"));
@@ -143,7 +148,7 @@ impl OutboxSelector {
         }
     }
 
-    /// Every known outbox, unless an option selects one.
+    /// Returns the outbox that `--of` or `--url` selects, or every known outbox if neither option is given.
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         if self.of.is_none() && self.url().is_none() {
             return self.target.databases().await;

@@ -13,7 +13,7 @@ use tokio_postgres::Client;
 use super::OutboxSelector;
 use crate::attribution::Attribution;
 
-/// The most rows to list, and the page size when `--all` collects the ids.
+/// The maximum number of rows that `brewctl outbox parked` lists. `--all` also reads the ids in pages of this size.
 const LIMIT: i64 = 1000;
 
 #[derive(Args)]
@@ -91,8 +91,9 @@ pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result
     Ok(ExitCode::SUCCESS)
 }
 
-/// Collects every id before the first decision. A discard can unblock a row that then fails too, and `--all` must not
-/// apply to that row, because the operator has not seen it.
+/// Returns the ids of all failed rows to which `action` applies. They are collected before any row is changed, because
+/// a discard can unblock a later row that then fails too. `--all` must not apply to that later row, because the
+/// operator has not seen it.
 async fn failed_ids(client: &Client, action: Action) -> Result<Vec<i64>, ::outbox::Error> {
     let (mut ids, mut after) = (Vec::new(), i64::MIN);
     loop {

@@ -1,4 +1,4 @@
-//! `brewctl outbox republish`.
+//! `brewctl outbox republish`, which has published rows sent to Kafka again.
 
 use std::{process::ExitCode, time::SystemTime};
 

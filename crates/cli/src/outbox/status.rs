@@ -1,4 +1,4 @@
-//! `brewctl outbox status`.
+//! `brewctl outbox status`, which prints each outbox's backlog and publisher replicas.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::OutboxSelector;
 
-/// Above this many pending rows, the gauge is an estimate.
+/// Above this many pending rows, the reported number is an estimate unless `--count` is given.
 const MAX_EXACT_PENDING: i64 = 10_000;
 
 pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> anyhow::Result<ExitCode> {

@@ -1,4 +1,4 @@
-//! `brewctl outbox verify`.
+//! `brewctl outbox verify`, which checks that every published row is in Kafka.
 
 use std::{
     process::ExitCode,
@@ -12,9 +12,9 @@ use operations::verify::outbox::{Report, Window, verify};
 use super::OutboxSelector;
 use crate::timestamp;
 
-/// The text output lists this many rows of each kind.
+/// The text output lists at most this many missing rows, and at most this many out-of-order rows.
 const LISTED: usize = 20;
-/// With more missing rows than this, the `republish` command selects by time alone.
+/// If more rows than this are missing, the suggested `republish` command selects a time range and lists no ids.
 const MAX_IDS: u64 = 5_000;
 
 #[derive(clap::Args)]

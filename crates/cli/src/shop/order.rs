@@ -1,4 +1,4 @@
-//! `brewctl order`.
+//! `brewctl order`, a command-line client of order-service.
 
 use std::process::ExitCode;
 
@@ -29,7 +29,7 @@ pub(crate) struct OrderArgs {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Place an order and print its id. A traced order also gets a link to its trace.
+    /// Place an order and print its id. If the request is traced, also print a link to the trace.
     ///
     /// Example: brewctl order place latte=2 croissant=1
     Place {
@@ -98,8 +98,10 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
             let lines = lines.iter().map(|text| order_line(text)).collect::<anyhow::Result<_>>()?;
             let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
             let placed = match client.place_order(request.clone()).await {
-                // Only a customer's token implies a customer, so any other caller must retry as `me`. If the retry is
-                // denied, the token is a customer's after all, and the first error was about another field.
+                // The first request left the customer empty, which order-service accepts only with a customer's bearer
+                // token. The token may be an operator's, so retry with the default customer, `me`. If the retry is
+                // denied, the token does belong to a customer. The first error was then about another field, so report
+                // that error.
                 Err(first) if is_implied && first.code() == Code::InvalidArgument => {
                     let request = PlaceOrderRequest { customer: "me".to_owned(), ..request };
                     let retried = client.place_order(request).await;
@@ -162,7 +164,7 @@ fn order_line(text: &str) -> anyhow::Result<OrderLine> {
     Ok(OrderLine { sku: sku.to_owned(), quantity })
 }
 
-/// Keeps the message and the code of a gRPC status, and drops its metadata.
+/// Converts a gRPC status to an error that shows its message and code, but not its metadata.
 fn rpc_error(status: tonic::Status) -> anyhow::Error {
     anyhow::anyhow!("{} ({:?})", status.message(), status.code())
 }
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_line_parses_sku_and_optional_quantity() {
+    fn order_line_parser_defaults_the_quantity_to_one_and_rejects_a_non_numeric_quantity() {
         let read = |text| order_line(text).map(|line| (line.sku, line.quantity));
         assert_eq!(read("latte").unwrap(), ("latte".to_owned(), 1));
         assert_eq!(read("latte=12").unwrap(), ("latte".to_owned(), 12));

@@ -1,4 +1,4 @@
-//! `brewctl reconcile`.
+//! `brewctl reconcile`, which reports what was recovered and what was lost after a database restore.
 
 use std::{
     process::ExitCode,
@@ -18,14 +18,14 @@ use crate::{attribution::Attribution, timestamp};
 pub(crate) struct Args {
     #[command(flatten)]
     profile: Profile,
-    /// First make the services compare their databases with Kafka from this time: 2026-03-01T12:00:00Z, or an age such
-    /// as 2h. They stop consuming meanwhile.
+    /// Before reporting, make the services compare their databases with the Kafka records since this time:
+    /// 2026-03-01T12:00:00Z, or an age such as 2h. The services stop consuming during the comparison.
     #[arg(long, value_parser = timestamp::parse, conflicts_with = "dry_run")]
     since: Option<SystemTime>,
     /// How long to wait for the services to finish their restore checks.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// List the findings without acknowledging them.
+    /// List the findings without recording that an operator has seen them.
     #[arg(long)]
     dry_run: bool,
     /// Print JSON.

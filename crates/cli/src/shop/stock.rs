@@ -1,4 +1,4 @@
-//! `brewctl stock`.
+//! `brewctl stock`, a command-line client of inventory-service.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `brewctl verify`.
+//! `brewctl verify`, which checks that the shop's databases and topics agree with each other.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Repeat the check for up to this long until all invariants hold. Use it while orders are in progress.
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// Also check that every order in this journal of `brewctl storm` is stored.
+    /// Also check that the database has every order listed in this file, which `brewctl storm --journal` writes.
     #[arg(long)]
     acknowledged: Option<PathBuf>,
     /// Print JSON, for scripts.
@@ -28,7 +28,8 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// The exit code is 0 if all invariants hold, 1 if any is broken, and 2 if some could not be checked.
+/// Checks the shop's invariants and prints the results. The exit code is 0 if all invariants hold, 1 if any is broken,
+/// and 2 if some could not be checked.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let servers = shop_servers(&args.profile)?;
     let findings = match check(&servers, &args).await {

@@ -1,7 +1,7 @@
 //! Follows events from their outbox rows through Kafka to each consumer.
 //!
-//! No index covers aggregate ids or event ids, because every insert would pay for it. A search reads a bounded range
-//! instead, and reports that range.
+//! The outbox has no index on the aggregate ids or event ids of all rows, because it would slow down every insert. A
+//! search therefore scans a limited range of the newest rows, and reports which range it scanned.
 
 mod records;
 mod rows;
@@ -16,9 +16,9 @@ use uuid::Uuid;
 
 use crate::{Databases, Error, Result};
 
-/// How many of the newest ids of each outbox are searched by default.
+/// How many of each outbox's newest rows are searched by default.
 pub const DEFAULT_DEPTH: u32 = 100_000;
-/// The timeout for each step: reading the rows, the records and the inboxes.
+/// The timeout for each step of a search: reading the outbox rows, the Kafka records and the inboxes.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of [`find`].
@@ -28,7 +28,7 @@ pub struct Search {
     pub events: Vec<Event>,
     /// A description of each range of ids or offsets that was read.
     pub searched: Vec<String>,
-    /// An error message for each source that could not be read.
+    /// An error message for each database or Kafka cluster that could not be read.
     pub problems: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub struct Event {
     pub event_type: String,
     /// The creation time, in RFC 3339 and UTC.
     pub created_at: String,
-    /// `pending`, `retrying`, `published`, `parked` or `discarded`.
+    /// The row's state: `pending`, `retrying`, `published`, `parked` or `discarded`.
     pub state: &'static str,
     /// Why the row is not published yet.
     pub waits_because: Option<String>,
@@ -59,7 +59,8 @@ pub struct Event {
     pub headers: String,
     /// The trace id, if the event's trace is sampled.
     pub trace_id: Option<String>,
-    /// The position of each record, as `topic/partition/offset`. All but the first are duplicates.
+    /// The position of each of the event's Kafka records, as `topic/partition/offset`. All but the first are
+    /// duplicates.
     pub records: Vec<String>,
     /// The outcome at each consumer of the topic.
     pub verdicts: Vec<Verdict>,
@@ -73,15 +74,16 @@ pub struct Event {
 pub struct Verdict {
     /// The consumer's name.
     pub consumer: String,
-    /// `applied`, `discarded`, `dead-lettered` or `not applied`. If no Kafka record was found, the first two
-    /// cannot be distinguished, and the value is `applied or discarded`.
+    /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. A discard is
+    /// recognised by the position of the event's Kafka record. If no record was found, an event in the inbox therefore
+    /// has the outcome `applied or discarded`.
     pub outcome: &'static str,
-    /// The cause of a dead letter.
+    /// Why the consumer dead-lettered the event, if it did.
     pub reason: Option<String>,
 }
 
-/// Finds the events whose aggregate id, outbox id or event id is `query`. An unreachable source is listed in
-/// [`Search::problems`] and does not fail the search.
+/// Finds the events whose aggregate id, outbox id or event id is `query`. If a database or Kafka is unreachable, the
+/// search still succeeds and lists the error in [`Search::problems`].
 pub async fn find(databases: &Databases, kafka: &KafkaOptions, query: &str, depth: u32) -> Result<Search> {
     if query.is_empty() || query.len() > 2500 || query.contains('\0') {
         return Err(Error::Invalid("the id to find must have 1 to 2500 bytes, and no U+0000".to_owned()));

@@ -1,4 +1,5 @@
-//! Finds each event's Kafka records, in its key's partition and around the time of publishing.
+//! Finds each event's Kafka records. It reads only the partition of the event's key, and only the offsets near the time
+//! at which the row was published.
 
 use std::ops::Range;
 
@@ -8,7 +9,7 @@ use messaging::{Group, KafkaOptions, Offsets, RangeReader, partition_of};
 use super::{Event, Search};
 use crate::Result;
 
-/// How many offsets are read before and after the offset at the time of publishing.
+/// How many offsets are read on each side of the offset that Kafka returns for the row's publish time.
 const SEARCH_RADIUS: i64 = 10_000;
 
 struct Window {
@@ -42,7 +43,7 @@ pub(super) async fn add(kafka: &KafkaOptions, search: &mut Search) -> Result<()>
     Ok(())
 }
 
-/// The ranges to read, in offset order and without overlap.
+/// Returns the offset ranges in which to search for `events`. The ranges are sorted and do not overlap.
 async fn windows(kafka: &KafkaOptions, events: &[Event]) -> Result<Vec<Window>> {
     let (client, mut windows) = (Group::new(kafka, "brew-reader")?, Vec::new());
     for Event { topic, aggregate_id, unix_ms, .. } in

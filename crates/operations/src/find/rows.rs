@@ -1,4 +1,4 @@
-//! Finds the outbox rows.
+//! Finds the outbox rows that have a given aggregate id, outbox id or event id.
 
 use std::time::SystemTime;
 
@@ -10,7 +10,7 @@ use crate::{Database, Result};
 
 const MAX_MATCHES: i64 = 20;
 
-/// The matching rows, and a description of the range that was read.
+/// Searches one outbox for `query`. Returns the matching rows, and a description of the range of ids that was read.
 pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result<(Vec<Event>, String)> {
     let mut client = database.open().await?;
     let tx = database::session::begin(&mut client).await?;
@@ -40,7 +40,7 @@ pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result
     let mut events = Vec::new();
     for row in rows {
         let outbox_id = row.try_get("id")?;
-        // Explaining a row locks its shard for a moment.
+        // Call `explain` only for unpublished rows, because it may briefly lock the row's shard.
         let explained =
             if row.try_get("published")? { None } else { outbox::explain(&mut client, outbox_id).await? };
         let created_at = SystemTime::UNIX_EPOCH.max(row.try_get("created_at")?);

@@ -1,5 +1,6 @@
--- The newest $5 rows whose aggregate id is $1, whose id is $2 or whose event id is $3. Ids below $4 are reached only
--- through existing indexes.
+-- Selects the newest $5 rows whose aggregate id is $1, whose id is $2 or whose event id is $3. Only rows with an id of
+-- at least $4 are scanned. An older row is found only where an index exists: by its id, or because it is parked or is
+-- held behind a failed row of its aggregate.
 with matches as (
     select id, created_at from outbox where id >= $4 and (aggregate_id = $1 or event_id = $3)
      union

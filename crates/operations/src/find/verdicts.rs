@@ -10,7 +10,8 @@ use crate::{
     dead_letters::{self, Queue},
 };
 
-/// Discarding a dead letter also adds its event to the inbox.
+/// Returns a row if an event is in a consumer's inbox. Discarding a dead letter also adds its event to the inbox, so
+/// the `discarded` column distinguishes a discarded event from an applied one.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
                     where topic = $4 and origin = any ($5) and action = 'discard') as discarded

@@ -18,7 +18,7 @@ use crate::{Error, Result};
 pub type Orders = OrderServiceClient<Connection>;
 type Connection = InterceptedService<Traced<Channel>, Bearer>;
 
-/// Adds the `authorization` header.
+/// A gRPC interceptor that adds the bearer token, if there is one, as the `authorization` header.
 #[derive(Clone)]
 pub struct Bearer(Option<AsciiMetadataValue>);
 
@@ -44,7 +44,8 @@ impl Server {
         Self::trusting(url, None)
     }
 
-    /// Like [`Self::at`]. An https server's certificate must come from `ca_pem`, or else from a system authority.
+    /// Like [`Self::at`], but an https server's certificate must be signed by the authority in `ca_pem`. If `ca_pem` is
+    /// `None`, the system's certificate authorities are trusted.
     pub fn trusting(url: &str, ca_pem: Option<Vec<u8>>) -> Result<Self> {
         let mut endpoint = Endpoint::from_shared(url.to_owned())?;
         if endpoint.uri().scheme_str() == Some("https") {
@@ -92,12 +93,12 @@ pub fn trace_id<T>(response: &tonic::Response<T>) -> Option<String> {
     response.metadata().get(TRACE_ID).and_then(|id| id.to_str().ok()).map(str::to_owned)
 }
 
-/// The status in lower case, for example `completed`.
+/// Formats an order status in lower case, for example `completed`.
 pub fn status_name(status: OrderStatus) -> String {
     status.as_str_name().trim_start_matches("ORDER_STATUS_").to_lowercase()
 }
 
-/// The status with its reason, if there is one. For example `cancelled (out_of_stock)`.
+/// Formats an order status with its cancellation reason, if there is one, for example `cancelled (out_of_stock)`.
 pub fn status_text(status: OrderStatus, reason: &str) -> String {
     let name = status_name(status);
     if reason.is_empty() { name } else { format!("{name} ({reason})") }

@@ -22,15 +22,15 @@ pub const ORDERS: &str = "order_service";
 pub const INVENTORY: &str = "inventory_service";
 /// payment-service's database.
 pub const PAYMENTS: &str = "payment_service";
-/// The sandbox provider's database.
+/// The database of payment-gateway, which simulates the payment provider.
 pub const GATEWAY: &str = "payment_gateway";
-/// Every database. The first three belong to the [`SERVICES`].
+/// All of the shop's databases. The first three belong to the [`SERVICES`], in the same order.
 pub const DATABASES: [&str; 4] = [ORDERS, INVENTORY, PAYMENTS, GATEWAY];
 
 /// The services that have an outbox and an inbox.
 pub const SERVICES: [&str; 3] = ["order-service", "inventory-service", "payment-service"];
 
-/// Consumers that have a dead letter topic, with the topic that they read.
+/// Each pair is an event topic and a consumer that reads it. Every pair has its own dead letter topic.
 pub const CONSUMERS: [(&str, &str); 4] = [
     (topic::ORDERS, "inventory-service"),
     (topic::ORDERS, "payment-service"),
@@ -67,7 +67,7 @@ pub async fn existing_databases(url: &str) -> Result<Vec<String>> {
     Ok(connect(url).await?.query_one(find, &[&DATABASES.as_slice()]).await?.try_get(0)?)
 }
 
-/// Waits up to `limit` for the restore check, in which a service compares its database with Kafka.
+/// Waits up to `limit` until a service has passed its restore check, in which it compares its database with Kafka.
 pub async fn await_restore_check(client: &Client, limit: Duration) -> Result<()> {
     let deadline = Instant::now() + limit;
     while client.query_opt("select from restore_check where restore_check_passed()", &[]).await?.is_none() {

@@ -1,4 +1,4 @@
-//! Amounts of money for display.
+//! Formats amounts of money for display.
 
 use iso_currency::Currency;
 
@@ -18,7 +18,7 @@ mod tests {
     use super::format;
 
     #[test]
-    fn amounts_have_the_decimals_of_their_currency() {
+    fn money_is_formatted_with_the_number_of_decimals_that_its_currency_uses() {
         assert_eq!(format(1000, "JPY"), "1000 JPY");
         assert_eq!(format(1250, "KWD"), "1.250 KWD");
         assert_eq!(format(405, "EUR"), "4.05 EUR");

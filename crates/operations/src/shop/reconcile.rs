@@ -21,7 +21,7 @@ use crate::{
 pub struct Report {
     /// The database's name.
     pub database: &'static str,
-    /// Events that were restored from Kafka since the last acknowledgement.
+    /// The events that were recovered from Kafka since an operator last acknowledged a report.
     recovered: Vec<Item>,
     /// Losses that the restore check could not repair.
     unrecoverable: Vec<Item>,
@@ -32,13 +32,13 @@ pub struct Report {
 /// One line of a [`Report`].
 #[derive(Serialize)]
 pub struct Item {
-    /// Usually an order id.
+    /// What the finding is about, which is usually an order id.
     pub subject: String,
     /// A description of the finding.
     pub detail: String,
 }
 
-/// Another database, with a query for the orders that the checked database must also contain.
+/// A database to compare with. Its `query` lists the orders that the database being checked must also contain.
 struct Peer {
     database: &'static str,
     query: &'static str,
@@ -107,13 +107,14 @@ const ACKNOWLEDGE: &str = "
         update restore_findings set acknowledged_at = now() where acknowledged_at is null and subject = any ($1))
     insert into outbox_decisions (action, by_whom, why, detail) values ('reconcile', $2, $3, $4)";
 
-/// Whether the sandbox provider's ledger can be compared too.
+/// Returns whether payment-gateway's database is available, so that its payments can be included in the comparison.
 pub async fn has_provider(servers: &Servers) -> Result<bool> {
     Ok(servers.overrides.contains_key(GATEWAY)
         || shop::existing_databases(&servers.postgres).await?.iter().any(|name| name == GATEWAY))
 }
 
-/// Reports on each service's database. With `since`, the services first compare them with Kafka from that time.
+/// Builds a report for each service's database. If `since` is set, each service first compares its database with the
+/// Kafka records from that time on.
 pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duration) -> Result<Vec<Report>> {
     let (has_provider, mut reports) = (has_provider(servers).await?, Vec::new());
     for target in &TARGETS {
@@ -129,7 +130,8 @@ pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duratio
     Ok(reports)
 }
 
-/// Waits for the service's restore check. With `since`, requests another check from that time and waits for it too.
+/// Waits for the service's restore check. If `since` is set, then requests a second check, which reads Kafka from that
+/// time on, and waits for it too.
 async fn await_check(client: &Client, since: Option<SystemTime>, wait: Duration) -> Result<()> {
     shop::await_restore_check(client, wait).await?;
     if let Some(since) = since {
@@ -146,7 +148,8 @@ async fn items(client: &Client, sql: &str) -> Result<Vec<Item>> {
     rows.iter().map(item).collect()
 }
 
-/// The other database is read first, so an order in flight is never reported as missing.
+/// Returns the orders that `peer` refers to and that the `target` database lacks. `peer` is read first, and it learns
+/// of an order only after `target` has stored it, so an order in progress is never reported as missing.
 async fn find_missing(servers: &Servers, peer: &Peer, client: &Client, target: &Target) -> Result<Vec<Item>> {
     let other = servers.open(peer.database).await?;
     let mut chunks = pin!(other.query_raw(peer.query, [0; 0]).await?.try_chunks(10_000));
@@ -162,12 +165,12 @@ async fn find_missing(servers: &Servers, peer: &Peer, client: &Client, target: &
 }
 
 impl Report {
-    /// The three lists, with their names.
+    /// Returns the report's `recovered`, `unrecoverable` and `missing` lists, each with its name.
     pub fn sections(&self) -> [(&str, &[Item]); 3] {
         [("recovered", &self.recovered), ("unrecoverable", &self.unrecoverable), ("missing", &self.missing)]
     }
 
-    /// The length of each list.
+    /// Returns the counts as one line, such as `2 recovered, 0 unrecoverable, 1 missing`.
     pub fn summary(&self) -> String {
         self.sections().map(|(name, items)| format!("{} {name}", items.len())).join(", ")
     }

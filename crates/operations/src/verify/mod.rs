@@ -1,7 +1,7 @@
-//! Consistency checks.
+//! Checks that the data in Postgres and Kafka is consistent.
 //!
-//! [`outbox`] compares any single outbox with Kafka, while its publishers run. The other items check the whole coffee
-//! shop, and are re-exported from [`crate::shop::verify`].
+//! [`outbox`] compares one outbox of any application with Kafka, and works while its publishers are running. The other
+//! items check the whole coffee shop, and are re-exported from [`crate::shop::verify`].
 
 pub mod outbox;
 

@@ -1,4 +1,5 @@
-//! Compares a client's journal with the order database. No other check detects an order that was lost with its events.
+//! Checks that the order database has every order for which a client received a successful response. No other check
+//! detects an order that was lost together with all of its events.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,18 +13,18 @@ const MISSING: &str = "
     select name from unnest($1::text[], $2::text[]) as acknowledged (name, key)
      where not exists (select from orders where idempotency_key = key and 'order-' || id = name)";
 
-/// An order for which a client has received a response.
+/// An order that a client placed, and for which it received a successful response.
 #[derive(Serialize, Deserialize)]
 pub struct Acknowledged {
-    /// The id in the response.
+    /// The order id in the response.
     pub order_id: String,
-    /// The key in the request.
+    /// The idempotency key in the request.
     pub idempotency_key: String,
     /// The time from the first attempt to the response.
     pub waited_ms: u64,
 }
 
-/// Checks that each order is stored under its id and its key.
+/// Checks that the database has each of the `orders`, with the same order id and idempotency key.
 pub async fn check_acknowledged(servers: &Servers, orders: &[Acknowledged]) -> Result<Finding> {
     let (names, keys): (Vec<_>, Vec<_>) =
         orders.iter().map(|one| (&one.order_id, &one.idempotency_key)).unzip();

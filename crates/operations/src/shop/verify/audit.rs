@@ -1,4 +1,5 @@
-//! Audits the whole shop once: reads every row and record, then checks them bucket by bucket.
+//! Checks the shop's invariants once. It reads every database row and Kafka record, divides them into buckets that fit
+//! into memory, and checks one bucket at a time.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::{
     spool::{self, Spool},
 };
 
-/// The counts from one audit.
+/// The numbers of orders, records and reservations that one run of [`audit()`] found.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct Totals {
     /// The number of orders in each status.
@@ -38,7 +39,8 @@ impl Totals {
     }
 }
 
-/// The facts, grouped once by event and once by aggregate.
+/// Temporary storage for the rows and records that were read. One copy is grouped by event id, and another by aggregate
+/// id.
 struct Spools {
     by_event: Spool<Fact>,
     by_aggregate: Spool<Fact>,

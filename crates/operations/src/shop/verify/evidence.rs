@@ -1,4 +1,4 @@
-//! The facts that the invariants are checked against.
+//! The database rows and Kafka records, called facts, against which the invariants are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub(crate) struct Row {
     pub(crate) published: bool,
 }
 
-/// A record of a topic.
+/// A Kafka record from one of the shop's event topics.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) place: String,
@@ -48,7 +48,7 @@ pub(crate) struct Stock {
     pub(crate) opening: i64,
     pub(crate) available: i64,
     pub(crate) restocked: i64,
-    /// The units in reserved or committed reservations.
+    /// The number of units in reservations whose status is `reserved` or `committed`.
     pub(crate) taken: i64,
 }
 
@@ -56,14 +56,14 @@ pub(crate) struct Stock {
 #[derive(Default, Clone)]
 pub(crate) struct LedgerTotals {
     pub(crate) authorizations: i64,
-    /// Authorizations that still hold money.
+    /// The number of authorizations that are still open, and so still reserve the customer's money.
     pub(crate) held: i64,
     pub(crate) captures: i64,
     pub(crate) net_minor: i64,
     pub(crate) currencies: BTreeSet<String>,
 }
 
-/// The facts of one bucket.
+/// The rows and records of one bucket, which is a subset of the events or aggregates that fits into memory.
 #[derive(Default)]
 pub(crate) struct Evidence {
     pub(crate) rows: Vec<Row>,
@@ -81,12 +81,12 @@ pub(crate) struct Evidence {
     pub(crate) open_calls: Vec<String>,
 }
 
-/// One row or record that was read.
+/// One database row or Kafka record that is an input to the checks.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Fact {
     Row(Row),
     Record(Record),
-    /// `consumer` is an index into [`SERVICES`].
+    /// An event id in a consumer's inbox. `consumer` is an index into [`SERVICES`].
     Processed {
         consumer: usize,
         event_id: Uuid,
@@ -118,19 +118,21 @@ pub(super) enum Fact {
 }
 
 impl Fact {
-    /// The key for [`Grouping::ByEvent`], if those checks need this fact.
+    /// Returns the event id that selects this fact's bucket under [`Grouping::ByEvent`]. Returns `None` if no per-event
+    /// check needs this fact.
     pub(super) fn event_id(&self) -> Option<Uuid> {
         match self {
             Self::Row(Row { event_id, .. })
             | Self::Processed { event_id, .. }
             | Self::DeadLetter(event_id) => Some(*event_id),
-            // A record without an id matches nothing, so any bucket will do.
+            // A record without an event id cannot belong to any outbox row, so put it in a random bucket.
             Self::Record(record) => Some(record.event_id.unwrap_or_else(Uuid::new_v4)),
             _ => None,
         }
     }
 
-    /// The key for [`Grouping::ByAggregate`], if those checks need this fact.
+    /// Returns the aggregate id or SKU that selects this fact's bucket under [`Grouping::ByAggregate`]. Returns `None`
+    /// if no per-aggregate check needs this fact.
     pub(super) fn aggregate(&self) -> Option<&str> {
         match self {
             Self::Row(row) => Some(&row.aggregate),
@@ -147,7 +149,7 @@ impl Fact {
     }
 }
 
-/// The key that assigns facts to buckets. Facts with the same key share a bucket.
+/// Whether facts are assigned to buckets by event id or by aggregate id. Facts with the same id share a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grouping {
     ByEvent,

@@ -19,9 +19,10 @@ pub(super) const MAX_EXAMPLES: usize = 10_000;
 pub struct Finding {
     /// The invariant's name, which never changes.
     pub invariant: &'static str,
-    /// The number of items that were checked. With none, the verdict is [`Verdict::Unknown`].
+    /// The number of items that were checked. If it is zero and there is no violation, the verdict is
+    /// [`Verdict::Unknown`].
     pub looked_at: usize,
-    /// Up to 10,000 of the violations.
+    /// Descriptions of up to 10,000 of the violations.
     pub broken: Vec<String>,
     /// The number of violations.
     pub violations: usize,
@@ -48,7 +49,8 @@ impl Finding {
         }
     }
 
-    /// The text shown in the table. Scripts match on `invariant` in the JSON output, so that value is fixed.
+    /// Returns the invariant's title for the printed table. The JSON output uses `invariant` instead, which must not
+    /// change because scripts depend on it.
     pub fn title(&self) -> &'static str {
         match self.invariant.split(':').next().unwrap_or_default() {
             "no lost event" => "no lost event: every order has an event, every published row is in Kafka",
@@ -80,7 +82,7 @@ const FINAL_STATES: [(&str, &str, &[&str]); 4] = [
     ("cancelled", "", &["", "cancelled", "voided", "declined", "refunded"]),
 ];
 
-/// The result of one check on one bucket.
+/// The result of running one check on one bucket of rows and records.
 struct Checked {
     count: usize,
     violations: Vec<String>,
@@ -232,8 +234,9 @@ fn effect_once(evidence: &Evidence) -> Checked {
     Checked::new(looked_at, broken)
 }
 
-/// Each event type is written once per order, by one handler. A second event of a type shows that the handler ran
-/// twice, even if the unique keys of the business tables hid the repetition.
+/// Checks that no order has two events of the same type. One handler writes each event type, once per order. A second
+/// event therefore shows that the handler ran twice, even if unique keys in the business tables prevented a second row
+/// there.
 fn no_repeated_event(evidence: &Evidence) -> Checked {
     let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for row in evidence.rows.iter().filter(|row| row.event_type != "unknown") {

@@ -1,7 +1,7 @@
 //! Checks the shop's invariants against every database, every topic and the payment provider's ledger.
 //!
-//! The check is independent of the services: it shares only the event types with them. [`audit()`] needs an idle shop,
-//! and [`audit_until_settled`] waits for orders in progress.
+//! The checks are independent of the services' business logic, and share only the event types with it. [`audit()`]
+//! needs an idle shop. [`audit_until_settled`] repeats the checks until the orders in progress have finished.
 
 mod acknowledged;
 mod audit;

@@ -1,4 +1,4 @@
-//! Streams the facts from the databases and the topics.
+//! Reads the database rows and Kafka records that the invariants need, and sends each one to a channel as a [`Fact`].
 
 use std::{pin::pin, time::Duration};
 
@@ -24,7 +24,8 @@ const OUTBOX: &str = "
            published_at is not null as published
       from outbox";
 
-/// These rows were lost in a restore, and their effects were rebuilt. The first release has no such table.
+/// Selects the events whose outbox rows were lost in a database restore, and whose effects were then rebuilt from
+/// Kafka. They count as published rows. A database of the first release has no `recovered_events` table.
 const RECOVERED: &str = "
     select source, outbox_id as id, aggregate_id, topic, event_id, event_type, true as published from recovered_events";
 
@@ -64,9 +65,9 @@ impl Sources {
         [&self.orders, &self.inventory, &self.payments]
     }
 
-    /// Estimates how many facts [`Self::read`] will send.
+    /// Estimates how many rows and records [`Self::read`] will send.
     pub(super) async fn estimate(&self) -> Result<u64> {
-        // An order has a reservation, a payment and two ledger entries.
+        // Count five rows per order: the order, its reservation, its payment and two ledger entries.
         let mut facts: i64 =
             self.orders.query_one("select 5 * count(*) from orders", &[]).await?.try_get(0)?;
         for client in self.services() {
@@ -79,7 +80,8 @@ impl Sources {
         Ok(facts.unsigned_abs())
     }
 
-    /// The outboxes are read before the topics, so a row that is marked as published has its record.
+    /// Sends every row and record to `facts`. The outboxes are read before the topics, so that the record of every row
+    /// that was seen as published is already in Kafka when the topics are read.
     pub(super) async fn read(&self, facts: Sender<Fact>) -> Result<()> {
         self.read_outboxes(&facts).await.context("failed to read an outbox")?;
         self.read_topics(&facts).await.context("failed to read the topics")?;
@@ -112,7 +114,8 @@ impl Sources {
         let specs = topics::topic_specs();
         let dead_letters = specs.iter().filter(|spec| spec.extra_bytes > 0).map(|spec| spec.name.as_str());
         let send = |facts: &mut Sender<Fact>, record| {
-            // A send fails only if the spool has failed, and `spool::fill` returns that error.
+            // Ignore a failed send. It fails only if writing the temporary file has failed, and `spool::fill` returns
+            // that error.
             let _closed = fact_of(&record).map(|fact| facts.blocking_send(fact).is_err());
         };
         let topics = topic::ALL.into_iter().chain(dead_letters);

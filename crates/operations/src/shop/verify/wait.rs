@@ -1,4 +1,4 @@
-//! Repeats the audit while orders are still in progress.
+//! Repeats the check of the shop's invariants (the audit) while orders are still in progress.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use tokio::time::Instant;
 use super::{Finding, Totals, audit};
 use crate::{Result, shop::Servers};
 
-/// The shortest pause between two audits. After a slower audit the pause is as long as the audit, so that auditing a
-/// large shop does not starve its services.
+/// The minimum pause between two audits. If an audit takes longer than this, the pause is as long as that audit took,
+/// so that auditing a large shop does not starve its services.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
-/// When [`audit_until_settled`] gives up, although an invariant does not hold yet.
+/// The time limits after which [`audit_until_settled`] stops waiting for all invariants to hold.
 #[derive(Debug, Clone, Copy)]
 pub struct WaitLimits {
-    /// The longest total wait.
+    /// The limit on the total time spent waiting.
     pub whole: Duration,
-    /// The longest wait during which the audit's counts do not change.
+    /// The limit on the time without progress, which means that successive audits return the same counts.
     pub quiet: Duration,
 }
 

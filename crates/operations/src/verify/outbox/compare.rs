@@ -1,4 +1,4 @@
-//! Matches the rows with their records.
+//! Pairs each marked outbox row with its Kafka records, and reports the rows that are missing or out of order.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,14 +17,14 @@ use crate::{
     spool::{Spool, hash},
 };
 
-/// The most missing rows, and the most inversions, that a report lists.
+/// A report lists at most this many missing rows, and at most this many out-of-order rows.
 const MAX_EXAMPLES: usize = 10_000;
 
-/// The rows and records of the events in one spool bucket.
+/// The outbox rows and Kafka records of a subset of the events that is small enough to fit into memory.
 #[derive(Default)]
 struct Bucket {
     rows: Vec<Row>,
-    /// The copies of each event, in offset order within a partition.
+    /// The Kafka records of each event, including duplicates. Records from one partition are in offset order.
     records: HashMap<Event, Vec<Record>>,
 }
 
@@ -39,10 +39,11 @@ impl Extend<Fact> for Bucket {
     }
 }
 
-/// The first copy of an event that Kafka still has. The fields are in sort order.
+/// The earliest record of an event that Kafka still has. The order of the fields matters: the derived `Ord` groups the
+/// records by aggregate and then sorts them by offset.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct FirstCopy {
-    /// The topic's position among all topics.
+    /// The topic's index in the sorted list of topic names.
     topic: usize,
     partition: i32,
     aggregate_hash: u64,
@@ -87,7 +88,8 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 2. Classify the rows without a record, now that each partition's oldest record is known.
+    // 2. Decide for each row without a record whether it is missing or cannot be checked. This needs the oldest
+    // retained record of each partition, which step 1 has found.
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];
@@ -103,7 +105,8 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 3. Check the order. Skip events whose first copy Kafka may have removed, because duplicates can be out of order.
+    // 3. Check that each aggregate's events are in id order. Skip an event if Kafka may have removed its first record,
+    // because the remaining record could be a duplicate, and duplicates are allowed to be out of order.
     first_copies.for_each_bucket(|mut copies: Vec<FirstCopy>| {
         copies.retain(|copy| {
             let partition = topics[copy.topic].get(copy.partition as usize);
@@ -132,7 +135,8 @@ impl Report {
         }
     }
 
-    /// `events` belong to one aggregate, and are in offset order.
+    /// Adds to the report each event that follows an event with a higher outbox id. `events` must belong to one
+    /// aggregate and be in offset order.
     fn add_inversions(&mut self, events: &[FirstCopy]) {
         let mut highest = i64::MIN;
         for event in events {

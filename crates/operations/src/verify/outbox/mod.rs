@@ -1,8 +1,8 @@
 //! Checks that every marked row of an outbox is in Kafka, with the same key and value.
 //!
-//! A row is marked only after Kafka has its record. The rows are therefore read first and the topics afterwards, and
-//! publishers can keep running. `sources` reads both, `retention` decides which records Kafka may have removed, and
-//! `compare` writes the report.
+//! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so it
+//! stays correct while publishers are running. `sources` reads the rows and the records, `retention` decides which
+//! records Kafka may have removed, and `compare` builds the report.
 
 mod compare;
 mod retention;
@@ -20,37 +20,39 @@ use crate::{
 };
 use sources::Fact;
 
-/// The rows to check. A row must match every field that is set.
+/// Selects the outbox rows to check. A row must satisfy every condition that is set.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Window {
-    /// The rows of this topic.
+    /// Selects only rows for this topic.
     pub topic: Option<String>,
-    /// The rows marked at or after this time.
+    /// Selects only rows that were marked at or after this time.
     pub since: Option<SystemTime>,
-    /// The rows marked before this time.
+    /// Selects only rows that were marked before this time.
     pub until: Option<SystemTime>,
 }
 
-/// The result of [`verify`]. Each marked row is verified, missing or not checked.
+/// The result of [`verify`]. Each marked row is counted in exactly one of `verified`, `missing` and `not_checked`.
 #[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Report {
     /// Rows whose record is in Kafka.
     pub verified: u64,
-    /// Rows without a record, or whose records have another key or value.
+    /// Rows that have no Kafka record, or whose records all have a different key or value.
     pub missing: u64,
-    /// Rows whose missing record does not prove a loss. This is the sum of the next two fields.
+    /// Rows that have no Kafka record but were not necessarily lost. This is the sum of `removed_by_kafka` and
+    /// `marked_before_adoption`.
     pub not_checked: u64,
     /// Rows whose records Kafka may have removed by retention or compaction.
     pub removed_by_kafka: u64,
     /// Rows that another relay had marked before Brew adopted the table.
     pub marked_before_adoption: u64,
-    /// Events that first appear after an event of their aggregate with a higher id.
+    /// The number of out-of-order events. An event is out of order if its first record in Kafka follows an event of the
+    /// same aggregate with a higher outbox id.
     pub inversions: u64,
-    /// Up to 10,000 of the missing rows, by id.
+    /// Up to 10,000 of the missing rows, sorted by id.
     pub missing_rows: Vec<MissingRow>,
-    /// Up to 10,000 of the inversions.
+    /// Up to 10,000 of the out-of-order rows, sorted by id.
     pub inverted_rows: Vec<InvertedRow>,
     /// The earliest and latest `published_at` of all missing rows.
     #[serde(skip)]
@@ -69,11 +71,11 @@ pub struct MissingRow {
     pub topic: String,
     /// The row's aggregate.
     pub aggregate_id: String,
-    /// Kafka has a record with this event id, but with another key or value.
+    /// True if Kafka has a record with this event id, but with a different key or value.
     pub differs: bool,
 }
 
-/// An event that another one has overtaken.
+/// A row that reached Kafka after a row of the same aggregate with a higher outbox id.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct InvertedRow {

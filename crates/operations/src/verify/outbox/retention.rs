@@ -2,11 +2,12 @@
 
 use std::time::SystemTime;
 
-/// The evidence of retention and compaction in one partition.
+/// The signs that retention or compaction has removed records from one Kafka partition.
 pub(super) struct Partition {
-    /// The topic has deleted records, and this partition retains none from before the rows were created.
+    /// True if Kafka has deleted records from the topic, and this partition has no record left that predates the rows
+    /// being checked. Retention may then have deleted the records of some of those rows too.
     may_have_expired: bool,
-    /// The topic is compacted, and some of the partition's offsets have no record.
+    /// True if the topic is compacted and some of this partition's offsets have no record.
     may_be_compacted: bool,
     /// The earliest `published_at` of a row whose record the partition still has.
     first_mark: Option<SystemTime>,
@@ -17,13 +18,14 @@ impl Partition {
         Self { may_have_expired, may_be_compacted, first_mark: None }
     }
 
-    /// Records that the partition still has the record of a row that was marked at `published_at`.
+    /// Notes that the partition still has the Kafka record of a row that was marked at `published_at`.
     pub(super) fn retains(&mut self, published_at: SystemTime) {
         self.first_mark = Some(self.first_mark.map_or(published_at, |first| first.min(published_at)));
     }
 
-    /// Retention deletes the lowest offsets first. A row that was created after a retained record's mark was sent after
-    /// that record, so its own record cannot have expired. Both times come from the database's clock.
+    /// Returns whether retention or compaction may have removed the record of a row that was created at `created_at`. A
+    /// row that was created after `first_mark` was sent after a record that Kafka still has. Retention deletes the
+    /// lowest offsets first, so that row's record cannot have expired. Both times come from the database's clock.
     pub(super) fn may_have_removed(&self, created_at: SystemTime) -> bool {
         self.may_be_compacted
             || (self.may_have_expired && self.first_mark.is_none_or(|mark| created_at <= mark))

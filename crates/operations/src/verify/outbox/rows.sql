@@ -1,5 +1,5 @@
--- The marked rows of topic $1, or of all topics, that were published from $2 until $3.
--- `digest` is the SHA-256 of the value that the row's record must have.
+-- Selects the rows that were marked from time $2 until time $3, for topic $1 or, if $1 is null, for all topics.
+-- `digest` is the SHA-256 of the value that the row's Kafka record must have.
 with adoption as (
     select to_jsonb(control) ->> 'keep_through_id' as kept,
            exists (select from outbox_decisions where action = 'prune-adopted') as released
@@ -12,7 +12,8 @@ select id, event_id, topic, aggregate_id, least(created_at, published_at) as cre
                then decode(payload #>> '{}', 'base64')
            else convert_to(payload::text, 'UTF8')
        end) as digest,
-       -- $4 is when the outbox was installed. The adopted table's old relay had stopped by then.
+       -- $4 is when Brew's schema was installed. An adopted table's previous relay had stopped by then, so an adopted
+       -- row with an earlier `published_at` was marked by that relay.
        (published_at < $4 and (id <= (select kept::bigint from adoption) or (select released from adoption))) is true
            as before_adoption
   from outbox

@@ -1,4 +1,4 @@
-//! Streams the marked rows, and then the records of their topics.
+//! Reads the marked outbox rows and then the Kafka records of their topics, and sends each one to a channel.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A record's timestamp comes from the publisher's clock, which may be this far behind the database's.
+/// A topic is read from this long before its oldest row was created. A record's timestamp comes from the publisher's
+/// clock, which may be behind the database's clock.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 const TOPICS: &str = "
@@ -33,11 +34,12 @@ const TOPICS: &str = "
        and published_at < coalesce($3::timestamptz, 'infinity')
        and ($1::text is null or topic = $1)
      group by topic";
-/// `applied_at` is rounded to seconds.
+/// Selects the time at which Brew's first migration ran. `applied_at` is rounded to whole seconds, so adding half a
+/// second gives the latest possible time.
 const INSTALLED_AT: &str = "select to_timestamp(min(applied_at) + 0.5) from outbox_migrations";
 
-/// A row and its records have the same `event-id` and `outbox-id`. Both are needed: a writer can reuse an event
-/// id, and another outbox can have the same outbox id.
+/// The event id and the outbox id, which together link a row to its Kafka records. Both are needed, because a writer
+/// can reuse an event id, and a row of another outbox can have the same outbox id.
 pub(super) type Event = (Uuid, i64);
 
 #[derive(Serialize, Deserialize)]
@@ -61,7 +63,7 @@ pub(super) struct Row {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) event: Event,
-    /// The same hash as [`Row::content`].
+    /// A hash of the topic, the key and the value, computed in the same way as [`Row::content`].
     pub(super) content: u64,
     pub(super) partition: i32,
     pub(super) offset: i64,
@@ -96,7 +98,8 @@ pub(super) async fn estimate(
     Ok((rows, records))
 }
 
-/// Returns the partitions of each topic. A topic that does not exist has none.
+/// Sends the rows in `window` to `facts`, followed by the records of their topics. Returns the retention state of each
+/// topic's partitions. A topic that does not exist has no partitions.
 pub(super) async fn read(
     client: &mut Client,
     kafka: &KafkaOptions,
@@ -113,7 +116,7 @@ pub(super) async fn read(
     Ok(topics)
 }
 
-/// Returns the earliest `created_at` of each topic.
+/// Sends the rows in `window` to `facts`. Returns the earliest `created_at` among the rows of each topic.
 async fn read_rows(
     client: &mut Client,
     window: &Window,
@@ -170,7 +173,7 @@ async fn read_records(
             }
         }
     }
-    // Retention may have deleted records during the reading.
+    // Fetch the start offsets again, because retention may have deleted records while the topic was being read.
     let retained = admin::offsets(kafka, topic, TIMEOUT).await?;
     let is_whole = retained.iter().all(|range| range.start == 0);
     let partitions = (0..).zip(retained).map(|(number, retained)| {
@@ -181,7 +184,7 @@ async fn read_records(
     Ok(partitions.collect())
 }
 
-/// The offsets of a topic that can hold the rows' records.
+/// The range of offsets, in each partition of a topic, that can hold the records of the rows being checked.
 struct ReadRange {
     from: Offsets,
     to: Offsets,
@@ -189,7 +192,8 @@ struct ReadRange {
 }
 
 impl ReadRange {
-    /// Returns `None` if the topic does not exist.
+    /// Finds the range for rows that were created at or after `first_created`. Returns `None` if the topic does not
+    /// exist.
     async fn of(kafka: &KafkaOptions, topic: &str, first_created: SystemTime) -> Result<Option<Self>> {
         let retained = match admin::offsets(kafka, topic, TIMEOUT).await {
             Err(messaging::Error::NoTopic(_)) => return Ok(None),
@@ -200,7 +204,8 @@ impl ReadRange {
         let may_compact =
             may_compact.context("cannot read the cleanup.policy, which needs the DescribeConfigs ACL")?;
         let from = if may_compact {
-            // A search by time would skip the gap that compaction has left before the first record.
+            // Read a compacted topic from its start. A lookup by time would skip any gap before the first remaining
+            // record, and such gaps are the evidence that compaction has removed records.
             (0..).zip(&retained).map(|(number, range)| (topic, number, range.start)).collect()
         } else {
             let since =

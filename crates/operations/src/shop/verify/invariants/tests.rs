@@ -1,9 +1,9 @@
-//! A valid history passes every invariant, and each invariant detects the faults that are injected for it.
+//! Tests that consistent shop data passes every invariant, and that each invariant detects the faults it exists for.
 
 use super::super::evidence::{Order, Row, Stock};
 use super::*;
 
-/// A consistent history with one completed order and one cancelled order.
+/// Returns consistent rows and records for one completed order and one cancelled order.
 fn valid_history() -> Evidence {
     let row = |source: &str, id, order: &str, topic: &str, event_type: &str, event| Row {
         source: source.to_owned(),
@@ -81,7 +81,7 @@ fn check(evidence: &Evidence) -> Vec<Finding> {
     findings
 }
 
-/// The invariants that `fault` breaks.
+/// Applies `fault` to the consistent data, and returns the names of the invariants that no longer hold.
 fn broken_by(fault: impl FnOnce(&mut Evidence)) -> Vec<&'static str> {
     let mut evidence = valid_history();
     fault(&mut evidence);
@@ -90,13 +90,13 @@ fn broken_by(fault: impl FnOnce(&mut Evidence)) -> Vec<&'static str> {
 }
 
 #[test]
-fn valid_history_passes_and_gives_every_invariant_data() {
+fn every_invariant_checks_at_least_one_item_and_holds_for_consistent_shop_data() {
     assert!(broken_by(|_| {}).is_empty());
     assert!(check(&valid_history()).iter().all(|finding| finding.looked_at > 0));
 }
 
 #[test]
-fn invariant_without_data_is_unknown() {
+fn stock_invariant_has_the_verdict_unknown_if_there_is_no_stock_to_check() {
     let broken = broken_by(|evidence| evidence.stock.clear());
     assert_eq!(broken, ["stock adds up: opening + restocked = available + taken"]);
     let mut evidence = valid_history();
@@ -105,7 +105,7 @@ fn invariant_without_data_is_unknown() {
 }
 
 #[test]
-fn duplicate_record_breaks_no_invariant() {
+fn all_invariants_still_hold_if_a_kafka_record_is_duplicated() {
     let repeated = broken_by(|evidence| {
         let first = &evidence.records[0];
         let repeat = Record {
@@ -123,7 +123,7 @@ fn duplicate_record_breaks_no_invariant() {
 
 type Fault = fn(&mut Evidence);
 
-/// Each entry has an invariant, a bug that would break it, and the effect of that bug on the evidence.
+/// Each entry has an invariant, a bug that would break it, and a function that changes the data as that bug would.
 const FAULTS: [(&str, &str, Fault); 17] = [
     ("no lost event", "mark before ack", |evidence| {
         evidence.records.remove(4);
@@ -170,7 +170,7 @@ fn ledger_of<'e>(evidence: &'e mut Evidence, order: &str) -> &'e mut LedgerTotal
 }
 
 #[test]
-fn each_fault_is_detected_by_its_invariant() {
+fn every_invariant_is_reported_as_broken_when_a_fault_that_violates_it_is_injected() {
     for (invariant, bug, fault) in FAULTS {
         let broken = broken_by(fault);
         assert!(broken.iter().any(|found| found.starts_with(invariant)), "{bug}: only {broken:?}");
@@ -180,7 +180,7 @@ fn each_fault_is_detected_by_its_invariant() {
 }
 
 #[test]
-fn every_invariant_has_a_title() {
+fn every_invariant_has_a_display_title_that_differs_from_its_json_name() {
     for finding in check(&valid_history()) {
         assert_ne!(finding.title(), finding.invariant);
     }
