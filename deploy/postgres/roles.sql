@@ -24,12 +24,13 @@ create database inventory_service owner inventory_service;
 create database payment_service owner payment_service;
 create database payment_gateway owner payment_gateway;
 
--- By default, every role can connect to every database. On a hosted server, the provider manages postgres and template1.
+-- Revoke the default privilege that lets every role connect to every database. The databases postgres and template1 are
+-- changed only if a superuser runs this script, because on a hosted server the hosting company manages them.
 revoke all on database order_service, inventory_service, payment_service, payment_gateway from public;
 select 'revoke all on database postgres, template1 from public' where current_setting('is_superuser')::boolean \gexec
 
--- Only a table's owner can create and drop its partitions. The publisher acts as the service's role, because a partition
--- with another owner would make the service's next migration fail.
+-- Make the publisher's sessions act as the role of the service that owns the database. Only a table's owner can create
+-- and drop its partitions, and a partition with another owner would make the service's next migration fail.
 grant order_service, inventory_service, payment_service to outbox_publisher;
 alter role outbox_publisher in database order_service set role to order_service;
 alter role outbox_publisher in database inventory_service set role to inventory_service;

@@ -2,10 +2,12 @@
 -- Run it with psql 15 or later, as a superuser or as an administrator with CREATEROLE and CREATEDB.
 --
 -- Each new login role takes its password from the environment. Existing roles keep their passwords, and existing
--- databases keep their owners, so the script can be run again. brew_tools is created only if it has a password.
+-- databases keep their owners, so the script can be run again. The role brew_tools is created only if
+-- BREW_TOOLS_PASSWORD is set.
 \set ON_ERROR_STOP on
 
--- \getenv leaves a variable unchanged if the environment lacks it.
+-- Default each password to the empty string, because \getenv leaves a psql variable unchanged if the environment
+-- variable is not set.
 \set order_service ''
 \set order_service_owner ''
 \set inventory_service ''
@@ -61,8 +63,9 @@ select format('create database %1$s owner %1$s_owner', service)
   from unnest(:'services'::text[]) service
  where not exists (select from pg_database where datname = service) \gexec
 
--- The publisher acts as the outbox role, so that new partitions belong to that role and migrations can alter them.
--- A database that its service still owns is left to upgrade.sql.
+-- Limit who can connect to each database. Also make the publisher's sessions act as the role <service>_outbox, so that
+-- new partitions belong to that role and migrations can alter them. A database that still belongs to its service's
+-- login role is skipped here, because upgrade.sql converts it.
 select format('grant connect on database %1$s to %1$s, %1$s_outbox', datname),
        format('revoke all on database %s from public', datname),
        format('alter role outbox_publisher in database %1$s set role to %1$s_outbox', datname)

@@ -1,6 +1,7 @@
--- Moves one database from a service that owns its tables to the least-privilege roles, in one transaction.
--- Create the roles and stop the publishers first. Then run this with psql -f, as the administrator, in each service's
--- database. The service can keep running, and the script can be run again.
+-- Converts one service's database to the least-privilege roles, in one transaction. Use it on a database whose tables
+-- still belong to the service's login role. First create the roles with production/roles.sql and stop the publishers.
+-- Then run this script with psql -f, as the administrator, in each service's database. The service can keep running,
+-- and the script can be run again.
 \set ON_ERROR_STOP on
 
 select current_database() as service,
@@ -11,12 +12,13 @@ begin;
 set local brew.service_role = :'service';
 set local brew.outbox_role = :'outbox';
 
--- REASSIGN OWNED needs the privileges of both roles.
+-- Make the administrator a member of the service's role and of the owner role, because REASSIGN OWNED needs the
+-- privileges of both.
 select format('grant %I to current_user', name)
   from unnest(array[:'service', :'owner']) name
  where not pg_has_role(name, 'usage') \gexec
 
--- REASSIGN OWNED would also transfer any other database that the role owns.
+-- Stop if the service's role owns another database, because REASSIGN OWNED would transfer that database too.
 do $$
 begin
     if exists (select from pg_database where datdba = to_regrole(current_database()) and datname <> current_database()) then
@@ -25,11 +27,12 @@ begin
 end
 $$;
 
--- Every migrator takes this lock.
+-- Take the advisory lock that all of Brew's migration commands take, so that no migration runs at the same time.
 select from pg_advisory_xact_lock(4711001) \gset
 alter database :"service" owner to :"owner";
 
--- The transfer locks every table. An attempt that has to wait releases its locks, so that the service can continue.
+-- Transfer the tables to the owner role, which locks every table. If an attempt waits more than 100 ms for a lock, it
+-- releases the locks that it holds, so that the service can continue. The transfer is retried for up to a minute.
 do $$
 declare
     deadline timestamptz := clock_timestamp() + interval '1 minute';

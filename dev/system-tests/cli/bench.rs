@@ -1,5 +1,5 @@
-//! A small run of `brewctl bench`. The values are meaningless at this size, but every figure must be present. A run
-//! that fails its correctness check must report no figure.
+//! Tests of `brewctl bench` with a very small workload. The measured values are meaningless at this size, but every
+//! figure must be present. A measurement that fails the benchmark's correctness check must report no figure.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ fn number(value: &Value) -> f64 {
 }
 
 #[tokio::test]
-async fn bench_reports_every_figure() {
+async fn bench_reports_throughput_latency_and_wal_figures_and_writes_its_result_files() {
     let lab = Lab::new("bench");
     let out = lab.state.join("out");
     let stdout = lab.brew(&format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display())).await;
@@ -39,7 +39,7 @@ async fn bench_reports_every_figure() {
     assert_eq!(measured["replicas"]["check"]["events"], 600);
     assert!(number(&measured["replicas"]["figures"]["four_replicas"]) > 0.0);
     let order = &measured["place_order"];
-    // The two figures are not compared, because other tests write to the same WAL concurrently.
+    // Do not compare the WAL sizes with and without the outbox, because other tests write to the same WAL concurrently.
     assert!(number(&order["with"]["wal_bytes"]) > 100.0 && number(&order["without"]["wal_bytes"]) > 100.0);
     let backlog = &measured["backlog"];
     assert_eq!((&backlog["check"]["events"], &backlog["check"]["lost"]), (&2000.into(), &0.into()));
@@ -48,9 +48,10 @@ async fn bench_reports_every_figure() {
     std::fs::remove_dir_all(&lab.state).unwrap();
 }
 
-/// The publisher must be built with its seeded bugs, as `make test` does.
+/// This test turns on a deliberate bug in the publisher, so the publisher must be built with the `seeded-bugs` feature,
+/// as in `make test`.
 #[tokio::test]
-async fn bench_reports_no_rate_for_a_publisher_that_reorders() {
+async fn bench_fails_and_reports_no_throughput_for_a_publisher_that_reorders_events() {
     let lab = Lab::new("bad-bench");
     let out = lab.state.join("out");
     let (code, stdout, stderr) =

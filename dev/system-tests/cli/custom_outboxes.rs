@@ -1,4 +1,4 @@
-//! The operator commands on outboxes, inboxes and topics that are not the shop's.
+//! Tests of the `brewctl` operator commands on a user's own outboxes, inboxes and topics instead of the shop's.
 
 use messaging::{DeadLetters, Received};
 use serde_json::Value;
@@ -12,7 +12,7 @@ async fn brew(arguments: &str, variables: &[(&str, &str)]) -> Result<String, Str
 }
 
 #[tokio::test]
-async fn commands_take_a_url_the_environment_or_the_publishers_settings() {
+async fn brewctl_finds_an_outbox_through_the_url_flag_the_environment_or_a_config_file() {
     let (kafka, second_server) = (testkit::kafka(), testkit::Server::if_any().await);
     let loans = testkit::database(outbox::migrations("loans")).await;
     let tables = [outbox::migrations("shelf"), inbox::migrations()].concat();
@@ -56,7 +56,8 @@ async fn commands_take_a_url_the_environment_or_the_publishers_settings() {
     DeadLetters::new(&kafka, &name).write(&mut vec![(&record, "unreadable".to_owned())]).await.unwrap();
     assert_eq!(json(&format!("dlq list --of {name}"), &single).await[0]["key"], "Dune");
 
-    // Once a consumer has applied an event, the commands find the consumer's name in its inbox.
+    // Once a consumer has applied an event, its name is in its inbox table. The `dlq` commands read the name from
+    // there, so they no longer need `--of`.
     let applied =
         format!("insert into processed_outbox_ids values (1, 'loans', gen_random_uuid(), '{name}')");
     shelf.client().await.batch_execute(&applied).await.unwrap();

@@ -14,7 +14,7 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    /// Uses the shared test servers, with a state folder of its own.
+    /// Creates a `Lab` that uses the shared test servers and its own state folder (`BREW_STATE`).
     pub(crate) fn new(name: &str) -> Self {
         let variable = |name| std::env::var(name).expect("run the tests with `make test`");
         Self {
@@ -31,8 +31,8 @@ impl Lab {
         stdout
     }
 
-    /// Runs a command and returns its exit code, standard output and standard error. `bug` enables a seeded bug in
-    /// every service.
+    /// Runs a command and returns its exit code, standard output and standard error. `bug` names a deliberate bug to
+    /// turn on, through `BREW_SEEDED_BUG`, in the services that the command starts.
     pub(crate) async fn try_brew(&self, arguments: &str, bug: Option<&str>) -> (Option<i32>, String, String) {
         let mut command = self.command(arguments);
         let output = command.envs(bug.map(|bug| ("BREW_SEEDED_BUG", bug))).output().await.unwrap();

@@ -5,7 +5,7 @@ use tokio::process::Command;
 use crate::harness::BREW;
 
 #[tokio::test]
-async fn a_lab_command_without_servers_suggests_make_up() {
+async fn brewctl_lab_suggests_make_up_if_no_servers_have_been_started() {
     let nowhere = std::env::temp_dir().join(format!("brew-lab-none-{}", std::process::id()));
     let output =
         Command::new(BREW).args(["lab", "db-count"]).env("BREW_STATE", nowhere).output().await.unwrap();
@@ -14,14 +14,14 @@ async fn a_lab_command_without_servers_suggests_make_up() {
 }
 
 #[tokio::test]
-async fn completions_list_the_commands() {
+async fn bash_completions_include_the_brewctl_subcommands() {
     let output = Command::new(BREW).args(["completions", "bash"]).output().await.unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(["dual-write", "end-offsets", "storm"].iter().all(|command| stdout.contains(command)));
 }
 
 #[tokio::test]
-async fn only_commands_that_start_servers_list_fast_and_jaeger() {
+async fn help_lists_the_fast_and_jaeger_flags_only_for_commands_that_start_servers() {
     let cases = [("local up", true), ("local run", true), ("outbox status", false), ("dlq list", false)];
     for (command, listed) in cases {
         // An unknown flag before `--help` is an error, so success shows that both flags are accepted.

@@ -32,7 +32,8 @@ pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
         let outboxes: serde_json::Value =
             serde_json::from_str(&lab.brew("outbox status --count --json").await).unwrap();
         assert_eq!((&outboxes[0]["published"], &outboxes[0]["pending"]), (&count.into(), &0.into()));
-        // The lab does not publish inventory-service's replies.
+        // The second outbox is inventory-service's. Its replies stay pending, because `lab run-publisher` does not
+        // publish that outbox.
         assert_eq!(outboxes[1]["pending"], count);
         assert!(outboxes[1]["oldest_pending_age_ms"].as_i64().unwrap() > 0);
         let topics: serde_json::Value = serde_json::from_str(&lab.brew("end-offsets --json").await).unwrap();
@@ -58,7 +59,8 @@ pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
     assert_eq!((sent > 0, count_lines(&chaos, "CRASH ")), (true, 1), "{chaos}");
     assert_eq!(lab.brew("lab outbox-pending").await, "20\n");
     let run = lab.brew("lab run-publisher --delivery exactly-once").await;
-    // Other lanes may have committed records that the publisher had not printed when it crashed.
+    // The two runs may print fewer than 20 records in total, because other lanes may have committed records that the
+    // first publisher had not yet printed when it crashed.
     assert!(count_lines(&run, "PUB outbox_id=") + sent <= 20, "{run}");
     assert_eq!(lab.brew("lab outbox-pending").await, "0\n");
     let run = lab.brew("lab run-consumer").await;
@@ -68,7 +70,8 @@ pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
     lab.brew("local reset").await;
 }
 
-/// `dual-write` itself checks that it observes the failure that it demonstrates.
+/// `brewctl dual-write` shows what goes wrong when a service writes to Postgres and Kafka without an outbox. The
+/// command itself checks that the expected inconsistency appears.
 pub(crate) async fn dual_writes_lose_or_invent_events(lab: &Lab) {
     let stdout = lab.brew("dual-write kafka-first").await;
     assert!(

@@ -1,4 +1,5 @@
-//! `brewctl local` protects existing shops and stops the servers that it started.
+//! `brewctl local` must refuse servers that already hold someone else's shop, and must stop the servers that it
+//! started.
 
 use std::process::Stdio;
 
@@ -13,8 +14,8 @@ use tokio::{
 
 use crate::harness::Lab;
 
-/// These commands delete the shop's databases and topics when they clean up, so they must refuse a shop that another
-/// state folder created.
+/// The commands under test delete the shop's databases and topics when they clean up. They must therefore refuse a shop
+/// that was created by a `brewctl` with a different state folder (`BREW_STATE`).
 pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
     let other = Lab::new("other");
     lab.brew("local up").await;
@@ -27,7 +28,7 @@ pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
     }
     assert_eq!(lab.brew("lab db-count").await, "0\n");
     assert!(lab.brew("lab end-offsets").await.contains("brew.orders.v1"));
-    // The state folder that created the shop can still use it.
+    // With the state folder that was used to create the shop, the commands still work.
     lab.brew("local up").await;
     lab.brew("local reset").await;
 }

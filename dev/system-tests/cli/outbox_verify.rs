@@ -35,7 +35,7 @@ impl Outbox {
         testkit::drain(&self.database.url, &testkit::kafka()).await;
     }
 
-    /// Appends rows that are marked and never sent.
+    /// Simulates lost events: appends `count` rows and marks them as published without sending them to Kafka.
     async fn lose(&self, count: u32) {
         self.append(count).await;
         self.database.execute("update outbox set published_at = now() where published_at is null").await;
@@ -58,7 +58,7 @@ impl Outbox {
 }
 
 #[tokio::test]
-async fn lost_and_altered_events_are_listed_and_the_printed_command_sends_only_them() {
+async fn verify_reports_lost_and_altered_events_and_prints_a_command_that_resends_only_those() {
     let outbox = Outbox::new().await;
     let binary = format!(
         "update outbox_control set binary_payloads = true;
@@ -87,7 +87,7 @@ async fn lost_and_altered_events_are_listed_and_the_printed_command_sends_only_t
 }
 
 #[tokio::test]
-async fn a_healthy_outbox_passes_under_load() {
+async fn verify_passes_on_a_healthy_outbox_while_events_are_being_appended_and_published() {
     let (outbox, stop) = (Outbox::new().await, CancellationToken::new());
     let (options, mode) = (testkit::relay_options(), relay::Mode::Forever);
     let relay = testkit::start_relay(&outbox.database.url, &testkit::kafka(), options, mode, &stop);
@@ -109,7 +109,7 @@ async fn a_healthy_outbox_passes_under_load() {
 }
 
 #[tokio::test]
-async fn rows_marked_before_adoption_are_not_checked() {
+async fn verify_counts_rows_published_before_the_table_was_adopted_as_not_checked() {
     let topic = testkit::topic(&testkit::kafka(), None).await;
     let outbox = Outbox { database: testkit::database(Vec::new()).await, topic };
     let old = format!(
@@ -127,7 +127,7 @@ async fn rows_marked_before_adoption_are_not_checked() {
 }
 
 #[tokio::test]
-async fn the_rows_of_a_deleted_topic_are_missing() {
+async fn verify_reports_the_rows_of_a_deleted_topic_as_missing() {
     let outbox = Outbox::new().await;
     outbox.append(10).await;
     outbox.drain().await;
@@ -139,7 +139,7 @@ async fn the_rows_of_a_deleted_topic_are_missing() {
 }
 
 #[tokio::test]
-async fn expired_records_are_not_checked_and_hide_no_later_loss() {
+async fn verify_counts_expired_records_as_not_checked_and_still_reports_a_later_lost_event() {
     let mut outbox = Outbox::new().await;
     outbox.topic += ".short";
     let spec = TopicSpec {

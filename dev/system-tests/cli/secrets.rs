@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::harness::BREW;
 
 #[tokio::test]
-async fn a_password_appears_in_no_error_or_log() {
+async fn password_in_a_database_url_appears_in_no_programs_errors_or_logs() {
     let server = std::env::var("BREW_TEST_POSTGRES").unwrap();
     let server = testkit::server_of(&server);
     let urls = [

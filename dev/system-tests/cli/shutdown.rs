@@ -1,4 +1,4 @@
-//! SIGTERM while no dependency responds.
+//! Every service must exit promptly on SIGTERM, even if Postgres, Kafka and the trace collector do not respond.
 
 use std::{path::Path, time::Duration};
 
@@ -9,7 +9,8 @@ use crate::harness::BREW;
 
 const GRACE: Duration = Duration::from_secs(6);
 
-/// Starts `program` with Postgres, Kafka and the trace collector all at `dependency`, then stops it.
+/// Starts `program` with the address `dependency` for Postgres, Kafka and the trace collector. Then sends SIGTERM, and
+/// asserts that the program exits successfully within `GRACE`.
 async fn stop(program: &str, dependency: &str) {
     let (url, http) = (format!("postgres://brew@{dependency}/brew"), format!("http://{dependency}"));
     let (admin, grace) = (free_address(), GRACE.as_millis().to_string());
@@ -33,7 +34,7 @@ async fn stop(program: &str, dependency: &str) {
 }
 
 #[tokio::test]
-async fn every_process_exits_cleanly_within_its_grace_period() {
+async fn every_service_exits_within_its_grace_period_on_sigterm_while_its_dependencies_are_down() {
     // A proxy without a target accepts connections and never responds.
     let frozen = Proxy::start().await;
     let programs =

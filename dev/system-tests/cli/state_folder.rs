@@ -1,11 +1,11 @@
-//! `brewctl local` works in a state folder of any name.
+//! `brewctl local` must work even if the name of its state folder (`BREW_STATE`) contains unusual characters.
 
 use tokio::process::Command;
 
 use crate::harness::BREW;
 
 #[tokio::test]
-async fn kafka_restarts_in_a_folder_with_accents_spaces_and_separators() {
+async fn brewctl_local_restarts_kafka_in_a_folder_whose_name_has_accents_spaces_and_separators() {
     let parent = tempfile::tempdir().unwrap();
     let state = parent.path().join("Téléchargements, a:b\\c #1");
     std::fs::create_dir(&state).unwrap();

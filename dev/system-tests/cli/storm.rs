@@ -23,7 +23,8 @@ pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
     assert!(figures["completion"]["p50_ms"].as_f64().unwrap() >= 200.0, "an order takes two provider calls");
 
     assert!(figures["usage"]["cpu_ms_per_order"]["order-service"].as_f64().unwrap() > 0.0);
-    // This many orders make `verify` use several buckets.
+    // `verify` must have checked the 5,000 stored orders and the 20 new ones. That is enough orders for `verify` to
+    // split them into several buckets, which it checks one at a time.
     assert_eq!(figures["verify"][6]["looked_at"], 5020);
     lab.brew("local reset").await;
 }
@@ -46,13 +47,14 @@ pub(crate) async fn invariants_hold_with_a_faulty_provider(lab: &Lab) {
 }
 
 pub(crate) async fn concurrent_orders_do_not_oversell(lab: &Lab) {
-    // The initial stock is five.
+    // The initial stock of panettone is five, so after a restock of 95 exactly 100 orders can complete.
     let stdout = storm(lab, "--orders 500 --sku panettone --restock 95").await;
     assert!(stdout.contains("orders completed=100\n"), "{stdout}");
     assert!(stdout.contains("orders cancelled=400\n"), "{stdout}");
 }
 
-/// Each seeded bug, the additional `storm` flags that trigger it, and the invariant that must detect it.
+/// The deliberate bugs that `BREW_SEEDED_BUG` can turn on. Each entry has the bug's name, the additional `storm` flags
+/// that trigger the bug, and the invariant that `verify` must then report as broken.
 const BUGS: [(&str, &str, &str); 11] = [
     ("marks-unsent", "", "no lost event"),
     ("forges-event-id", "", "no phantom"),

@@ -1,4 +1,4 @@
-//! Each order is one trace in a real Jaeger. The checks are skipped if no Jaeger is running.
+//! Checks in a real Jaeger that all spans of an order form one trace. The checks are skipped if no Jaeger is running.
 
 use std::{collections::BTreeSet, process::Stdio, time::Instant};
 
@@ -11,7 +11,7 @@ use tokio::{
 
 use crate::harness::Lab;
 
-/// A lab whose services and customers send their spans to Jaeger.
+/// A [`Lab`] whose services and `brewctl` clients send their spans to Jaeger.
 struct Traced<'a> {
     lab: &'a Lab,
     jaeger: String,
@@ -66,8 +66,8 @@ impl Traced<'_> {
     }
 }
 
-/// Stops the shop after every event has been applied. A client can see an order's final status before the consumers
-/// have applied that event.
+/// Waits until every event has been applied, and then stops the shop. The wait is needed because a client can see an
+/// order's final status before the consumers have applied the order's last event.
 async fn stop_shop(traced: &Traced<'_>, mut shop: Child) {
     traced.brew("verify --wait 60s").await;
     let pid = nix::unistd::Pid::from_raw(shop.id().unwrap().try_into().unwrap());
@@ -118,7 +118,8 @@ async fn an_order_is_one_trace_after_a_crash_and_a_replay(traced: &Traced<'_>) {
     traced.brew("local reset").await;
 }
 
-/// The demo gets only the addresses of a running shop, as it does in containers.
+/// `brewctl demo` starts no services here. It is given the address of a shop that is already running, as it is in the
+/// container setup.
 async fn the_demo_passes_on_a_running_shop(traced: &Traced<'_>) {
     for step in ["local up", "lab db-init", "topics"] {
         traced.brew(step).await;
@@ -134,8 +135,8 @@ async fn the_demo_passes_on_a_running_shop(traced: &Traced<'_>) {
     traced.brew("local reset").await;
 }
 
-/// Uses a separate broker, which is killed before the order and restarted after it. The services export their spans
-/// only at shutdown, so this also proves that SIGTERM loses no span.
+/// Uses a separate broker, which is killed before the order is placed and restarted afterwards. The services are
+/// configured to export their spans only at shutdown, so this scenario also proves that no span is lost on SIGTERM.
 async fn an_order_placed_during_a_kafka_outage_is_one_trace(traced: &Traced<'_>) {
     let mut broker = testkit::Broker::start().await;
     let lab = Lab { brokers: broker.options().brokers, ..Lab::new("outage") };
@@ -182,7 +183,8 @@ fn assert_spans(order_id: &str, spans: &[Value]) {
     assert!(all.iter().all(|service| services.contains(service)), "{services:?}");
     let duplicates: Vec<&Value> =
         spans.iter().filter(|span| span["tags"]["brew.message.duplicate"] == true).collect();
-    // The crash causes one duplicate, and the replay causes two.
+    // inventory-service receives three duplicates. The publisher's crash put a second copy of the event in the topic,
+    // and the replay reads both copies again.
     let in_inventory = duplicates.iter().filter(|span| span["service"] == "inventory-service").count();
     assert_eq!(in_inventory, 3, "{order_id}: {duplicates:#?}");
     for span in spans {
@@ -203,7 +205,8 @@ fn assert_spans(order_id: &str, spans: &[Value]) {
             tags.contains_key("error"),
             "a span must have error.type if and only if it failed: {span:#}"
         );
-        // On a busy machine, a call to the provider may time out and be retried.
+        // Only the span of an HTTP call may have failed, because on a busy machine a call to the provider can time out
+        // and be retried.
         assert!(!failed || tags.contains_key("url.template"), "{span:#}");
     }
 }
@@ -211,7 +214,7 @@ fn assert_spans(order_id: &str, spans: &[Value]) {
 /// Asserts that docs/operations/telemetry.md documents the span.
 fn assert_documented(span: &Value) {
     let tags = span["tags"].as_object().unwrap();
-    // The OpenTelemetry SDK and Jaeger add these attributes.
+    // Skip the attributes that the OpenTelemetry SDK and Jaeger add, because they are not Brew's own.
     let added =
         |key: &str| key.starts_with("otel.") || ["span.kind", "w3c.tracestate", "error"].contains(&key);
     let keys: Vec<&str> = tags.keys().map(String::as_str).filter(|key| !added(key)).collect();

@@ -1,4 +1,4 @@
-//! The baseline's command lines and settings files are still accepted.
+//! The current binaries must still accept the command lines and settings files of earlier releases.
 
 use std::{collections::BTreeSet, process::Output};
 
@@ -6,15 +6,16 @@ use testkit::run_to_end;
 
 use crate::{RELEASES, binary, fixture, fixture_path, serve_http};
 
-/// Parses a command line without running it. clap reads from left to right, so it reaches the final `--help` only if it
-/// accepts everything before it. This works for hidden flags and does not depend on the wording of the help.
+/// Checks that a command line parses, without running the command, by appending `--help`. clap reads from left to
+/// right, so it reaches the final `--help` only if it accepts everything before it. This method works for hidden flags
+/// and does not depend on the wording of the help.
 async fn parse(line: &str) -> Output {
     let words: Vec<&str> = line.split(' ').chain(["--help"]).collect();
     run_to_end(&binary(words[0]), &words[1..], &[]).await
 }
 
 #[tokio::test]
-async fn every_baseline_command_and_flag_is_accepted() {
+async fn current_binaries_accept_every_command_and_flag_of_earlier_releases() {
     let files = RELEASES.map(|release| fixture(release, "commands.txt"));
     let lines: BTreeSet<&str> = files.iter().flat_map(|file| file.lines()).collect();
     assert!(!lines.is_empty());
@@ -29,7 +30,7 @@ async fn every_baseline_command_and_flag_is_accepted() {
 }
 
 #[tokio::test]
-async fn a_final_help_flag_does_not_hide_errors() {
+async fn invalid_command_line_is_still_rejected_when_help_is_appended() {
     for line in [
         "brew outbox unknown",
         "brew verify --unknown",
@@ -40,9 +41,10 @@ async fn a_final_help_flag_does_not_hide_errors() {
     }
 }
 
-/// `healthcheck` loads the settings and then needs nothing but an admin port that answers.
+/// The test runs `healthcheck`, because that command loads the settings and then needs only an admin port that
+/// responds.
 #[tokio::test]
-async fn every_baseline_settings_file_loads() {
+async fn current_binaries_load_every_settings_file_of_earlier_releases() {
     let admin = serve_http("ready").await;
     let services =
         ["order-service", "inventory-service", "payment-service", "payment-gateway", "outbox-publisher"];

@@ -1,4 +1,4 @@
-//! Loads the baseline's database dumps and compares their rows before and after a migration.
+//! Loads an earlier release's database dumps, and compares their rows before and after a migration.
 
 use serde_json::Value;
 use testkit::TestDatabase;
@@ -11,13 +11,15 @@ pub(crate) const PAYMENTS: &str = "payment_service";
 pub(crate) const GATEWAY: &str = "payment_gateway";
 const ALL: [&str; 4] = [ORDERS, INVENTORY, PAYMENTS, GATEWAY];
 
-/// Open orders would otherwise time out as soon as order-service starts.
+/// Moves the deadlines of the dump's open orders into the future. These orders would otherwise time out as soon as
+/// order-service starts.
 const SHIFT_ORDERS: &str = "
     update orders set created_at = now(), answer_due_at = now() + interval '10 minutes'
      where status in ('pending', 'confirmed')";
 
-/// The authorization is recent, so it is repeated with its stored key. The capture is older than
-/// `gateway.key_retention_ms`, so payment-service looks it up at the provider first.
+/// Resets the times of the dump's pending provider calls. The authorization becomes recent, so payment-service repeats
+/// it with its stored idempotency key. The capture becomes older than `gateway.key_retention_ms`, so payment-service
+/// first looks it up at the provider.
 const SHIFT_CALLS: &str = "
     update gateway_calls
        set due_at = now(),
@@ -41,12 +43,13 @@ pub(crate) async fn column(name: &str, query: &str) -> Vec<String> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-/// Creates the four databases, and moves their deadlines so that the result does not depend on the date.
+/// Creates the shop's four databases from the dumps of `release`. Then moves the deadlines stored in them, so that the
+/// test's result does not depend on today's date.
 pub(crate) async fn load(release: &str) {
     let admin = TestDatabase { url: postgres_url() }.client().await;
     for name in ALL {
         admin.batch_execute(&format!("create database {name} template template0")).await.unwrap();
-        // A dump clears `search_path`, so its connection is not used again.
+        // Load the dump on a connection that is not used again, because the dump clears `search_path`.
         let dump = fixture(release, &format!("databases/{name}.sql"));
         database(name).client().await.batch_execute(&dump).await.unwrap();
     }
@@ -73,7 +76,8 @@ pub(crate) async fn snapshot() -> Vec<TableSnapshot> {
 }
 
 impl TableSnapshot {
-    /// The table may have gained columns, but every row must still have its values.
+    /// Asserts that the table still has the snapshot's rows with the same values, and no other rows. The table may have
+    /// gained columns.
     pub(crate) async fn assert_preserved(&self) {
         let Self { database, table, rows } = self;
         let current = read_rows(database, table).await;

@@ -1,4 +1,5 @@
-//! Every field of the baseline's `--json` output still exists and has the same type. New fields are allowed.
+//! Every field that an earlier release printed with `--json` must still exist and have the same type. New fields are
+//! allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ pub(crate) async fn check(brew: &Brew, release: &str, section: &str) {
         serde_json::from_str(&fixture(release, "json_fields.json")).unwrap();
     for (command, baseline) in &sections[section] {
         let output = brew.json(command).await;
-        // Which of a benchmark's figures can be measured depends on the machine and on the servers.
+        // Allow null in the output of `bench`, because some figures cannot be measured on every machine or server.
         let allow_null = command.starts_with("bench ");
         let changes = breaking_changes(baseline, &output, allow_null);
         assert!(changes.is_empty(), "{release}: brew {command} --json:\n{}\n{output:#}", changes.join("\n"));
@@ -34,7 +35,8 @@ fn breaking_changes(baseline: &Fields, output: &Value, allow_null: bool) -> Vec<
         let expected: BTreeSet<&str> = types.split('|').collect();
         let same = *found == expected;
         let unmeasured = allow_null && found.iter().all(|kind| *kind == "null" || expected.contains(kind));
-        // A field that was always null has no known type, so it only has to exist.
+        // If the earlier release only ever printed null for a field, its type is unknown, so the field only has to
+        // exist.
         if !(same || unmeasured || types == "null") {
             changes.push(format!("{path} was {types} and is now {found:?}"));
         }
@@ -65,9 +67,9 @@ fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTree
     types.entry(path).or_default().insert(kind);
 }
 
-/// The upgrade test checks the commands that need a shop.
+/// Covers the commands that work without a shop. The test in `upgrade.rs` covers the commands that need one.
 #[tokio::test]
-async fn standalone_commands_keep_their_json_fields() {
+async fn brewctl_commands_that_need_no_shop_keep_the_json_fields_of_earlier_releases() {
     let database = testkit::database(outbox::migrations("compat")).await;
     let jaeger = serve_http(include_str!("../../compat/jaeger_response.json")).await;
     let mut brew = Brew::new();
@@ -79,7 +81,7 @@ async fn standalone_commands_keep_their_json_fields() {
 }
 
 #[test]
-fn removed_and_retyped_fields_are_reported() {
+fn breaking_changes_reports_a_json_field_that_was_removed_or_changed_its_type() {
     let baseline = Fields::from([("$[].id".to_owned(), "integer".to_owned())]);
     assert!(breaking_changes(&baseline, &json!([{"id": 1, "added": true}]), false).is_empty());
     for output in [json!([{"renamed": 1}]), json!([{"id": "1"}]), json!([{"id": null}]), json!({"id": 1})] {

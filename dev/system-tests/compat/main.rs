@@ -1,5 +1,5 @@
-//! Checks the current binaries against fixtures that each release wrote. The **baseline** is the release under
-//! comparison. See `dev/compat/README.md`.
+//! Checks the current binaries against fixtures that each earlier release wrote. The **baseline** is the earlier
+//! release that a test is comparing with. See `dev/compat/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod commands;

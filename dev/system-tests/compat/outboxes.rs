@@ -1,4 +1,5 @@
-//! The current publisher finishes outboxes that version 1.0.0 left with pending rows, and sends the same records.
+//! Loads outboxes in which version 1.0.0 left pending rows. The current publisher must publish those rows, and send the
+//! same records that version 1.0.0 sent for them.
 
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Deserialize)]
 struct Records {
     progress: Vec<Stored>,
-    /// The topic when the database was dumped.
+    /// The records that the topic held when the database was dumped.
     at_dump: Vec<Stored>,
-    /// The topic after the release had published the remaining rows.
+    /// The records that the topic held after version 1.0.0 had published the remaining rows.
     drained: Vec<Stored>,
 }
 
@@ -28,7 +29,8 @@ struct Stored {
     value_hex: String,
 }
 
-/// Commits one transaction per record, so the progress records get their original offsets.
+/// Writes `records` to `topic`. Each record gets its own Kafka transaction, so that the records of the exactly-once
+/// progress topic land at their original offsets.
 async fn produce(topic: &str, records: &[Stored]) {
     let mut producer =
         Producer::connect_transactional(&testkit::kafka(), "compat", topic, (TIMEOUT, TIMEOUT))
@@ -46,7 +48,8 @@ async fn produce(topic: &str, records: &[Stored]) {
     producer.retire().await;
 }
 
-/// Loads, migrates and drains the fixture `name`. Returns its database.
+/// Loads the fixture `name`, migrates it and publishes its pending rows. Asserts that the topic then holds the same
+/// records as with version 1.0.0, and returns the database.
 async fn finish(name: &str, delivery: &str) -> TestDatabase {
     let (database, mut brew) = (testkit::database(Vec::new()).await, Brew::new());
     database.execute(&fixture(RELEASE, &format!("outboxes/{name}.sql"))).await;
@@ -79,24 +82,24 @@ async fn finish(name: &str, delivery: &str) -> TestDatabase {
 }
 
 #[tokio::test]
-async fn an_outbox_stays_in_cdc_mode() {
+async fn outbox_in_cdc_mode_stays_in_cdc_mode_after_the_upgrade() {
     let database = finish("cdc", "at-least-once").await;
     assert_eq!(database.number("select count(*) from outbox_shard where streamed").await, 64);
 }
 
 #[tokio::test]
-async fn a_committed_batch_that_was_not_marked_is_not_sent_again() {
+async fn exactly_once_batch_that_the_old_release_sent_but_did_not_mark_is_not_sent_again() {
     finish("exactly-once", "exactly-once").await;
 }
 
 #[tokio::test]
-async fn an_adopted_table_keeps_its_history() {
+async fn adopted_table_keeps_its_old_rows_after_the_upgrade() {
     let database = finish("adopted", "at-least-once").await;
     assert_eq!(database.number("select keep_through_id from outbox_control").await, 6);
     assert_eq!(database.number("select count(*) from outbox").await, 8);
 }
 
 #[tokio::test]
-async fn binary_rows_and_tombstones_keep_their_bytes() {
+async fn binary_payloads_and_tombstones_are_sent_with_the_same_bytes_after_the_upgrade() {
     finish("binary", "at-least-once").await;
 }

@@ -1,4 +1,4 @@
-//! Restores the baseline's Kafka records and its consumer groups' offsets.
+//! Restores the Kafka records and the consumer group offsets that an earlier release left.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,10 +30,11 @@ struct StoredRecord {
     payload: String,
 }
 
-/// Fills the shop's topics, which must exist and be empty.
+/// Writes the records of `release` to the shop's topics, which must exist and be empty, and commits the consumer
+/// groups' offsets.
 ///
-/// Without the committed offsets, inventory-service would read the dead letter's original again and apply it, and the
-/// test would pass even if a redrive did nothing.
+/// The offsets are needed to test the redrive of a dead letter. Without them, inventory-service would read the original
+/// of the dead-lettered record again and apply it, so the test would pass even if the redrive did nothing.
 pub(crate) async fn load(release: &str) {
     let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) = fixture(release, "records.jsonl")
         .lines()
@@ -52,7 +53,8 @@ pub(crate) async fn load(release: &str) {
     produce(&unread).await;
 }
 
-/// Each record must land at its original position, because dead letters and their decisions refer to it.
+/// Writes `records` to Kafka, and asserts that each lands at its original partition and offset. Dead letters, and the
+/// operator decisions stored about them, refer to records by that position.
 async fn produce(records: &[StoredRecord]) {
     let mut producer = Producer::connect(&testkit::kafka(), "compat", TIMEOUT).await.unwrap();
     for stored in records {
@@ -69,7 +71,8 @@ async fn produce(records: &[StoredRecord]) {
     producer.retire().await;
 }
 
-/// Reads the records as a member of `group`, without applying them.
+/// Commits the offsets of `group` past `records`, by consuming the records as a member of the group without applying
+/// them.
 async fn commit_offsets(group: &str, records: &[&StoredRecord]) {
     let topics: BTreeSet<String> = records.iter().map(|record| record.topic.clone()).collect();
     let options = ConsumerOptions {

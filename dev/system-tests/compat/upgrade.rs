@@ -1,4 +1,4 @@
-//! The current binaries take over a shop that the baseline left with unfinished work.
+//! The current binaries take over a shop in which an earlier release left open orders, a parked row and a dead letter.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
@@ -30,16 +30,18 @@ const FINAL_STATES: [&str; 12] = [
     "order-12 | completed | committed | captured | authorize capture",
 ];
 
-/// The redrive publishes order-8's creation and cancellation together. If the cancellation arrives before the provider
-/// is called, there is nothing to void.
+/// The other valid result for order-8. Redriving its parked row publishes the order's creation and cancellation
+/// together. If the cancellation reaches payment-service before it calls the provider, there is no authorization to
+/// void.
 const ORDER_8_NEVER_AUTHORIZED: &str = "order-8 | cancelled requested | released | cancelled | ";
 
 /// No other test in this binary may use the shop's fixed database and topic names.
 #[tokio::test]
-async fn baseline_data_migrates_and_every_order_finishes() {
+async fn shop_of_an_earlier_release_keeps_its_data_and_finishes_every_order_after_the_upgrade() {
     for release in RELEASES {
         let mut brew = Brew::new();
-        // This refuses servers that already hold a shop, so `local reset` deletes only what the test created.
+        // `local up` refuses servers that already hold a shop, so the `local reset` below deletes only what this test
+        // created.
         brew.run("local up").await;
         let result = AssertUnwindSafe(upgrade(&mut brew, release)).catch_unwind().await;
         brew.run("local reset").await;
@@ -55,7 +57,7 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     records::load(release).await;
 
     let tables = databases::snapshot().await;
-    // Runs each service's `migrate`.
+    // `lab db-init` runs each service's `migrate` command.
     brew.run("lab db-init").await;
     for table in &tables {
         table.assert_preserved().await;
@@ -75,7 +77,8 @@ async fn upgrade(brew: &mut Brew, release: &str) {
 
     let retry = brew.json("order place latte=2 croissant --key compatibility-key-2").await;
     assert_eq!(retry["order_id"], "order-2", "the baseline's idempotency key returns the same order");
-    // One of these commands is `brewctl load`, which places two new orders and waits for them.
+    // Check the JSON output of the commands that need a running shop. One of them is `brewctl load`, which places two
+    // new orders and waits for them to finish.
     json_fields::check(brew, release, "running").await;
     assert_eq!(column(ORDERS, "select status from orders where id > 12").await, ["completed"; 2]);
     assert_eq!(brew.json("dlq list").await, json!([]));
@@ -96,7 +99,8 @@ async fn redrive_parked_row(brew: &Brew) {
 }
 
 async fn redrive_dead_letter(brew: &Brew) {
-    // The topic also holds two dead letters of order-6, which the baseline has already redriven.
+    // Only the dead letter of order-7 must be listed. The dead-letter topic also holds two records of order-6, but the
+    // earlier release has already redriven those.
     let open = brew.json("dlq list").await;
     assert_eq!(open.as_array().unwrap().len(), 1, "{open}");
     assert_eq!(open[0]["key"], "order-7");
@@ -127,8 +131,8 @@ async fn assert_final_states() {
     assert_eq!(database(ORDERS).number("select count(*) from outbox_blocked").await, 0);
 }
 
-/// Starts the five services and points `brew` at them. Pruning is off, because the fixtures' rows outlive any retention
-/// period and `brewctl verify` needs them.
+/// Starts the five services and points `brew` at them. Pruning of old outbox and inbox rows is turned off, because the
+/// fixtures' rows eventually become older than any retention period, and `brewctl verify` needs those rows.
 async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
     let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
     brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));
@@ -148,7 +152,7 @@ async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
     let gateway_settings = [
         ("BREW__DATABASE__URL", database(GATEWAY).url),
         ("BREW__HTTP__ADDRESS", gateway),
-        // The token of order-10 makes its first capture hang.
+        // The payment token of order-10 makes the provider hang on the first capture. Keep that hang short.
         ("BREW__MISBEHAVE__HANG_MS", "100".to_owned()),
     ];
     let publisher_settings = [
@@ -167,7 +171,7 @@ async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
     ]
 }
 
-/// Starts a service with the baseline's settings file and waits until it is ready.
+/// Starts a service with the settings file of `release`, and waits until the service is ready.
 async fn start(release: &str, name: &str, overrides: &[(&str, String)]) -> Service {
     let file = fixture_path(release, &format!("settings/{name}.toml"));
     let admin = free_address();

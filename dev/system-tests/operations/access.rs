@@ -1,4 +1,5 @@
-//! Calls every RPC and every console route over TLS, with each kind of token.
+//! Tests of access control. They call every RPC and every console route over TLS, with no token, with invalid tokens,
+//! and with the tokens of customers and of an operator.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,9 @@ use tonic::{
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Shop};
 
-/// Returns one token for each column of `RPCS` and `ROUTES`: no token, an expired one, one for another audience, and
-/// tokens of another customer, the owner and an operator.
+/// Returns the six tokens to test with, in the order of the expected statuses in `ROUTES`: no token, an expired token,
+/// a token for another audience, another customer's token, the token of the customer who owns the order, and an
+/// operator's token.
 fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     let scope = "brew:operator";
     [
@@ -33,13 +35,14 @@ fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     .map(|claims| Some(issuer.token(claims?)))
 }
 
-/// The expected status codes for the last three tokens. The first three get `UNAUTHENTICATED` from every RPC.
+/// Each RPC with its service, and the status codes that another customer, the order's owner and an operator must get. A
+/// missing, expired or wrong-audience token must get `UNAUTHENTICATED` from every RPC.
 const RPCS: [(&str, &str, [Code; 3]); 9] = [
     (ORDERS, "PlaceOrder", [PermissionDenied, Code::Ok, Code::Ok]),
     (ORDERS, "GetOrder", [NotFound, Code::Ok, Code::Ok]),
     (ORDERS, "WatchOrder", [NotFound, Code::Ok, Code::Ok]),
     (ORDERS, "ListOrders", [PermissionDenied, Code::Ok, Code::Ok]),
-    // The order is completed.
+    // The test's order is already completed, so even its owner and an operator cannot cancel it.
     (ORDERS, "CancelOrder", [NotFound, FailedPrecondition, FailedPrecondition]),
     (INVENTORY, "GetStock", [Code::Ok; 3]),
     (INVENTORY, "ListStock", [Code::Ok; 3]),
@@ -76,7 +79,7 @@ const ROUTES: &[(&str, [u16; 6])] = &[
 ];
 
 #[test]
-fn the_tables_cover_every_rpc_and_route() {
+fn expected_status_tables_list_every_rpc_and_every_console_route() {
     let files = prost_types::FileDescriptorSet::decode(proto::DESCRIPTORS).unwrap().file;
     let methods = files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
     assert_eq!(methods.clone().count(), RPCS.len());
@@ -100,7 +103,7 @@ async fn each_token_gets_the_expected_status_from_every_rpc_and_route() {
     let mut settings: Vec<_> = settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let pem = std::fs::read(&ca).unwrap();
 
-    // The console must protect an order-service that has authentication off.
+    // order-service still runs without authentication here, so the console must enforce the access rules itself.
     let (_console, address) = shop.console(&[], &settings).await;
     check_routes(&address, &pem, &order, &tokens).await;
     let trail: Value = serde_json::from_str(&shop.brew("audit --json").await).unwrap();
@@ -135,14 +138,14 @@ async fn each_token_gets_the_expected_status_from_every_rpc_and_route() {
     let operator = tokens[5].as_ref().unwrap();
     shop.brew(&format!("order place latte --order-service {orders} --ca {ca} --auth-token {operator}")).await;
 
-    // The console passes each token on to an order-service that needs it.
+    // order-service now requires a token, so the console must forward the token of each request.
     settings.extend([("BREW_ORDER_SERVICE", &*orders), ("BREW_CA", &ca)]);
     let (_console, address) = shop.console(&[], &settings).await;
     check_routes(&address, &pem, &order, &tokens).await;
 }
 
 #[tokio::test]
-async fn the_audit_trail_names_the_operator_once_for_each_change() {
+async fn audit_trail_has_one_entry_with_the_operators_name_for_each_change_by_an_operator() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     // Without a publisher, the orders stay pending.
     shop.stop(PUBLISHER).await;
@@ -169,7 +172,7 @@ async fn the_audit_trail_names_the_operator_once_for_each_change() {
         let channel = connect(&shop.addresses[service], &pem).await;
         let succeeds =
             async || (call(&channel, method, order, token.as_deref()).await == Code::Ok).then_some(());
-        // The second call changes nothing.
+        // Make each call twice. The second call changes nothing, so it must not add an entry to the audit trail.
         for _ in 0..2 {
             until(method, &succeeds).await;
         }

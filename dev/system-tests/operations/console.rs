@@ -1,4 +1,5 @@
-//! The console's request checks, on an outbox that is not the shop's. `make test-console` covers the pages.
+//! Tests of how the console authenticates and validates HTTP requests, on an outbox that is not the shop's. `make
+//! test-console` covers the web pages.
 
 use reqwest::{Client, RequestBuilder};
 use serde_json::Value;
@@ -47,7 +48,7 @@ async fn the_console_does_not_start_without_a_strong_token() {
 }
 
 #[tokio::test]
-async fn a_refused_request_changes_nothing() {
+async fn console_refuses_unauthorized_or_invalid_requests_without_changing_the_outbox() {
     let (database, brokers) =
         (testkit::database(outbox::migrations("library")).await, testkit::kafka().brokers);
     let name = database.url.rsplit('/').next().unwrap();
@@ -88,7 +89,7 @@ async fn a_refused_request_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_dependency_that_is_down_is_named_in_its_panel() {
+async fn console_home_page_reports_that_postgres_and_kafka_are_unreachable() {
     let url = format!("postgres://user:Secret9@{}/library", free_address());
     let console = Console::start(&url, &free_address(), &[]).await;
     let page = console.get("/").send().await.unwrap().error_for_status().unwrap().text().await.unwrap();

@@ -6,7 +6,7 @@ use testkit::until;
 use crate::shop::Shop;
 
 #[tokio::test]
-async fn an_event_is_found_by_each_of_its_ids_with_its_duplicates() {
+async fn outbox_find_shows_an_event_and_its_duplicates_by_aggregate_id_event_id_or_outbox_id() {
     let shop = Shop::open().await;
     let run = async |command: &str| {
         serde_json::from_slice::<Value>(&shop.try_brew(&format!("{command} --json")).await.stdout).unwrap()

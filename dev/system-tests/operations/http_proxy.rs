@@ -1,9 +1,10 @@
-//! Behind a company proxy, Docker sets `http_proxy` in every container.
+//! payment-service must reach a local payment-gateway directly even if `http_proxy` is set. Behind a company proxy,
+//! Docker sets that variable in every container.
 
 use crate::shop::{PAYMENTS, Shop};
 
 #[tokio::test]
-async fn calls_to_the_payment_sandbox_bypass_the_proxy() {
+async fn payment_service_ignores_http_proxy_when_it_calls_a_local_payment_gateway() {
     let (mut shop, proxy) = (Shop::open().await, testkit::Proxy::start().await);
     let url = format!("http://{}", proxy.address);
     shop.start(PAYMENTS, &[("http_proxy", &url), ("HTTP_PROXY", &url), ("no_proxy", ""), ("NO_PROXY", "")])

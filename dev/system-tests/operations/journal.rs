@@ -1,11 +1,12 @@
-//! The soak test's final check: `brewctl storm --journal` and `brewctl verify --acknowledged`.
+//! Tests the check that ends the soak test. `brewctl storm --journal` writes each order that the shop has accepted to a
+//! file, and `brewctl verify --acknowledged` checks that every order in that file is still stored.
 
 use serde_json::Value;
 
 use crate::shop::{ORDERS, Shop};
 
 #[tokio::test]
-async fn verify_reports_an_acknowledged_order_that_is_not_stored() {
+async fn verify_reports_an_order_that_the_shop_accepted_but_no_longer_has() {
     let (shop, folder) = (Shop::open().await, tempfile::tempdir().unwrap());
     shop.customers.place("latte", "tok_good").await;
     let (journal, address) = (folder.path().join("journal"), &shop.addresses[ORDERS]);
@@ -17,7 +18,8 @@ async fn verify_reports_an_acknowledged_order_that_is_not_stored() {
     let verify = format!("verify --acknowledged {path} --wait 60s --json");
     shop.brew(&verify).await;
 
-    // A failover can lose an order together with its events, and a later order can take its number.
+    // Add two lost orders to the file. A failover can lose an order together with its events, and a later order can
+    // reuse its id. So order-999 does not exist at all, and order-1 exists with a different idempotency key.
     let lost = ["order-1", "order-999"]
         .map(|id| format!(r#"{{"order_id": "{id}", "idempotency_key": "a-lost-key", "waited_ms": 1}}"#));
     std::fs::write(&journal, lines + &lost.join("\n")).unwrap();

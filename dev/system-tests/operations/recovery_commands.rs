@@ -7,7 +7,7 @@ use events::topic;
 use crate::shop::{INVENTORY, ORDERS, Shop};
 
 #[tokio::test]
-async fn republished_rows_are_sent_again_and_applied_once() {
+async fn outbox_republish_sends_the_selected_rows_again_and_consumers_apply_them_only_once() {
     let shop = Shop::open().await;
     shop.customers.load(4, Duration::from_millis(100)).await;
     shop.assert_all_complete(4).await;
@@ -45,10 +45,11 @@ async fn republished_rows_are_sent_again_and_applied_once() {
 }
 
 #[tokio::test]
-async fn an_aggregate_whose_dead_letter_expired_is_released() {
+async fn dlq_release_unblocks_an_aggregate_whose_dead_letter_has_expired_from_kafka() {
     let mut shop = Shop::open().await;
     shop.start(INVENTORY, &[("BREW__CONSUMER__DEAD_LETTER_AGGREGATES_WAIT", "true")]).await;
-    // An expired dead letter leaves its aggregate blocked on an offset that Kafka no longer has.
+    // Simulate a dead letter that Kafka's retention has deleted. Its aggregate stays blocked, waiting for an offset
+    // that Kafka no longer has.
     let partition = messaging::partition_of(b"order-1", 6);
     let wait = format!(
         "insert into dead_letter_waits values ('{INVENTORY}', 'brew.orders.v1', 'order-1', {partition}, -1)"

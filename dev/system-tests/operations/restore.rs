@@ -8,7 +8,8 @@ use crate::shop::{GATEWAY, INVENTORY, ORDERS, PAYMENTS, Shop};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Copies a service's database and returns the copy's name. Postgres copies only a database without sessions.
+/// Copies a service's database and returns the copy's name. It disconnects the database's sessions first, because
+/// Postgres cannot copy a database that is in use.
 async fn back_up(shop: &Shop, service: &str) -> String {
     let (name, backup) = (service.replace('-', "_"), format!("backup_{}", uuid::Uuid::new_v4().simple()));
     let admin = shop.admin.client().await;
@@ -37,7 +38,7 @@ async fn reconcile(shop: &Shop, service: &str, flags: &str) -> Value {
 }
 
 #[tokio::test]
-async fn each_database_is_restored_under_load_while_the_services_run() {
+async fn running_shop_recovers_its_orders_after_each_services_database_is_restored_under_load() {
     let shop = Shop::open().await;
     let mut accepted = shop.customers.load(5, SECOND).await;
     shop.await_final_orders().await;
@@ -83,7 +84,7 @@ async fn each_database_is_restored_under_load_while_the_services_run() {
 
     assert_eq!(accepted.iter().collect::<BTreeSet<_>>().len(), accepted.len(), "a number was issued twice");
     assert_eq!(shop.count(GATEWAY, "ledger where operation = 'refund'").await, 0);
-    // Only the two declined orders of each round are undone.
+    // Each of the three restores placed two orders whose payment is declined. Only those six orders may be cancelled.
     assert_eq!(shop.count(ORDERS, "orders where status <> 'completed'").await, 6);
     assert_eq!(shop.count(INVENTORY, "reservations where status <> 'committed'").await, 6);
     assert_eq!(shop.brew("dlq list --json").await, "[]\n");
@@ -92,7 +93,7 @@ async fn each_database_is_restored_under_load_while_the_services_run() {
 }
 
 #[tokio::test]
-async fn provider_calls_that_never_reached_kafka_are_not_repeated_or_forgotten() {
+async fn restored_payment_service_neither_repeats_nor_forgets_unpublished_authorizations() {
     let mut shop = Shop::open().await;
     let backup = back_up(&shop, PAYMENTS).await;
     shop.brew("outbox pause --of payment-service --why test").await;
@@ -117,7 +118,7 @@ async fn provider_calls_that_never_reached_kafka_are_not_repeated_or_forgotten()
 }
 
 #[tokio::test]
-async fn without_kafka_a_restored_order_database_accepts_orders_and_cancels_none() {
+async fn restored_order_service_accepts_orders_and_cancels_none_while_kafka_is_unreachable() {
     let mut shop = Shop::open().await;
     shop.stop(PAYMENTS).await;
     let mut served = shop.customers.load(5, SECOND).await;
@@ -142,7 +143,7 @@ async fn without_kafka_a_restored_order_database_accepts_orders_and_cancels_none
 }
 
 #[tokio::test]
-async fn served_orders_keep_their_stock_when_a_restock_is_lost() {
+async fn completed_orders_keep_their_reservations_if_an_inventory_restore_loses_a_restock() {
     let shop = Shop::open().await;
     let backup = back_up(&shop, INVENTORY).await;
     let restock = "update stock set available = available + 3 where sku = 'panettone';
@@ -159,9 +160,10 @@ async fn served_orders_keep_their_stock_when_a_restock_is_lost() {
     assert!(shop.brew("reconcile --dry-run").await.contains("panettone: a restock of at least 3 was lost"));
 }
 
-/// The first release stored no checkpoint, so its backups have none.
+/// The restore check normally reads Kafka from offsets that are stored in the database. The first release stored no
+/// such offsets, so its backups have none.
 #[tokio::test]
-async fn a_backup_with_the_first_releases_schema_is_restored_under_a_running_service() {
+async fn running_order_service_recovers_after_restore_of_a_first_release_backup() {
     let mut shop = Shop::open().await;
     shop.stop(PAYMENTS).await;
     shop.customers.load(5, SECOND).await;

@@ -1,5 +1,5 @@
-//! Order timeouts while a part of the pipeline is stalled. `make test-faults` runs similar tests with the default
-//! timeouts.
+//! Tests of when orders time out while a part of the pipeline is stalled. These tests shorten the timeouts, and `make
+//! test-faults` runs similar tests with the default timeouts.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const TIMEOUT: (&str, &str) = ("BREW__ORDERS__ANSWER_TIMEOUT_MS", "6000");
 const STALL: Duration = Duration::from_secs(9);
 
 #[tokio::test]
-async fn a_stall_anywhere_in_the_pipeline_cancels_no_order() {
+async fn orders_do_not_time_out_while_an_outbox_is_paused_or_a_consumer_is_stopped() {
     let mut shop = Shop::open().await;
     shop.start(ORDERS, &[TIMEOUT]).await;
     for service in [ORDERS, PAYMENTS] {
@@ -26,7 +26,8 @@ async fn a_stall_anywhere_in_the_pipeline_cancels_no_order() {
     shop.assert_all_complete(30).await;
 }
 
-/// Exactly-once delivery leaves transaction markers at the ends of the topics, which must not look like consumer lag.
+/// The test uses exactly-once delivery, which leaves Kafka transaction markers at the ends of the topics. order-service
+/// must not mistake the markers for consumer lag, because it postpones order timeouts while the pipeline is behind.
 #[tokio::test]
 async fn an_order_times_out_if_the_provider_hangs() {
     let mut shop = Shop::open().await;
@@ -39,7 +40,7 @@ async fn an_order_times_out_if_the_provider_hangs() {
 }
 
 #[tokio::test]
-async fn max_wait_ends_an_order_during_a_stall() {
+async fn order_times_out_after_max_wait_even_if_the_pipeline_is_still_stalled() {
     let mut shop = Shop::open().await;
     shop.start(ORDERS, &[("BREW__ORDERS__ANSWER_TIMEOUT_MS", "2000"), ("BREW__ORDERS__MAX_WAIT_MS", "5000")])
         .await;

@@ -1,5 +1,6 @@
-//! Runs `brewctl outbox selftest` on the writers of `docs/outbox/writers.md` and on incorrect writers: `make test-writers`.
-//! The tests need psql, a Python with psycopg (`PYTHON`), and the Go writer (`GO_WRITER`).
+//! Runs `brewctl outbox selftest` on the example writers of `docs/outbox/writers.md`, and on deliberately incorrect
+//! writers. Run these tests with `make test-writers`. They need psql, a Python with psycopg (`PYTHON`), and the
+//! compiled Go writer (`GO_WRITER`).
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 use std::path::PathBuf;
@@ -52,7 +53,7 @@ async fn the_go_writer_passes_the_selftest() {
 }
 
 #[tokio::test]
-async fn the_selftest_explains_each_writer_error() {
+async fn selftest_fails_for_an_incorrect_writer_and_explains_its_mistake() {
     let database = outbox().await;
     let insert = |values: &str| {
         format!("insert into outbox (aggregate_id, topic, payload, headers) values (:'a', 't', {values})")
@@ -104,7 +105,7 @@ async fn the_selftest_reports_a_missing_or_altered_outbox() {
 }
 
 #[tokio::test]
-async fn python_reads_protobuf_byte_for_byte_and_a_tombstone_as_null() {
+async fn python_consumer_reads_a_protobuf_payload_unchanged_and_a_tombstone_as_null() {
     let (database, kafka) = (outbox().await, testkit::kafka());
     let brew = PathBuf::from(env!("CARGO_BIN_EXE_brew"));
     let settings = [("DATABASE_URL", database.url.as_str()), ("KAFKA_BROKERS", &kafka.brokers)];

@@ -29,12 +29,13 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Create or upgrade the outbox tables in every source database, for writers that do not migrate them.
+    /// Create or upgrade the outbox tables in every source database. Use this if your application does not run Brew's
+    /// migrations itself.
     Migrate(outbox_publisher::MigrateOptions),
     /// Check the settings, connections, schema, privileges, pooler, topics, ACLs and CDC setup.
     ///
-    /// Prints each problem with its fix, and then exits with 1. It writes no record, so a missing Write permission on a
-    /// visible topic shows only after a publisher has tried it.
+    /// Prints each problem with its fix, and exits with 1 if there is any problem. It writes no record to Kafka, so it
+    /// can report a missing Write ACL on a visible topic only after a publisher has been refused.
     Doctor {
         /// Also check this topic, in addition to the topics of recent rows. Can be repeated.
         #[arg(long)]
@@ -50,8 +51,8 @@ pub(crate) enum Command {
     /// Creates the publication, and checks wal_level and the REPLICATION attribute. A publisher creates the
     /// replication slot later, when it starts streaming the WAL (`brewctl outbox mode cdc`).
     ///
-    /// Run this command with the publisher's database URL. The session's role must own the outbox tables, and the
-    /// login role must have the REPLICATION attribute.
+    /// Run this command with the publisher's database URL. The role that the session acts as (current_user) must own
+    /// the outbox tables, and the role that logs in must have the REPLICATION attribute.
     ///
     /// Set max_slot_wal_keep_size in Postgres, so that the slot cannot fill the disk while no publisher runs. The
     /// publisher recreates an invalidated slot without losing events.

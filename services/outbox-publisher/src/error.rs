@@ -3,7 +3,7 @@
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The settings name no source.
+    /// The settings do not configure any outbox to publish.
     #[error("no outbox to publish: set DATABASE_URL, or sources.<name>.url as in BREW__SOURCES__ORDERS__URL")]
     NoSources,
     /// The named source has no database URL.

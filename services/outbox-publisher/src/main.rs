@@ -7,11 +7,13 @@ use args::{Args, Command};
 use clap::Parser;
 use outbox_publisher::{Options, await_schema, doctor, migrate_with, publish_all, settings, setup_cdc};
 
-// Workers mostly wait for I/O, so moving tasks between threads would cost more than a second thread gains.
+// Use a single thread. The relay's workers mostly wait for I/O, so moving tasks between threads would cost more than a
+// second thread gains.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    // `doctor` loads the settings itself, so that it can report invalid ones as a finding.
+    // Run `doctor` before the settings are loaded. It loads them itself, so that it can list invalid settings in its
+    // report.
     if let Some(Command::Doctor { topic, json }) = &args.command {
         let problems = doctor(args.config.as_deref(), topic, *json).await;
         anyhow::ensure!(problems == 0, "{problems} problem(s) found");

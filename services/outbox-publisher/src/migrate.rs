@@ -16,7 +16,8 @@ use crate::{
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 
-/// Printed on every adoption, because the table does not show whether its writers assign their own ids.
+/// A warning that writers must not assign ids themselves. It is printed on every adoption, because the table does not
+/// show whether its writers do so.
 const ID_WARNING: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
     GenerationType.SEQUENCE does, is not supported: its events would be sent late and out of order";
 
@@ -29,8 +30,8 @@ pub struct MigrateOptions {
     pub name: Option<String>,
     /// Take over an existing table `outbox (id, aggregate_id, topic, payload, created_at, published_at)`.
     ///
-    /// Stop its old relay first. Writers can keep running, and wait for two seconds at most. An interrupted run can be
-    /// repeated.
+    /// First stop the program that has published this table until now. Writers can keep running, and are blocked for
+    /// two seconds at most. If the command is interrupted, it can be run again.
     #[arg(long)]
     pub adopt: bool,
     /// Also create the inbox tables, which a consumer needs.
@@ -39,7 +40,7 @@ pub struct MigrateOptions {
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Print the migrations as one repeatable SQL script, without connecting.
+    /// Print the migrations as one SQL script that is safe to run more than once. Does not connect to the database.
     #[arg(long, conflicts_with_all = ["adopt", "dry_run"])]
     pub sql: bool,
 }
@@ -91,7 +92,8 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
     Ok(())
 }
 
-/// Migrates one source. Returns the schema differences that prevent an adoption, if there are any.
+/// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns the schema
+/// differences that prevent the adoption, or an empty list on success.
 async fn migrate_source(
     settings: &Settings,
     name: &str,
@@ -133,7 +135,8 @@ fn schema(source: &SourceSettings) -> Option<String> {
 /// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.
 pub async fn await_schema(settings: Settings) -> Result<(), Error> {
     settings.validate()?;
-    // The names of the migrations are the same for every outbox.
+    // Any outbox name works here, because only the migrations' names are compared, and they are the same for every
+    // outbox.
     let migrations = outbox::migrations("any");
     for source in settings.sources.values() {
         let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());

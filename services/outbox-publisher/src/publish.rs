@@ -12,7 +12,8 @@ use crate::{
     settings::{AllSettings, Settings},
 };
 
-/// The name of the readiness check for Kafka. Each source has a readiness check of its own.
+/// The name of the readiness check that passes once a Kafka broker has responded. Each source has a separate readiness
+/// check.
 const BROKER_CHECK: &str = "broker";
 const BROKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,7 +26,8 @@ pub struct Options {
     pub print_records: bool,
 }
 
-/// Publishes every source until `shutdown` is cancelled, or until all are drained if `options` requests that.
+/// Publishes every source until `shutdown` is cancelled. With `options.exit_when_drained`, it also returns once no
+/// source has pending rows.
 ///
 /// # Errors
 /// Returns an error if the settings are invalid or a task fails. The settings are checked before any connection is
@@ -34,7 +36,7 @@ pub async fn publish(settings: Settings, options: Options, shutdown: Cancellatio
     publish_all(settings.into(), options, shutdown).await
 }
 
-/// Like [`publish`], but also applies the settings that only [`AllSettings`] has.
+/// Like [`publish`], but takes [`AllSettings`], and so also enforces the partition counts in `kafka.topic_partitions`.
 ///
 /// # Errors
 /// Returns the same errors as [`publish`].

@@ -13,7 +13,7 @@ use crate::error::Error;
 /// The name of the source that `DATABASE_URL` sets.
 pub(crate) const DEFAULT_SOURCE: &str = "default";
 
-/// The publisher's settings. [`AllSettings`] adds the newer keys.
+/// The publisher's settings, except for the keys that were added after version 1.0.0. [`AllSettings`] has those too.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -52,7 +52,8 @@ impl Settings {
         }
     }
 
-    /// Returns the options for a session that bypasses the pooler of `source`.
+    /// Returns the options for a Postgres session that connects to the `direct_url` of `source`, which bypasses any
+    /// pooler.
     pub(crate) fn direct_session(&self, source: &SourceSettings) -> outbox::SessionOptions {
         outbox::SessionOptions {
             url: source.relay_source("").direct_url,
@@ -65,7 +66,8 @@ impl Settings {
     }
 }
 
-/// [`Settings`] and the keys that were added after its fields were released.
+/// All of the publisher's settings: [`Settings`], and the keys that were added after version 1.0.0. The newer keys are
+/// here because a new field in [`Settings`] would break code that constructs it.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct AllSettings {
@@ -118,8 +120,9 @@ impl SourceSettings {
     }
 }
 
-/// Loads the settings from the defaults, `file` and the environment. If they name no source, `DATABASE_URL` is the
-/// only source, and `KAFKA_BROKERS` replaces the default brokers.
+/// Loads the settings from the defaults, `file` and the environment. If no source has a URL there, `DATABASE_URL`
+/// becomes the URL of a source named `default`. In that case `KAFKA_BROKERS` is used too, unless `kafka.brokers`
+/// differs from its default.
 ///
 /// # Errors
 /// Returns one error that lists all unknown keys and invalid values.
@@ -127,7 +130,7 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(load_all(file)?.base)
 }
 
-/// Like [`load`], but also returns the settings that only [`AllSettings`] has.
+/// Like [`load`], but returns [`AllSettings`], which also has the partition counts in `kafka.topic_partitions`.
 ///
 /// # Errors
 /// Returns the same errors as [`load`].
@@ -178,7 +181,7 @@ fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn default_toml_matches_the_relay_defaults() {
+    fn default_toml_has_the_same_values_as_the_relay_crates_default_options() {
         assert_eq!(super::load(None).unwrap().upkeep, relay::UpkeepOptions::default());
         assert_eq!(super::load(None).unwrap().relay, relay::Options::default());
     }

@@ -6,7 +6,8 @@ use crate::{error::Error, output::print_line, settings::Settings};
 
 /// Creates the publication in every source's database, and prints the state of the CDC setup.
 ///
-/// With `check`, it changes nothing. With `remove`, it drops the publication and the replication slot.
+/// If `check` is true, it only prints the state and changes nothing. If `remove` is true, it drops the publication and
+/// the replication slot instead.
 ///
 /// # Errors
 /// Returns an error if the settings are invalid, a query fails, or a database is not ready for CDC. In the last case,

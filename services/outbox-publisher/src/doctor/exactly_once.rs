@@ -1,4 +1,4 @@
-//! The doctor's checks of exactly-once delivery.
+//! The checks that `doctor` runs on an outbox that uses exactly-once delivery.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,14 +9,16 @@ use tokio_postgres::Client;
 use super::{query::texts, report::Report};
 use crate::settings::Settings;
 
-/// The number of offsets to read from the end of each lane's partition of the progress topic.
+/// How many offsets to read from the end of each partition of the progress topic. In that topic, each lane has a
+/// partition in which it records the rows that it has sent.
 const RECENT_OFFSETS: i64 = 40;
 const MAX_BYTES: usize = 8 << 20;
-/// Older progress records are ignored, because their rows may have been pruned.
+/// Progress records older than this are ignored, because partition maintenance may have deleted the rows that they
+/// list.
 const MAX_RECORD_AGE: Duration = Duration::from_secs(3600);
 
-/// Checks that the outbox is in polling mode and that no other outbox writes to its progress topic. Returns the name of
-/// that topic.
+/// Checks that the outbox is in polling mode and that no other outbox writes to this outbox's progress topic. Returns
+/// the name of the progress topic.
 pub(super) async fn check(
     client: &Client,
     settings: &Settings,
@@ -29,7 +31,7 @@ pub(super) async fn check(
     let name = texts(client, "select outbox_source_name()").await?.concat();
     let topic = events::topic::progress(&name);
     let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
-    // The Kafka checks report a missing topic and an unreachable broker.
+    // Do not report a missing topic or an unreachable broker here, because `kafka::check` reports them later.
     let Ok(ends) = admin::offsets(&settings.kafka, &topic, timeout).await else { return Ok(topic) };
     for (lane, range) in ends.into_iter().enumerate() {
         match recent_progress(&settings.kafka, &topic, (lane, range.end - RECENT_OFFSETS), timeout).await {
@@ -42,7 +44,7 @@ pub(super) async fn check(
                 report.problem(found, fix);
                 break;
             }
-            // `EndNotReached` means that an open Kafka transaction still hides the later records.
+            // `EndNotReached` is not a problem. It means that an open Kafka transaction still hides the later records.
             Ok(_) | Err(messaging::Error::EndNotReached { .. }) => {}
             Err(error) => {
                 let fix = format!("grant the Kafka login Read on {topic}");

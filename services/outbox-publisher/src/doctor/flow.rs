@@ -1,4 +1,5 @@
-//! The doctor's checks that an outbox is being published: no pause, denied topic, parked row or stall.
+//! The checks with which `doctor` finds out whether an outbox is being published. They report a paused outbox, a topic
+//! that Kafka's ACLs refuse, a parked row, and a row that stays pending.
 
 use std::time::Duration;
 
@@ -8,14 +9,16 @@ use tokio_postgres::Client;
 
 use super::{query::texts, report::Report};
 
-/// A pending row counts as late after this time. The alert `OutboxDoesNotFlow` uses the same limit.
+/// A row counts as late once it has been pending for this many seconds. The alert `OutboxDoesNotFlow` uses the same
+/// limit.
 const LATE_SECONDS: f64 = 60.0;
-/// How long a running publisher has to publish the oldest row.
+/// How long `doctor` waits for a connected publisher to publish the oldest late row before it reports a problem.
 const PROGRESS_WAIT: Duration = Duration::from_secs(10);
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
-/// Lists the sessions of other publishers. Returns nothing behind a pooler, because a pooled session keeps the
-/// `application_name` of its last client.
+/// Lists the Postgres sessions of running publishers, except the session that runs this query. Returns no rows behind a
+/// pooler. A pooled session keeps the `application_name` of its last client, so the name does not prove that a
+/// publisher is still connected.
 const PUBLISHER_SESSIONS: &str = "
     select pid::text from pg_stat_activity
      where datname = current_database() and application_name = 'brew-relay' and pid <> pg_backend_pid()
@@ -41,7 +44,8 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// Reports a late row that stays pending. This detects stalls whose cause the other checks miss.
+/// Reports the oldest pending row if it is older than `LATE_SECONDS` and is not published while `doctor` waits. This
+/// detects stalls whose cause the other checks miss.
 async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<(), Error> {
     let gauges = outbox::gauges(client).await?;
     let Some(id) = gauges.first_pending.filter(|_| gauges.oldest_pending_age_s > LATE_SECONDS) else {

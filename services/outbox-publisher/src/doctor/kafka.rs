@@ -1,4 +1,4 @@
-//! The doctor's checks of the brokers and the topics.
+//! The checks that `doctor` runs on the Kafka brokers and topics.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,7 +26,7 @@ pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: 
                 format_args!("topic {name} has {found} partitions instead of {expected}"),
                 "correct `kafka.partitions` or `kafka.topic_partitions`, or create the topic again",
             ),
-            // Reading the offsets contacts each partition leader at its advertised address.
+            // Read the topic's offsets to check that each partition leader is reachable at its advertised address.
             (Some(_), _) => match admin::offsets(kafka, name, timeout).await {
                 Ok(_) => report.ok(format_args!("topic {name} exists")),
                 Err(error) => report.problem(

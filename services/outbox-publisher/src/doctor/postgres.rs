@@ -1,4 +1,4 @@
-//! The doctor's checks of one source's database.
+//! The checks that `doctor` runs on the database of one source.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +18,14 @@ const OTHER_OWNERS: &str = "
      where oid in (select relid from pg_partition_tree('outbox')) and not pg_has_role(relowner, 'usage')
      group by relowner";
 
-/// Lists the topics of recent and blocked rows. The names are escaped, so that an invalid encoding cannot fail the
-/// query.
+/// Lists the topics of the newest outbox rows and of the rows that block an aggregate. The topic names are escaped, so
+/// that a name with invalid bytes cannot make the query fail.
 const TOPICS_IN_USE: &str = "
     select encode(convert_to(topic, 'SQL_ASCII'), 'escape')
       from ((select topic from outbox where discarded_at is null order by id desc limit 10000)
              union select topic from outbox_blocked limit 100) recent";
 
-/// Checks one source, and adds the topics that it needs to `topics`.
+/// Checks one source's database, and adds the Kafka topics that the source publishes to into `topics`.
 pub(super) async fn check(
     settings: &Settings,
     source: &SourceSettings,
@@ -57,7 +57,8 @@ pub(super) async fn check(
     }
 }
 
-/// Runs an empty claim as a worker would.
+/// Checks that a worker could publish, by running a claim that locks no shard. Returns `false` if it has reported a
+/// problem.
 ///
 /// Workers connect with `url`, whose login can differ from the one in `direct_url`. The privileges and row-level
 /// security are therefore checked again here.
@@ -74,7 +75,8 @@ async fn can_claim(settings: &Settings, source: &SourceSettings, report: &mut Re
     Ok(true)
 }
 
-/// Checks `url` and `direct_url`, and returns a connection to `direct_url`.
+/// Checks that `url` and `direct_url` lead to the same outbox, and reports the settings that do not work behind a
+/// pooler. Returns a connection to `direct_url`.
 async fn connect(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<Client, Error> {
     let (direct, url) = (settings.direct_session(source), source.url.expose_secret());
     let parsed = url.parse::<ConnectionString>().ok();

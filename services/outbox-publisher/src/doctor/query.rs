@@ -1,4 +1,4 @@
-//! The query helper that the doctor's database checks share.
+//! The query helper that the database checks of `doctor` share.
 
 /// Runs a query that returns one text column, and returns its values.
 pub(super) async fn texts(client: &tokio_postgres::Client, sql: &str) -> Result<Vec<String>, outbox::Error> {

@@ -1,4 +1,4 @@
-//! Collects and prints the doctor's findings.
+//! Collects and prints the findings of the `doctor` command.
 
 use std::fmt::Display;
 
@@ -24,7 +24,8 @@ struct Finding {
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// The subject of the findings that are added next, such as `kafka` or `sources.orders`.
+    /// The label for the findings that are added next. It names what is being checked, such as `kafka` or
+    /// `sources.orders`.
     pub(super) subject: String,
     findings: Vec<Finding>,
 }
@@ -35,7 +36,8 @@ impl Report {
         self.push(Level::Ok, found, None);
     }
 
-    /// Records a finding that does not make `doctor` fail, because publishing works with the current settings.
+    /// Records a warning. A warning does not make `doctor` fail, so use it only if publishing can work despite the
+    /// finding.
     pub(super) fn warning(&mut self, found: impl Display, fix: impl Display) {
         self.push(Level::Warning, found, Some(fix.to_string()));
     }

@@ -1,4 +1,4 @@
-//! The doctor's checks of an outbox's tables, and of this login's access to them.
+//! The checks that `doctor` runs on an outbox's tables, and on the database login's access to those tables.
 
 use outbox::Error;
 use tokio_postgres::Client;

@@ -8,10 +8,11 @@ use testkit::{History, Service, TestDatabase, history, run_to_end};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_outbox-publisher");
 
-/// A small batch size makes each publisher run many claims and contend with the other publishers.
+/// The publishers' batch size. It is small, so that each publisher runs many claims and contends with the other
+/// publishers.
 const BATCH: &str = "40";
 
-/// One outbox and one topic, for which a test starts publishers.
+/// The test fixture: one outbox and one Kafka topic, for which a test starts publishers.
 pub(crate) struct Stage {
     pub(crate) database: TestDatabase,
     pub(crate) kafka: KafkaOptions,
@@ -25,7 +26,8 @@ pub(crate) struct Stage {
 impl Stage {
     /// Creates a stage whose publishers use exactly-once delivery.
     pub(crate) async fn exactly_once(kafka: KafkaOptions) -> Self {
-        // The lanes' transactional ids contain the outbox name, so each test needs a unique one.
+        // Give the outbox a unique name. The lanes' Kafka transactional ids contain that name, so tests with the same
+        // name would fence each other's producers.
         let source = format!("shop-{}", uuid::Uuid::new_v4().simple());
         testkit::progress_topic(&kafka, &source).await;
         let topic = testkit::topic(&kafka, None).await;
@@ -94,7 +96,7 @@ impl Stage {
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     }
 
-    /// Runs `doctor` and returns its report, as an error if it found a problem.
+    /// Runs `doctor` and returns what it printed: as `Ok` if it found no problem, and as `Err` otherwise.
     #[allow(dead_code, reason = "not every test binary uses it")]
     pub(crate) async fn doctor(&self, more: &[(&str, &str)]) -> Result<String, String> {
         let run = run_to_end(PROGRAM, &["doctor"], &self.settings(more)).await;
@@ -102,7 +104,7 @@ impl Stage {
         if run.status.success() { Ok(report) } else { Err(report) }
     }
 
-    /// Starts a publisher, and returns it once `/readyz` names `cause`.
+    /// Starts a publisher, waits until its `/readyz` response contains the text `cause`, and returns the publisher.
     #[allow(dead_code, reason = "not every test binary uses it")]
     pub(crate) async fn publisher_that_reports(&self, cause: &str, more: &[(&str, &str)]) -> Service {
         let admin = testkit::free_address();
@@ -133,8 +135,8 @@ impl Stage {
         self.assert_delivered().await
     }
 
-    /// Asserts that every row is marked and that its event is in the topic, in order per aggregate. This must hold
-    /// after any fault.
+    /// Asserts that every row is marked and that its event is in the topic, in order per aggregate. These assertions
+    /// must hold after any injected fault.
     pub(crate) async fn assert_delivered(&self) -> History {
         let records =
             messaging::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(60)).await.unwrap();
@@ -161,7 +163,8 @@ pub(crate) async fn terminate(service: Service) {
     assert!(status.success(), "{status}");
 }
 
-/// The fail points in a batch, each with the duplicates that a crash at that point causes.
+/// The steps of a batch at which a test can crash the publisher, by their names in `FAILPOINTS`. Each is paired with
+/// whether a crash at that step causes duplicate records.
 pub(crate) const CRASH_POINTS: [(&str, Repeats); 6] = [
     ("relay-claimed", Repeats::None),
     ("producer-enqueued", Repeats::Any),
@@ -171,7 +174,7 @@ pub(crate) const CRASH_POINTS: [(&str, Repeats); 6] = [
     ("relay-committed", Repeats::None),
 ];
 
-/// The duplicates that a test expects in the topic.
+/// Whether a test expects duplicate records in the topic: none, any number including zero, or at least one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeats {
     None,
@@ -179,8 +182,8 @@ pub(crate) enum Repeats {
     Some,
 }
 
-/// Crashes one of `replicas` publishers at `point`, after it has passed that point `passes_before` times. Events are
-/// inserted throughout.
+/// Runs `replicas` publishers while inserting events. One of them passes the fail point `point` `passes_before` times,
+/// and crashes when it next gets there. Then asserts that every event is delivered, with the `expected` duplicates.
 pub(crate) async fn crash_at(
     stage: &Stage,
     (point, passes_before): (&str, u32),
@@ -192,7 +195,8 @@ pub(crate) async fn crash_at(
     let points = format!("{point}={passes_before}*off->return");
     let victim = tokio::spawn(stage.publisher(&[("FAILPOINTS", &points)]).ended());
     if delivery == "exactly-once" || cdc {
-        // Let the victim take a lane or the CDC leader lock before the other publishers take them all.
+        // Wait until the publisher that will crash holds a lane or the CDC leader lock. Otherwise the other publishers
+        // could take all the work, and it would never reach its fail point.
         stage.append(400, 50).await;
         let locks = "select count(*) from pg_locks where locktype = 'advisory'
                         and database = (select oid from pg_database where datname = current_database())";

@@ -1,5 +1,6 @@
-//! Debezium, configured as in docs/outbox/debezium.md, and Brew's publisher send the same outbox: `make test-debezium`. The
-//! test needs Java, and the jars of deploy/debezium/pom.xml in the folder that `DEBEZIUM_JARS` names.
+//! Checks that Debezium, configured as in docs/outbox/debezium.md, and Brew's publisher send the same records for one
+//! outbox. Run it with `make test-debezium`. The test needs Java, and the jars of deploy/debezium/pom.xml in the folder
+//! that `DEBEZIUM_JARS` names.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 #[path = "../common/mod.rs"]
@@ -81,13 +82,14 @@ fn id_and_content(record: &Received) -> (String, Content) {
 }
 
 #[tokio::test]
-async fn debezium_and_brew_send_the_same_records() {
+async fn debezium_and_brews_publisher_send_the_same_records_for_the_same_rows() {
     let stage = Stage::polling(testkit::kafka()).await;
     let client = stage.database.client().await;
     outbox::setup_stream(&client).await.unwrap();
     let slot = "select pg_create_logical_replication_slot('brew_debezium', 'pgoutput')";
     client.batch_execute(slot).await.unwrap();
-    // These rows are written before the connector starts. It reads them because it starts at its slot's position.
+    // Write the rows before the Debezium connector starts. The connector still reads them, because it starts at the
+    // position of the slot that was created above.
     append(&stage).await;
     let folder = std::env::temp_dir().join(format!("brew-debezium-{}", stage.topic));
     std::fs::create_dir_all(&folder).unwrap();

@@ -1,5 +1,5 @@
-//! Postgres fails over to its standby while the outbox is in CDC mode: `make test-failover`. The tests need Postgres 17 or
-//! later, which synchronises replication slots to standbys.
+//! Tests in which Postgres fails over to its standby server while the outbox is in CDC mode. Run them with `make
+//! test-failover`. They need Postgres 17 or later, which synchronises replication slots to standby servers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 #[path = "../common/mod.rs"]
@@ -11,7 +11,8 @@ use testkit::{Server, Service};
 
 const ACTIVE_SLOTS: &str =
     "select count(*) from pg_replication_slots where active and database = current_database()";
-/// The LSN of the last sweep, in which the leader published from the table instead of the WAL.
+/// Selects the LSN of the last sweep. In a sweep, the CDC publisher reads pending rows from the table instead of the
+/// WAL.
 const SWEPT_LSN: &str = "select coalesce(swept_lsn - '0/0'::pg_lsn, 0)::bigint from outbox_stream";
 
 async fn until_streaming(stage: &Stage) {
@@ -21,7 +22,8 @@ async fn until_streaming(stage: &Stage) {
     .await;
 }
 
-/// Starts a primary, a standby and two streaming publishers. With `sync_slots`, the standby synchronises the slot.
+/// Starts a Postgres primary, its standby server and two publishers in CDC mode. If `sync_slots` is true, the standby
+/// server keeps a copy of the replication slot.
 async fn start_cluster(sync_slots: bool) -> (Server, Stage, [Service; 2]) {
     let mut server = Server::start().await;
     server.add_standby(sync_slots).await;
@@ -45,7 +47,7 @@ async fn until_slot_synced(server: &Server, stage: &Stage) {
                     and (confirmed_flush_lsn - '0/0'::pg_lsn)::bigint >= $1
                     and pg_last_wal_replay_lsn() >= confirmed_flush_lsn";
     let ready = async || {
-        // Logging the running transactions lets the slot advance.
+        // Write a snapshot of the running transactions to the WAL, because the slot needs one to advance.
         stage.database.client().await.batch_execute("select pg_log_standby_snapshot()").await.unwrap();
         standby.query_opt(ready, &[&confirmed]).await.unwrap().map(|_| ())
     };
@@ -60,9 +62,9 @@ async fn count_duplicates(stage: Stage, publishers: [Service; 2], events: usize)
     history.repeats
 }
 
-/// The primary crashes in the middle of a batch.
+/// The Postgres primary crashes while the publishers are working through a backlog.
 #[tokio::test]
-async fn a_failover_during_a_batch_loses_nothing() {
+async fn cdc_loses_no_event_if_postgres_fails_over_during_a_batch() {
     let (mut server, stage, publishers) = start_cluster(true).await;
     until_slot_synced(&server, &stage).await;
     stage.append(5000, 100).await;
@@ -72,9 +74,10 @@ async fn a_failover_during_a_batch_loses_nothing() {
     eprintln!("{} repeats", count_duplicates(stage, publishers, 6200).await);
 }
 
-/// Every row is published and replicated before the switchover. The publishers then use the synchronised slot.
+/// Every row is published and replicated before the planned switchover. Afterwards, the publishers use the copy of the
+/// slot on the new primary.
 #[tokio::test]
-async fn a_switchover_reuses_the_slot_and_causes_no_duplicates() {
+async fn cdc_reuses_its_slot_and_sends_no_duplicates_after_a_postgres_switchover() {
     let (mut server, stage, publishers) = start_cluster(true).await;
     until_slot_synced(&server, &stage).await;
     for publisher in publishers {
@@ -90,9 +93,10 @@ async fn a_switchover_reuses_the_slot_and_causes_no_duplicates() {
     assert_eq!(count_duplicates(stage, publishers, 2200).await, 0);
 }
 
-/// The standby has no slot, as on versions before Postgres 17. The leader creates one and sweeps the table first.
+/// The standby server has no copy of the slot, as on versions before Postgres 17. After the failover, a publisher
+/// creates a new slot, and publishes the table's pending rows before it reads the WAL.
 #[tokio::test]
-async fn a_failover_to_a_standby_without_the_slot_loses_nothing() {
+async fn cdc_loses_no_event_if_postgres_fails_over_to_a_server_without_the_slot() {
     let (mut server, stage, publishers) = start_cluster(false).await;
     let swept = stage.number(SWEPT_LSN).await;
     stage.append(5000, 100).await;

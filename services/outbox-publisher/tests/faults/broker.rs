@@ -1,4 +1,4 @@
-//! A broker that crashes or freezes, and requests or acks that are delayed or lost.
+//! Tests of publishing while a Kafka broker crashes or freezes, or while produce requests or acks are delayed or lost.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::{
     support::{rounds, until_partly_published},
 };
 
-/// Enough aggregates for every partition to receive records.
+/// A number of aggregates that is large enough for every Kafka partition to receive records.
 const AGGREGATES: u32 = 100;
 
-/// Few enough aggregates for a batch to contain several events of each.
+/// A number of aggregates that is small enough for one batch to contain several events of each aggregate.
 const FEW_AGGREGATES: u32 = 10;
 
 async fn two_publishers(stage: &Stage) -> [testkit::Service; 2] {
@@ -24,14 +24,14 @@ async fn two_publishers(stage: &Stage) -> [testkit::Service; 2] {
 }
 
 #[tokio::test]
-async fn a_broker_crash_loses_nothing() {
+async fn polling_loses_no_event_if_the_broker_crashes() {
     let broker = Broker::start().await;
     let stage = Stage::polling(broker.options()).await;
     kill_and_restart(broker, stage).await;
 }
 
 #[tokio::test]
-async fn a_broker_crash_loses_nothing_in_cdc_mode() {
+async fn cdc_loses_no_event_if_the_broker_crashes() {
     let broker = Broker::start().await;
     let stage = Stage::cdc(broker.options()).await;
     kill_and_restart(broker, stage).await;
@@ -40,7 +40,8 @@ async fn a_broker_crash_loses_nothing_in_cdc_mode() {
 async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     let publishers = two_publishers(&stage).await;
     broker.kill().await;
-    // The publishers mark the acknowledged rows. After that, none of them may hold a shard while the broker is down.
+    // Wait until no claim is open. The publishers first mark the rows that Kafka has acknowledged, and must then hold
+    // no shard while the broker is down.
     let claims = "select count(*) from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'";
     testkit::until("the claims to end", async || (stage.number(claims).await == 0).then_some(())).await;
@@ -48,9 +49,10 @@ async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     stage.finish(publishers).await;
 }
 
-/// The fail point delays each batch for 50 ms between the Kafka commit and the mark, so that kills land there.
+/// Fault injection delays each batch for 50 ms between the Kafka commit and the mark, so that the broker is likely to
+/// be killed between these two steps.
 #[tokio::test]
-async fn a_broker_crash_between_the_kafka_commit_and_the_mark_causes_no_duplicates() {
+async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_between_kafka_commit_and_mark() {
     let mut broker = Broker::start().await;
     let stage = Stage::exactly_once(broker.options()).await;
     let slow = [("FAILPOINTS", "relay-all-acked=delay(50)")];
@@ -64,9 +66,10 @@ async fn a_broker_crash_between_the_kafka_commit_and_the_mark_causes_no_duplicat
     assert_eq!(stage.finish(publishers).await.repeats, 0);
 }
 
-/// Inserts keep succeeding during the outage. Killing a publisher in the meantime changes nothing.
+/// Inserts keep succeeding during the outage. Killing a publisher during the outage loses no event and causes no
+/// duplicate.
 #[tokio::test]
-async fn rows_stay_pending_during_a_broker_outage() {
+async fn rows_stay_pending_during_a_broker_outage_and_are_published_once_afterwards() {
     let mut broker = Broker::start().await;
     let stage = Stage::polling(broker.options()).await;
     broker.kill().await;
@@ -84,10 +87,11 @@ async fn rows_stay_pending_during_a_broker_outage() {
     assert_eq!((history.ids.len(), history.repeats), (100, 0));
 }
 
-/// A produce request times out, and a new producer sends its records and later events. The old request then reaches the
-/// broker. Its records are duplicates, and the first occurrences stay in order.
+/// A proxy holds back a produce request until it times out. A new producer then sends the same records again, followed
+/// by later events. When the old request finally reaches the broker, its records are duplicates, and the first copies
+/// of all events are still in order.
 #[tokio::test]
-async fn a_late_request_causes_duplicates_but_no_reordering() {
+async fn produce_request_that_reaches_the_broker_late_causes_duplicates_but_no_reordering() {
     let proxy = Proxy::start().await;
     let broker = Broker::behind(&proxy).await;
     let stage = Stage::polling(broker.options()).await;
@@ -107,21 +111,22 @@ async fn a_late_request_causes_duplicates_but_no_reordering() {
     .await;
 }
 
-/// The API key follows the four-byte length of a request. Key 0 is Produce.
+/// Whether `request` is a Kafka Produce request. The API key follows the four-byte length of a request, and key 0 is
+/// Produce.
 fn is_produce(request: &[u8]) -> bool {
     request.get(4..6) == Some(&[0, 0])
 }
 
-/// The broker is frozen for 30 seconds, which exceeds the send deadline and its cap.
+/// The broker is frozen for 30 seconds, which exceeds both `relay.send_deadline_ms` and `relay.send_deadline_cap_ms`.
 #[tokio::test]
-async fn a_frozen_broker_loses_nothing() {
+async fn polling_loses_no_event_if_the_broker_freezes() {
     let broker = Broker::start().await;
     let stage = Stage::polling(broker.options()).await;
     freeze_and_thaw(broker, stage).await;
 }
 
 #[tokio::test]
-async fn a_frozen_broker_loses_nothing_in_cdc_mode() {
+async fn cdc_loses_no_event_if_the_broker_freezes() {
     let broker = Broker::start().await;
     let stage = Stage::cdc(broker.options()).await;
     freeze_and_thaw(broker, stage).await;
@@ -137,7 +142,7 @@ async fn freeze_and_thaw(broker: Broker, stage: Stage) {
 
 /// The broker stores the records, but its acks never arrive. The publisher sends those records again.
 #[tokio::test]
-async fn lost_acks_cause_only_duplicates() {
+async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
     let proxy = Proxy::start().await;
     let broker = Broker::behind(&proxy).await;
     let stage = Stage::polling(broker.options()).await;
@@ -153,13 +158,14 @@ async fn lost_acks_cause_only_duplicates() {
     assert!(stage.assert_delivered().await.repeats > 0, "no ack was lost");
 }
 
-/// Tests "Preventing false acks" in docs/design/producer.md on real brokers.
+/// Tests the safeguards that docs/design/producer.md describes under "Preventing false acks", on real brokers.
 ///
-/// A frozen follower drops out of the in-sync replicas, so the leader rejects records until the follower returns. A new
-/// producer with several requests in flight could then report success for records that no broker stored. The short
-/// deadline makes the publishers create many new producers. Every marked row must be in the topic.
+/// A frozen follower broker drops out of the in-sync replicas, so the partition leader rejects records until the
+/// follower returns. A new producer with several requests in flight could then report success for records that no
+/// broker stored. The test sets a short send deadline, so that the publishers create many new producers. Every marked
+/// row must be in the topic.
 #[tokio::test]
-async fn acknowledged_records_are_stored_while_the_in_sync_replicas_change() {
+async fn every_marked_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_sync_replicas() {
     let broker = Broker::start().await;
     let second = broker.second().await;
     let topic = testkit::topic_on_two(&broker.options()).await;
@@ -171,7 +177,8 @@ async fn acknowledged_records_are_stored_while_the_in_sync_replicas_change() {
             stage.append(2_000, AGGREGATES).await;
             until_partly_published(&stage).await;
             second.freeze();
-            // This exceeds the 9 seconds after which the controller fences a broker.
+            // Keep the follower frozen for 12 seconds, because Kafka's controller fences a silent broker after 9
+            // seconds.
             tokio::time::timeout(Duration::from_secs(12), stage.until_published()).await.unwrap_err();
             second.thaw();
             stage.until_published().await;

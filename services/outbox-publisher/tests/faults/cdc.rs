@@ -1,4 +1,5 @@
-//! CDC mode under many mode switches, Postgres crashes, an invalidated slot and a frozen leader.
+//! Tests of CDC mode with many mode switches, Postgres crashes, an invalidated replication slot and a frozen leader.
+//! The leader is the one publisher that reads the slot.
 
 use nix::sys::signal::Signal;
 use testkit::Server;
@@ -23,9 +24,9 @@ async fn until_streaming(stage: &Stage) {
     .await;
 }
 
-/// Switches the mode `BREW_SWITCHES` times (100 by default), under load and with two publishers.
+/// Switches between polling and CDC `BREW_SWITCHES` times (100 by default), under load and with two publishers.
 #[tokio::test]
-async fn a_hundred_mode_switches_cause_no_loss_or_duplicates() {
+async fn a_hundred_switches_between_polling_and_cdc_cause_no_loss_or_duplicates() {
     let times = env_number("BREW_SWITCHES").unwrap_or(100);
     let stage = Stage::polling(testkit::kafka()).await;
     outbox::setup_stream(&stage.database.client().await).await.unwrap();
@@ -36,7 +37,7 @@ async fn a_hundred_mode_switches_cause_no_loss_or_duplicates() {
 
 /// The crash loses the marks that were not yet flushed to disk, so their rows are sent again.
 #[tokio::test]
-async fn a_postgres_crash_loses_nothing() {
+async fn cdc_loses_no_event_if_postgres_crashes() {
     let mut server = Server::start().await;
     let stage = stage_on(&server).await;
     let publishers = [stage.publisher(&[]), stage.publisher(&[])];
@@ -54,7 +55,7 @@ async fn a_postgres_crash_loses_nothing() {
 
 /// While the leader is frozen, the WAL outgrows `max_slot_wal_keep_size`, and Postgres invalidates the slot.
 #[tokio::test]
-async fn an_invalidated_slot_loses_nothing() {
+async fn cdc_loses_no_event_if_postgres_invalidates_the_replication_slot() {
     let server = Server::start().await;
     let stage = stage_on(&server).await;
     let publisher = stage.publisher(&[]);
@@ -85,10 +86,10 @@ async fn an_invalidated_slot_loses_nothing() {
     assert_eq!(stage.assert_delivered().await.ids.len(), 900);
 }
 
-/// The leader is frozen for longer than its session timeouts, so another publisher takes over. After SIGCONT, the old
-/// leader stands by. Any record that it still sends is a duplicate.
+/// The leader is frozen for longer than the timeouts of its Postgres sessions, so another publisher takes over. After
+/// SIGCONT, the old leader becomes a standby. Any record that it still sends is a duplicate.
 #[tokio::test]
-async fn a_frozen_leader_is_replaced_without_loss_or_reordering() {
+async fn second_publisher_takes_over_from_a_frozen_cdc_publisher_without_loss_or_reordering() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let points = [&SHORT_TIMEOUTS[..], &[("FAILPOINTS", "producer-all-enqueued=delay(50)")]].concat();
     let frozen = stage.publisher(&points);

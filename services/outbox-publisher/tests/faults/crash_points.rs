@@ -1,4 +1,5 @@
-//! Crashes a publisher at every fail point, after a random number of passes, with one, two and four publishers.
+//! Crashes a publisher at each step of a batch that has a fail point, with one, two and four publishers running. The
+//! publisher passes the fail point a random number of times before it crashes.
 
 use nix::sys::signal::Signal;
 use relay::Mode;
@@ -9,12 +10,13 @@ use crate::{
     support::{env_number, rounds, seeded_rng},
 };
 
-/// A batch has 40 records, so a crash happens within the first five batches.
+/// The limits on how often a publisher passes a fail point before it crashes, for fail points that are reached once per
+/// record and once per batch. A batch has 40 records, so both limits put the crash within the first five batches.
 const MAX_RECORDS: u32 = 200;
 const MAX_BATCHES: u32 = 5;
 
 #[tokio::test]
-async fn a_random_crash_loses_nothing_in_polling_mode() {
+async fn polling_loses_no_event_if_a_publisher_crashes_at_a_random_moment() {
     let mut rng = seeded_rng("crash points");
     for _ in 0..rounds() {
         for (point, repeats) in CRASH_POINTS {
@@ -27,7 +29,7 @@ async fn a_random_crash_loses_nothing_in_polling_mode() {
 }
 
 #[tokio::test]
-async fn a_random_crash_of_a_lane_owner_or_cdc_leader_loses_nothing() {
+async fn exactly_once_and_cdc_lose_no_event_if_a_publisher_crashes_at_a_random_moment() {
     let mut rng = seeded_rng("exactly-once and CDC crash points");
     for _ in 0..rounds() {
         for (point, repeats) in CRASH_POINTS {
@@ -35,7 +37,7 @@ async fn a_random_crash_of_a_lane_owner_or_cdc_leader_loses_nothing() {
                 let stage = Stage::exactly_once(testkit::kafka()).await;
                 let at = (point, passes(&mut rng, point));
                 crash_at(&stage, at, replicas, Repeats::None).await;
-                // A streaming CDC leader runs no claims.
+                // Skip this fail point in CDC mode, because a publisher runs no claims while it reads from the WAL.
                 if point != "relay-claimed" {
                     let repeats = if point == "relay-all-acked" { repeats } else { Repeats::Any };
                     let at = (point, passes(&mut rng, point));
@@ -48,7 +50,7 @@ async fn a_random_crash_of_a_lane_owner_or_cdc_leader_loses_nothing() {
 
 /// A second relay publishes the same outbox from the test process, as a service with `relay.in_process` would.
 #[tokio::test]
-async fn a_random_crash_loses_nothing_with_an_in_process_relay() {
+async fn no_event_is_lost_if_a_publisher_crashes_while_an_in_process_relay_shares_its_outbox() {
     let mut rng = seeded_rng("crash points with an in-process relay");
     for _ in 0..rounds() {
         for (point, repeats) in CRASH_POINTS {
@@ -74,7 +76,7 @@ fn passes(rng: &mut fastrand::Rng, point: &str) -> u32 {
 /// Kills `BREW_KILLS` publishers (1,000 by default) one after another, at random moments, while events are inserted. A
 /// `read_committed` consumer must see each event once.
 #[tokio::test]
-async fn exactly_once_survives_a_thousand_kills() {
+async fn exactly_once_delivers_each_event_once_although_a_thousand_publishers_are_killed() {
     let kills = env_number("BREW_KILLS").unwrap_or(1000);
     let mut rng = seeded_rng("kills");
     let stage = Stage::exactly_once(testkit::kafka()).await;
@@ -87,7 +89,7 @@ async fn exactly_once_survives_a_thousand_kills() {
         let publisher = stage.publisher(&[]);
         testkit::until("sessions", async || (stage.number(sessions).await > 0).then_some(())).await;
         let before = stage.pending().await;
-        // Some publishers are killed before they have sent anything, and others after several batches.
+        // Let the publisher send zero to three batches of 40 rows before it is killed.
         let enough = i64::from(rng.u32(0..4)) * 40;
         testkit::until("progress", async || (before - stage.pending().await >= enough).then_some(())).await;
         publisher.signal(Signal::SIGKILL);

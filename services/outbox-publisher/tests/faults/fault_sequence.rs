@@ -12,17 +12,17 @@ use crate::{
 };
 
 #[tokio::test]
-async fn one_publisher_survives_every_fault() {
+async fn one_publisher_delivers_every_event_through_a_sequence_of_faults() {
     every_fault(1).await;
 }
 
 #[tokio::test]
-async fn two_publishers_survive_every_fault() {
+async fn two_publishers_deliver_every_event_through_a_sequence_of_faults() {
     every_fault(2).await;
 }
 
 #[tokio::test]
-async fn four_publishers_survive_every_fault() {
+async fn four_publishers_deliver_every_event_through_a_sequence_of_faults() {
     every_fault(4).await;
 }
 
@@ -39,8 +39,8 @@ async fn every_fault(replicas: usize) {
 
     start_backlog(&stage).await;
     publishers[0].signal(Signal::SIGSTOP);
-    // Stay frozen for longer than the timeouts of Postgres and the other publishers, unless they publish every row
-    // sooner.
+    // Keep the publisher frozen for 10 seconds, which exceeds every timeout in `SHORT_TIMEOUTS`. Resume it sooner if
+    // the other publishers have published every row.
     let _ = tokio::time::timeout(Duration::from_secs(10), stage.until_published()).await;
     publishers[0].signal(Signal::SIGCONT);
 
@@ -61,7 +61,7 @@ async fn every_fault(replicas: usize) {
     stage.finish(publishers).await;
 }
 
-/// Inserts a backlog, and waits until the publishers have started on it.
+/// Inserts a backlog, and waits until the publishers have published part of it.
 async fn start_backlog(stage: &Stage) {
     stage.append(4000, 100).await;
     until_partly_published(stage).await;

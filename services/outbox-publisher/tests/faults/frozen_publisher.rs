@@ -1,4 +1,4 @@
-//! A publisher that is frozen with SIGSTOP for longer than its timeouts, and then resumes.
+//! Tests in which a publisher is frozen with SIGSTOP for longer than its timeouts, and then resumes.
 
 use nix::sys::signal::Signal;
 
@@ -7,20 +7,21 @@ use crate::{
     support::{SHORT_TIMEOUTS, rounds, seeded_rng},
 };
 
-/// The publisher is frozen after it has locked shards and fetched their rows, but before it sends them. Postgres ends
-/// its claim. Another publisher sends those rows and newer rows of the same aggregates.
+/// The publisher is frozen after it has locked shards and fetched their rows, but before it sends the rows. Postgres
+/// ends the idle transaction, which releases the shards. Another publisher sends those rows and newer rows of the same
+/// aggregates.
 ///
-/// After SIGCONT, the first publisher sends its stale batch. That causes duplicates, but reorders no first occurrence
-/// and marks no row. The publisher then resumes normal work.
+/// After SIGCONT, the first publisher sends its stale batch, but cannot mark the rows. The stale records are
+/// duplicates, and the first copies of all events are still in order. The publisher then resumes normal work.
 #[tokio::test]
-async fn a_publisher_frozen_during_a_claim_causes_only_duplicates() {
+async fn publisher_frozen_during_a_claim_causes_duplicates_but_no_loss_or_reordering() {
     let mut rng = seeded_rng("frozen");
     for _ in 0..rounds() {
         let stage = Stage::polling(testkit::kafka()).await;
         stage.append(1000, 50).await;
         let points = format!("relay-claimed={}*off->1*delay(2000)->off", rng.u32(0..10));
         let frozen = stage.publisher(&[&SHORT_TIMEOUTS[..], &[("FAILPOINTS", &points)]].concat());
-        // Only the delayed claim stays idle for 600 ms.
+        // Find the claim that the fail point is delaying. No other claim stays idle for 600 ms.
         let in_claim = "select count(*) from pg_stat_activity
                          where datname = current_database() and application_name = 'brew-relay'
                            and state = 'idle in transaction'
@@ -42,10 +43,10 @@ async fn a_publisher_frozen_during_a_claim_causes_only_duplicates() {
     }
 }
 
-/// With the default settings, the claim ends after 10 seconds. The assertion distinguishes that from the full 30-second
-/// timeout.
+/// With the default settings, Postgres ends a frozen polling publisher's claim after 10 seconds, which is a third of
+/// `idle_in_transaction_timeout_ms`. The test accepts 9 to 19 seconds, so it fails if the full 30 seconds apply.
 #[tokio::test]
-async fn the_shards_of_a_frozen_publisher_are_taken_over_before_the_full_idle_timeout() {
+async fn second_publisher_takes_over_the_shards_of_a_frozen_one_after_about_ten_seconds() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(50, 50).await;
     let frozen = stage.publisher(&[("FAILPOINTS", "relay-claimed=1*delay(2000)->off")]);

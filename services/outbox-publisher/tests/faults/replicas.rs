@@ -1,14 +1,15 @@
-//! Several replicas share the work, while their number changes or one aggregate has most of the events.
+//! Tests in which several publisher replicas share an outbox, while the number of replicas changes or one aggregate has
+//! most of the events.
 
 use crate::{
     common::{Stage, terminate},
     support::{rounds, seeded_rng},
 };
 
-/// Scales between one and eight publishers under load. Each publisher gets SIGTERM, as in Kubernetes, and finishes its
-/// batch.
+/// Scales between one and eight publishers under load. Each publisher that is removed gets SIGTERM, as in Kubernetes,
+/// and finishes its batch.
 #[tokio::test]
-async fn scaling_up_and_down_causes_no_duplicates() {
+async fn adding_and_removing_publisher_replicas_under_load_causes_no_duplicates() {
     let mut rng = seeded_rng("scale storm");
     for _ in 0..rounds() {
         let stage = Stage::polling(testkit::kafka()).await;
@@ -33,7 +34,7 @@ async fn scaling_up_and_down_causes_no_duplicates() {
 /// One aggregate has the first 20,000 events. The 3,000 events of 1,000 other aggregates must not wait for them. Events
 /// in the hot aggregate's shard do wait, because a shard is sent in id order.
 #[tokio::test]
-async fn a_hot_aggregate_does_not_starve_other_shards() {
+async fn large_backlog_of_one_aggregate_does_not_hold_up_the_rows_of_other_shards() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(20_000, 1).await;
     let others = format!(

@@ -17,8 +17,8 @@ async fn old_outbox(sql: &str) -> TestDatabase {
     database
 }
 
-/// Inserts with one prepared statement until `stop` is cancelled, and returns the ids. An insert fails if it waits two
-/// seconds for a lock.
+/// Acts as a writer: inserts a row every 10 ms, reusing one prepared statement, until `stop` is cancelled. Returns the
+/// ids of the inserted rows. An insert fails if it waits two seconds for a lock.
 async fn write(
     database: &TestDatabase,
     role: &str,
@@ -39,7 +39,7 @@ async fn write(
 }
 
 #[tokio::test]
-async fn a_million_rows_are_adopted_under_writes_and_after_an_interruption() {
+async fn adopt_keeps_a_million_rows_intact_despite_concurrent_writers_and_an_interrupted_run() {
     let (topic, role) =
         (testkit::topic(&testkit::kafka(), None).await, format!("writer_{}", fastrand::u64(..)));
     let database = old_outbox(&format!(
@@ -61,7 +61,8 @@ async fn a_million_rows_are_adopted_under_writes_and_after_an_interruption() {
         })
         .await;
         drop(interrupted);
-        // These rows have been copied already.
+        // Update one row and delete another that the interrupted adoption has already copied. The second adoption must
+        // pick up both changes.
         let changes =
             "update outbox set published_at = now() where id = 1000; delete from outbox where id = 2000";
         client.batch_execute(changes).await.unwrap();
@@ -96,7 +97,7 @@ async fn a_million_rows_are_adopted_under_writes_and_after_an_interruption() {
 }
 
 #[tokio::test]
-async fn a_dry_run_and_a_refused_adoption_change_nothing() {
+async fn adopt_creates_no_tables_in_a_dry_run_or_when_it_refuses_an_unsuitable_table() {
     for (change, difference) in [
         ("alter table outbox add tenant text", "column tenant is not one of the six"),
         ("alter table outbox drop topic", "column topic is missing"),
@@ -123,7 +124,7 @@ async fn a_dry_run_and_a_refused_adoption_change_nothing() {
 }
 
 #[tokio::test]
-async fn an_owner_adopts_its_table_and_the_history_is_pruned_only_on_request() {
+async fn table_owner_can_adopt_and_the_adopted_rows_are_pruned_only_after_pruning_is_allowed() {
     let database =
         old_outbox("insert into outbox values (1, 'a', 't', '1', '2020-01-01', '2020-01-01')").await;
     let (mut client, owner) = (database.client().await, database.url.rsplit('/').next().unwrap());

@@ -1,11 +1,12 @@
-//! Binary payloads and tombstones in each publish mode. `make test-writers` also reads them with an independent client.
+//! Tests of binary payloads and tombstones with polling, CDC and exactly-once delivery. `make test-writers` also reads
+//! such records with a Python Kafka client.
 
 use events::header;
 
 use crate::common::Stage;
 
 #[tokio::test]
-async fn bytes_arrive_unchanged_in_every_mode_once_they_are_enabled() {
+async fn binary_payloads_are_refused_until_enabled_and_then_reach_kafka_unchanged_in_every_mode() {
     let kafka = testkit::kafka;
     for stage in
         [Stage::polling(kafka()).await, Stage::cdc(kafka()).await, Stage::exactly_once(kafka()).await]
@@ -18,7 +19,8 @@ async fn bytes_arrive_unchanged_in_every_mode_once_they_are_enabled() {
         let refused = client.execute(&append, &[&vec![1_u8; 700_001]]).await.unwrap_err();
         assert!(refused.as_db_error().unwrap().message().contains("at most 700000 bytes"));
 
-        // In CDC mode, later rows come from the WAL.
+        // Publish one row first, so that a publisher in CDC mode reads the following rows from the WAL instead of the
+        // table.
         let publisher = stage.publisher(&[]);
         stage.append(1, 1).await;
         stage.until_published().await;

@@ -9,16 +9,17 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_crash_at_any_point_of_a_batch_loses_nothing() {
+async fn cdc_loses_no_event_if_the_publisher_crashes_at_any_step_of_a_batch() {
     for (point, _) in CRASH_POINTS.into_iter().filter(|(point, _)| *point != "relay-claimed") {
         let repeats = if point == "relay-all-acked" { Repeats::Some } else { Repeats::Any };
         crash_at(&Stage::cdc(testkit::kafka()).await, (point, 2), 2, repeats).await;
     }
 }
 
-/// The crash happens during the sweep of the table that precedes every stream.
+/// Before a CDC publisher reads the WAL, it always publishes the rows that are already pending in the table. The crash
+/// happens during that step.
 #[tokio::test]
-async fn a_crash_during_the_initial_sweep_loses_nothing() {
+async fn cdc_loses_no_event_if_the_publisher_crashes_while_sending_the_backlog_at_startup() {
     for point in ["relay-claimed", "relay-all-acked"] {
         let stage = Stage::cdc(testkit::kafka()).await;
         stage.append(1000, 50).await;
@@ -36,7 +37,7 @@ async fn a_crash_during_the_initial_sweep_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_clean_restart_resumes_without_duplicates() {
+async fn cdc_publisher_sends_no_duplicates_after_a_clean_restart() {
     let stage = Stage::cdc(testkit::kafka()).await;
     for _ in 0..3 {
         stage.append(300, 50).await;
@@ -49,9 +50,10 @@ async fn a_clean_restart_resumes_without_duplicates() {
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// A dropped or recreated slot lacks the rows that were written in the meantime. The sweep finds them in the table.
+/// The slot is dropped, and in one case also created again, while no publisher runs. A new slot cannot deliver the rows
+/// that were written before it existed, so the publisher must find those rows in the table.
 #[tokio::test]
-async fn dropping_an_inactive_slot_loses_nothing() {
+async fn cdc_loses_no_event_if_the_slot_is_dropped_while_no_publisher_runs() {
     for is_recreated in [false, true] {
         let stage = Stage::cdc(testkit::kafka()).await;
         let publisher = stage.publisher(&[]);
@@ -77,7 +79,7 @@ async fn dropping_an_inactive_slot_loses_nothing() {
 }
 
 #[tokio::test]
-async fn dropping_the_slot_of_a_running_publisher_loses_nothing() {
+async fn cdc_loses_no_event_if_the_slot_is_dropped_while_a_publisher_runs() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
@@ -90,7 +92,8 @@ async fn dropping_the_slot_of_a_running_publisher_loses_nothing() {
     for _ in 0..3 {
         stage.append(2000, 50).await;
         client.batch_execute(&end_reader).await.unwrap();
-        // This may fail if the publisher has already reconnected, which is also a valid outcome.
+        // Ignore an error here. The slot cannot be dropped if the publisher has already reconnected to it, and the test
+        // is valid either way.
         client.batch_execute(&drop).await.ok();
         stage.append(300, 50).await;
         stage.until_published().await;
@@ -102,7 +105,7 @@ async fn dropping_the_slot_of_a_running_publisher_loses_nothing() {
 
 /// Other tables write WAL while the outbox is idle. The slot must still advance, so that Postgres can remove that WAL.
 #[tokio::test]
-async fn an_idle_outbox_on_a_busy_server_retains_no_wal() {
+async fn slot_of_an_idle_outbox_releases_the_wal_that_other_tables_write() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
@@ -115,7 +118,7 @@ async fn an_idle_outbox_on_a_busy_server_retains_no_wal() {
            from pg_replication_slots where {SLOT}"
     );
     let released = async || {
-        // A checkpoint logs the running transactions, which lets `restart_lsn` advance.
+        // Run a checkpoint, because it writes the running transactions to the WAL, which lets `restart_lsn` advance.
         client.batch_execute("checkpoint").await.unwrap();
         (stage.number(&retained_mb).await < 64).then_some(())
     };
@@ -124,9 +127,10 @@ async fn an_idle_outbox_on_a_busy_server_retains_no_wal() {
     assert!(stage.assert_delivered().await.ids.is_empty(), "a heartbeat must not be published");
 }
 
-/// Postgres streams a transaction only after its commit. The publisher splits a large one into several batches.
+/// Postgres sends a transaction's rows only after its commit, and the publisher splits a large transaction into several
+/// batches. The test kills the publisher once the first rows are marked.
 #[tokio::test]
-async fn a_large_transaction_is_sent_in_parts() {
+async fn cdc_loses_no_event_if_the_publisher_is_killed_partway_through_a_large_transaction() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
@@ -142,7 +146,7 @@ async fn a_large_transaction_is_sent_in_parts() {
 }
 
 #[tokio::test]
-async fn mode_switches_under_load_lose_and_reorder_nothing() {
+async fn switching_between_polling_and_cdc_under_load_causes_no_loss_reordering_or_duplicates() {
     let stage = Stage::polling(testkit::kafka()).await;
     outbox::setup_stream(&stage.database.client().await).await.unwrap();
     let (events, repeats) = switch_modes(stage, 6).await;
@@ -152,7 +156,7 @@ async fn mode_switches_under_load_lose_and_reorder_nothing() {
 
 /// Creating a slot waits for all open transactions to end. Polling continues in the meantime.
 #[tokio::test]
-async fn polling_continues_while_a_switch_waits_for_an_open_transaction() {
+async fn polling_continues_while_the_switch_to_cdc_waits_for_an_open_transaction() {
     let stage = Stage::polling(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     stage.append(100, 10).await;
@@ -180,10 +184,11 @@ async fn polling_continues_while_a_switch_waits_for_an_open_transaction() {
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// An operator switches back before any publisher has streamed, or a publisher crashes during a switch. No slot may
-/// remain to retain WAL, and no shard may stay marked as streamed.
+/// Covers two cases. First, an operator switches back to polling before any publisher has read the slot. The slot must
+/// be dropped, because it would retain WAL. Second, a publisher has crashed during a switch and left
+/// `outbox_shard.streamed` set. That flag must be cleared, because polling skips the shards that have it.
 #[tokio::test]
-async fn switching_to_polling_drops_the_slot_and_releases_the_shards() {
+async fn switching_from_cdc_to_polling_drops_the_slot_and_makes_every_shard_pollable_again() {
     let stage = Stage::polling(testkit::kafka()).await;
     testkit::stream(&stage.database).await;
     let slots = format!("select count(*) from pg_replication_slots where {SLOT}");
@@ -203,7 +208,7 @@ async fn switching_to_polling_drops_the_slot_and_releases_the_shards() {
 
 /// An outbox that was copied from another server stores that server's LSNs, which are ahead of the local WAL.
 #[tokio::test]
-async fn a_copied_outbox_ignores_the_lsns_of_its_old_server() {
+async fn cdc_ignores_the_stored_lsns_of_an_outbox_that_was_copied_from_another_server() {
     for slot_existed in [false, true] {
         let stage = Stage::polling(testkit::kafka()).await;
         if slot_existed {
@@ -224,9 +229,9 @@ async fn a_copied_outbox_ignores_the_lsns_of_its_old_server() {
     }
 }
 
-/// The publisher exits although rows are pending. The next run publishes them after the outbox is resumed.
+/// The publisher exits although rows are pending. After the outbox is resumed, the next run publishes those rows.
 #[tokio::test]
-async fn exit_when_drained_exits_on_a_paused_outbox() {
+async fn cdc_publisher_with_exit_when_drained_exits_if_the_outbox_is_paused() {
     let stage = Stage::cdc(testkit::kafka()).await;
     stage.append(100, 10).await;
     let mut client = stage.database.client().await;
@@ -239,10 +244,10 @@ async fn exit_when_drained_exits_on_a_paused_outbox() {
     assert_eq!(stage.assert_delivered().await.ids.len(), 100);
 }
 
-/// CDC parks a row as polling does, and the aggregate's later rows wait. After an operator discards the row, they are
-/// published before newer rows.
+/// CDC parks an oversized row as polling does, and the aggregate's later rows wait. After an operator discards the
+/// parked row, the waiting rows are published before any newer rows.
 #[tokio::test]
-async fn discarding_a_parked_row_releases_its_successors_in_order() {
+async fn cdc_publishes_an_aggregates_later_rows_in_order_after_its_parked_row_is_discarded() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[("BREW__KAFKA__MAX_MESSAGE_BYTES", "3000")]);
     until_streaming(&stage).await;
@@ -309,7 +314,7 @@ async fn setup_cdc_checks_creates_and_removes_the_publication() {
 
 /// Postgres terminates all sessions of the publisher, at an arbitrary point of their work.
 #[tokio::test]
-async fn terminated_sessions_lose_nothing() {
+async fn cdc_loses_no_event_if_postgres_terminates_the_publishers_sessions() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     let client = stage.database.client().await;

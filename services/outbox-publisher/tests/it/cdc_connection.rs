@@ -1,4 +1,5 @@
-//! The replication connection of CDC mode, which can fail where an ordinary connection works.
+//! Tests of the replication connection that CDC mode opens. Postgres can refuse it even if it accepts an ordinary
+//! connection.
 
 use nix::sys::signal::Signal;
 use testkit::{Server, Service, TestDatabase, free_address, http_get, run_to_end, until};
@@ -28,7 +29,7 @@ async fn check(database: &TestDatabase) -> std::process::Output {
 }
 
 #[tokio::test]
-async fn a_role_with_an_md5_password_streams() {
+async fn cdc_opens_its_replication_connection_as_a_role_with_an_md5_password() {
     let Some(server) = Server::if_any().await else { return };
     let database = server.database(outbox::migrations("shop")).await;
     testkit::stream(&database).await;
@@ -48,7 +49,7 @@ async fn a_role_with_an_md5_password_streams() {
 }
 
 #[tokio::test]
-async fn the_check_fails_and_polling_continues_when_replication_connections_are_refused() {
+async fn setup_cdc_check_fails_and_the_publisher_polls_if_replication_connections_are_refused() {
     let database = testkit::database(outbox::migrations("shop")).await;
     testkit::stream(&database).await;
     let proxy = testkit::Proxy::start().await;
@@ -64,9 +65,11 @@ async fn the_check_fails_and_polling_continues_when_replication_connections_are_
     publish_in_cdc_mode(&database).await;
 }
 
-/// On a plain Postgres, `rds_replication` grants nothing, so the server refuses a connection that RDS would accept.
+/// On Amazon RDS, membership in `rds_replication` replaces the REPLICATION attribute, so `setup-cdc --check` must try
+/// to connect as such a member. The test server is a plain Postgres, where that role grants nothing, so the attempt
+/// fails.
 #[tokio::test]
-async fn the_check_attempts_a_connection_for_a_member_of_rds_replication() {
+async fn setup_cdc_check_tries_a_replication_connection_for_a_member_of_rds_replication() {
     let database = testkit::database(outbox::migrations("shop")).await;
     testkit::stream(&database).await;
     let role = database.url.rsplit('/').next().unwrap();
@@ -88,7 +91,7 @@ async fn the_check_attempts_a_connection_for_a_member_of_rds_replication() {
 /// The roles follow deploy/postgres/roles.sql: the session acts as the role that owns the tables, but the login role
 /// reads the WAL. If the login role lacks REPLICATION, the error names that role.
 #[tokio::test]
-async fn cdc_needs_replication_on_the_login_role_and_polls_without_it() {
+async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replication_attribute() {
     let mut stage = Stage::polling(testkit::kafka()).await;
     stage.database = testkit::database(Vec::new()).await;
     let admin = stage.database.client().await;
@@ -115,7 +118,8 @@ async fn cdc_needs_replication_on_the_login_role_and_polls_without_it() {
     assert_eq!(outbox::mode(&stage.database.client().await).await.unwrap(), outbox::Mode::Polling);
     let (succeeded, stderr) = run(&["setup-cdc"]).await;
     assert!(!succeeded && stderr.contains(&format!("ALTER ROLE \"{login}\" REPLICATION")), "{stderr}");
-    // If an operator stores CDC mode, the publisher keeps polling. It starts streaming once it has REPLICATION.
+    // If an operator sets the mode to CDC in the database, the publisher keeps polling. It starts reading the WAL once
+    // its login role has REPLICATION.
     testkit::set_mode(&mut stage.database.client().await, outbox::Mode::Cdc).await;
     let publisher = stage.publisher(&[]);
     stage.append(300, 50).await;
@@ -141,8 +145,8 @@ async fn cdc_needs_replication_on_the_login_role_and_polls_without_it() {
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
     terminate(publisher).await;
-    // Without REPLICATION, the slot cannot be dropped, and the shards are still marked as streamed. The switch to
-    // polling must work anyway.
+    // Without REPLICATION, the publisher cannot drop the slot, and `outbox_shard.streamed` still reserves the shards
+    // for CDC. The switch to polling must work anyway.
     admin.batch_execute(&format!("alter role {login} noreplication")).await.unwrap();
     testkit::set_mode(&mut stage.database.client().await, outbox::Mode::Polling).await;
     let publisher = stage.publisher(&[]);

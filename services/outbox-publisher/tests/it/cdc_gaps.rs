@@ -1,4 +1,5 @@
-//! CDC publishes exactly the table's pending rows, even if the replication stream omits a row or delivers it early.
+//! CDC must publish all of the table's pending rows and no others. This must hold even if the replication stream omits
+//! a row, or delivers a row before it is visible in the table.
 
 use testkit::{Server, until};
 
@@ -22,7 +23,7 @@ async fn started() -> (Stage, testkit::Service) {
 }
 
 #[tokio::test]
-async fn order_holds_when_the_publication_is_recreated_while_no_publisher_runs() {
+async fn cdc_keeps_events_in_order_if_the_publication_is_recreated_while_no_publisher_runs() {
     for remove in [OMIT_TABLE, "drop publication brew_outbox"] {
         let (stage, publisher) = started().await;
         terminate(publisher).await;
@@ -36,7 +37,7 @@ async fn order_holds_when_the_publication_is_recreated_while_no_publisher_runs()
 }
 
 #[tokio::test]
-async fn order_holds_when_the_publication_briefly_omits_the_table() {
+async fn cdc_keeps_events_in_order_if_the_publication_briefly_omits_the_outbox_table() {
     let (stage, publisher) = started().await;
     let insert = format!("select outbox_append('order-1', '{}', '{{}}')", stage.topic);
     stage.database.execute(&format!("{OMIT_TABLE}; {insert}; {ADD_TABLE}; {insert}")).await;
@@ -44,7 +45,7 @@ async fn order_holds_when_the_publication_briefly_omits_the_table() {
 }
 
 #[tokio::test]
-async fn a_row_that_an_operator_makes_pending_again_is_published() {
+async fn cdc_publishes_a_row_whose_published_at_an_operator_resets_to_null() {
     let (stage, publisher) = started().await;
     let reset = format!(
         "insert into outbox (aggregate_id, topic, payload, published_at) values ('a', '{}', '1', now());
@@ -56,7 +57,7 @@ async fn a_row_that_an_operator_makes_pending_again_is_published() {
 }
 
 #[tokio::test]
-async fn a_backlog_is_published_after_the_id_sequence_is_reset() {
+async fn cdc_publishes_pending_rows_after_the_id_sequence_is_reset_below_their_ids() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(10, 5).await;
     stage.database.execute("update outbox set id = id + 100; alter sequence outbox_id_seq restart").await;
@@ -66,7 +67,7 @@ async fn a_backlog_is_published_after_the_id_sequence_is_reset() {
 }
 
 #[tokio::test]
-async fn an_event_is_not_sent_while_its_commit_waits_for_a_synchronous_standby() {
+async fn cdc_does_not_send_an_event_while_its_commit_waits_for_synchronous_replication() {
     let Some(server) = Server::if_any().await else { return };
     let stage = Stage::cdc_in(server.database(outbox::migrations("shop")).await, testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
@@ -85,7 +86,8 @@ async fn an_event_is_not_sent_while_its_commit_waits_for_a_synchronous_standby()
         async || testkit::read(&stage.topic).await.into_iter().map(|record| record.key).collect::<Vec<_>>();
 
     wait_for("absent").await;
-    // The checkpointer enables synchronous replication, and it reloads its settings before it starts a checkpoint.
+    // Run checkpoints to make the new setting take effect. The checkpointer process is what enables synchronous
+    // replication, and it reloads its settings before it starts a checkpoint.
     admin.batch_execute("checkpoint").await.unwrap();
     admin.batch_execute("checkpoint").await.unwrap();
     let (writer, waiting) = (stage.database.client().await, append("waiting"));
@@ -106,7 +108,7 @@ async fn an_event_is_not_sent_while_its_commit_waits_for_a_synchronous_standby()
 }
 
 #[tokio::test]
-async fn draining_advances_the_slot() {
+async fn cdc_publisher_with_exit_when_drained_advances_the_replication_slot() {
     let stage = Stage::cdc(testkit::kafka()).await;
     for _ in 0..2 {
         stage.append(100, 10).await;
@@ -123,7 +125,7 @@ async fn draining_advances_the_slot() {
 
 /// Postgres cannot decode the part of the WAL that was written while the publication did not exist.
 #[tokio::test]
-async fn a_slot_with_undecodable_wal_is_recreated() {
+async fn cdc_recreates_the_replication_slot_if_postgres_cannot_decode_its_wal() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
@@ -150,13 +152,14 @@ async fn a_slot_with_undecodable_wal_is_recreated() {
     stage.assert_delivered().await;
 }
 
-/// An operator might insert such rows when restoring them from an archive.
+/// An operator might insert rows that already have a `published_at` when restoring them from an archive.
 #[tokio::test]
-async fn a_row_inserted_as_published_is_not_sent() {
+async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
-    // The first rows of a stream are checked against the table. Publish some, so that the next row is not.
+    // After it starts, the publisher looks up the first rows from the WAL in the table to see whether they are still
+    // pending. Publish some rows now, so that the row under test is handled without that lookup.
     stage.append(100, 10).await;
     stage.until_published().await;
     let old = format!(
@@ -170,9 +173,10 @@ async fn a_row_inserted_as_published_is_not_sent() {
     assert_eq!(testkit::history(&testkit::read(&stage.topic).await).ids.len(), 200);
 }
 
-/// The topic's rows need a sweep of the table only until the stream's producer knows the topic.
+/// The topic is created after the publisher has started. Until the publisher's Kafka producer knows the topic, the
+/// topic's rows are published by a sweep, which reads them from the table. After that, they must come from the WAL.
 #[tokio::test]
-async fn a_topic_created_later_is_published_from_the_wal() {
+async fn cdc_publishes_from_the_wal_to_a_topic_that_is_created_after_startup() {
     let mut stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;

@@ -5,7 +5,7 @@ use testkit::run_to_end;
 use crate::{common::PROGRAM, support::outbox_with_rows};
 
 #[tokio::test]
-async fn one_process_publishes_several_outboxes() {
+async fn one_publisher_process_publishes_the_rows_of_several_outboxes() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let (shop, kiosk) =
@@ -26,7 +26,7 @@ async fn one_process_publishes_several_outboxes() {
 }
 
 #[tokio::test]
-async fn invalid_settings_fail_at_startup() {
+async fn publisher_fails_at_startup_and_names_the_invalid_setting() {
     let database = "postgres://localhost/x";
     let cases: [(&str, &[(&str, &str)]); 5] = [
         ("sources.<name>.url", &[]),

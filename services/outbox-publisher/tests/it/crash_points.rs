@@ -1,11 +1,12 @@
-//! Crashes a publisher at each fail point of a batch. `make test-faults` runs the full, randomised matrix.
+//! Crashes a publisher at each step of a batch that has a fail point. `make test-faults` runs the same crashes at
+//! random moments and with different numbers of publishers.
 
 use nix::sys::signal::Signal;
 
 use crate::common::{CRASH_POINTS, Repeats, Stage, crash_at, terminate};
 
 #[tokio::test]
-async fn a_crash_at_any_point_of_a_batch_loses_nothing() {
+async fn polling_loses_no_event_if_the_publisher_crashes_at_any_step_of_a_batch() {
     for (point, repeats) in CRASH_POINTS {
         crash_at(&Stage::polling(testkit::kafka()).await, (point, 2), 2, repeats).await;
     }
@@ -13,15 +14,15 @@ async fn a_crash_at_any_point_of_a_batch_loses_nothing() {
 
 /// With exactly-once delivery, a `read_committed` consumer never sees a duplicate.
 #[tokio::test]
-async fn a_crash_at_any_point_of_an_exactly_once_batch_causes_no_duplicates() {
+async fn exactly_once_sends_no_duplicates_if_the_publisher_crashes_at_any_step_of_a_batch() {
     let points = CRASH_POINTS.map(|(point, _)| point).into_iter().chain(["relay-progress-acked"]);
     for point in points {
         crash_at(&Stage::exactly_once(testkit::kafka()).await, (point, 2), 2, Repeats::None).await;
     }
 }
 
-/// Runs the SQL expression `action` in the first transaction that marks rows. A deferred trigger runs it after the
-/// mark, during the commit.
+/// Installs a deferred trigger that runs the SQL expression `action` once, in the first transaction that marks rows.
+/// The trigger fires after the mark, during the commit.
 async fn on_first_commit(stage: &Stage, action: &str) {
     let trigger = format!(
         "create sequence fuse;
@@ -38,7 +39,7 @@ async fn on_first_commit(stage: &Stage, action: &str) {
 
 /// Postgres terminates the session between the mark and the commit. The mark rolls back, and the batch is sent again.
 #[tokio::test]
-async fn a_batch_whose_mark_rolls_back_is_sent_again() {
+async fn publisher_sends_a_batch_again_if_the_transaction_that_marks_it_rolls_back() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
     on_first_commit(&stage, "pg_terminate_backend(pg_backend_pid())").await;
@@ -50,7 +51,7 @@ async fn a_batch_whose_mark_rolls_back_is_sent_again() {
 
 /// The publisher is killed during its commit. Postgres completes the commit, so nothing is sent again.
 #[tokio::test]
-async fn a_crash_during_the_commit_causes_no_duplicates() {
+async fn killing_the_publisher_while_postgres_commits_its_marks_causes_no_duplicates() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
     on_first_commit(&stage, "pg_advisory_xact_lock(7)").await;

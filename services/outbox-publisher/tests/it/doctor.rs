@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn following_the_fixes_leads_to_a_clean_report() {
+async fn doctor_passes_after_each_fix_that_it_prints_is_applied() {
     let database = testkit::database(Vec::new()).await;
     let (client, name) = (database.client().await, database.url.rsplit('/').next().unwrap());
     let url = format!("{}?user={name}&password=p", database.url);
@@ -37,7 +37,7 @@ async fn following_the_fixes_leads_to_a_clean_report() {
 }
 
 #[tokio::test]
-async fn the_doctor_and_readyz_name_a_wrong_password_and_a_missing_acl() {
+async fn doctor_and_readyz_report_a_wrong_kafka_password_and_a_missing_acl() {
     let broker = testkit::Broker::start().await;
     let topic = testkit::topic(&broker.options(), None).await;
     let (_second, address) = broker.without_acls().await;
@@ -64,7 +64,7 @@ async fn the_doctor_and_readyz_name_a_wrong_password_and_a_missing_acl() {
 }
 
 #[tokio::test]
-async fn the_doctor_fails_on_a_pause_a_blocked_aggregate_or_a_mode_conflict() {
+async fn doctor_fails_on_a_paused_outbox_a_blocked_aggregate_or_exactly_once_in_cdc_mode() {
     let block = "insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason)
                  select aggregate_id, id, created_at, topic, 'too large' from outbox";
     for (sql, delivery, cause) in [
@@ -81,7 +81,7 @@ async fn the_doctor_fails_on_a_pause_a_blocked_aggregate_or_a_mode_conflict() {
 }
 
 #[tokio::test]
-async fn the_doctor_fails_when_a_running_publisher_makes_no_progress_for_an_unknown_cause() {
+async fn doctor_fails_if_an_old_row_stays_pending_although_a_publisher_is_running() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(1, 1).await;
     let ignore_marks = "

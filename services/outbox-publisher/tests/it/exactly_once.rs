@@ -1,4 +1,5 @@
-//! Exactly-once delivery when a lane's owner freezes, is fenced, cannot reach Kafka, or loses its progress records.
+//! Tests of exactly-once delivery when the publisher that serves a lane freezes, has its Kafka producer fenced, or
+//! cannot reach Kafka. Also tests the progress topic, in which each lane records the rows that it has sent.
 
 use std::time::Duration;
 
@@ -15,14 +16,15 @@ async fn source(stage: &Stage) -> String {
 
 /// The publisher is frozen during a Kafka transaction, and resumes after another publisher has sent its rows.
 #[tokio::test]
-async fn a_frozen_lane_owner_causes_no_duplicates_when_it_resumes() {
+async fn exactly_once_publisher_sends_no_duplicates_when_it_resumes_after_being_frozen() {
     let stage = Stage::exactly_once(testkit::kafka()).await;
     stage.append(4000, 50).await;
     let frozen = stage.publisher(&[]);
     let progressed = async || (stage.pending().await < 3900).then_some(());
     testkit::until("some rows to be published", progressed).await;
     frozen.signal(Signal::SIGSTOP);
-    // Postgres would terminate these sessions itself after `idle_in_transaction_timeout_ms`.
+    // Terminate the frozen publisher's sessions now to save time. Postgres would do so itself after
+    // `idle_in_transaction_timeout_ms`.
     let sessions = "select count(pg_terminate_backend(pid)) from pg_stat_activity
                      where datname = current_database() and application_name = 'brew-relay'";
     assert!(stage.number(sessions).await > 0);
@@ -34,10 +36,11 @@ async fn a_frozen_lane_owner_causes_no_duplicates_when_it_resumes() {
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// Another producer repeatedly takes the lanes' transactional ids. Each time, the owner's transaction fails, and the
-/// owner takes the id back.
+/// Another Kafka producer repeatedly connects with the lanes' transactional ids, which fences the publisher's
+/// producers. Each time, the publisher's Kafka transaction fails, and the publisher reconnects with the same
+/// transactional id.
 #[tokio::test]
-async fn a_fenced_lane_owner_reconnects_without_duplicates() {
+async fn exactly_once_publisher_reconnects_without_duplicates_after_kafka_fences_its_producer() {
     let stage = Stage::exactly_once(testkit::kafka()).await;
     stage.append(4000, 50).await;
     let publisher = stage.publisher(&[]);
@@ -58,10 +61,10 @@ async fn a_fenced_lane_owner_reconnects_without_duplicates() {
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// A publisher that reaches Postgres but not Kafka releases its lane or the CDC leader lock, because another replica
-/// may reach both.
+/// A publisher that can reach Postgres but not Kafka must release its lanes, or in CDC mode the leader lock. Another
+/// replica may be able to reach both servers.
 #[tokio::test]
-async fn a_publisher_without_kafka_releases_its_work_to_other_replicas() {
+async fn publisher_that_cannot_reach_kafka_lets_another_replica_publish_the_outbox() {
     let kafka = testkit::kafka();
     for stage in [Stage::exactly_once(kafka.clone()).await, Stage::cdc(kafka).await] {
         stage.append(400, 50).await;
@@ -83,9 +86,10 @@ async fn a_publisher_without_kafka_releases_its_work_to_other_replicas() {
     }
 }
 
-/// Only the progress topic shows that an unmarked batch was sent. Without it, the batch is sent again.
+/// The publisher crashes after it has sent a batch and before it marks the rows. Only the progress topic records that
+/// the batch was sent, so the batch is sent again once that topic is deleted.
 #[tokio::test]
-async fn a_lost_progress_topic_causes_duplicates_but_no_loss() {
+async fn exactly_once_sends_duplicates_but_loses_no_event_if_its_progress_topic_is_deleted() {
     let stage = Stage::exactly_once(testkit::kafka()).await;
     stage.append(400, 50).await;
     let dead = stage.publisher(&[("FAILPOINTS", "relay-all-acked=return")]).ended().await;
@@ -104,9 +108,10 @@ async fn a_lost_progress_topic_causes_duplicates_but_no_loss() {
     assert!(stage.assert_delivered().await.repeats > 0);
 }
 
-/// The ids of these rows do not fit in one progress record. The rows are sent in several batches, and none is parked.
+/// Each batch writes one progress record that lists the ids of its rows, and the ids of 6,000 rows do not fit in a
+/// 3,000-byte record. The publisher must send the rows in several batches, and park none of them.
 #[tokio::test]
-async fn a_batch_is_limited_by_the_size_of_its_progress_record() {
+async fn exactly_once_splits_a_batch_whose_row_ids_do_not_fit_in_one_progress_record() {
     let stage = Stage::exactly_once(testkit::kafka()).await;
     stage.append(6000, 50).await;
     stage.drain_with(&[("BREW__KAFKA__MAX_MESSAGE_BYTES", "3000")]).await;

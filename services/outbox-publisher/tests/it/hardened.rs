@@ -11,7 +11,8 @@ use crate::{
 const DEFAULTS: [&str; 8] = [
     "default_transaction_isolation = serializable",
     "datestyle = 'SQL, DMY'",
-    // Postgres prints this zone as IST, and reads IST as Israel's time.
+    // This time zone does not survive a round trip through text: Postgres prints it as IST, but parses IST as Israel
+    // Standard Time.
     "timezone = 'Asia/Kolkata'",
     "quote_all_identifiers = on",
     "standard_conforming_strings = off",
@@ -21,7 +22,7 @@ const DEFAULTS: [&str; 8] = [
 ];
 
 struct Hardened {
-    /// `stage.database` connects as the superuser.
+    /// The fixture. Its `database` connects as the superuser, unlike `owner` and `writer`.
     stage: Stage,
     owner: TestDatabase,
     writer: TestDatabase,
@@ -65,7 +66,7 @@ impl Hardened {
 }
 
 #[tokio::test]
-async fn a_writer_with_the_documented_grants_is_published_in_every_mode() {
+async fn writer_with_only_the_documented_grants_gets_its_events_published_in_every_mode() {
     let mut blocks = include_str!("../../../../docs/outbox/writers.md").split("```");
     let grants =
         blocks.find_map(|block| block.strip_prefix("sql").filter(|sql| sql.contains("grant"))).unwrap();
@@ -107,7 +108,7 @@ async fn a_writer_with_the_documented_grants_is_published_in_every_mode() {
 }
 
 #[tokio::test]
-async fn the_writer_of_an_adopted_table_needs_no_new_grant() {
+async fn existing_writer_can_still_insert_without_new_grants_after_its_table_is_adopted() {
     let hardened = Hardened::new().await;
     let Hardened { stage, owner, writer } = &hardened;
     let role = hardened.writer_role();
@@ -122,7 +123,7 @@ async fn the_writer_of_an_adopted_table_needs_no_new_grant() {
 }
 
 #[tokio::test]
-async fn row_level_security_stops_publishing_until_the_doctors_fix_is_applied() {
+async fn row_level_security_stops_publishing_until_the_fix_that_doctor_prints_is_applied() {
     let tenant_policy = "alter table outbox force row level security;
                          create policy tenant on outbox using (id % 2 = 0)";
     for (policy, cdc) in [(tenant_policy, false), (tenant_policy, true), ("", false)] {
@@ -134,7 +135,8 @@ async fn row_level_security_stops_publishing_until_the_doctors_fix_is_applied() 
         if cdc {
             testkit::stream(&stage.database).await;
         }
-        // Only a forced policy applies to the owner.
+        // Row-level security applies to a table's owner only if it is forced. In the case that does not force it,
+        // publish as the writer role instead.
         let url = if policy.is_empty() { &writer.url } else { &owner.url };
         let role = hardened.writer_role();
         let secure = format!(
@@ -155,10 +157,11 @@ async fn row_level_security_stops_publishing_until_the_doctors_fix_is_applied() 
     }
 }
 
-/// Uses the privileges that docs/operations/configuration.md lists for a publisher without partition maintenance. They
-/// must also suffice to park a row and block the rows behind it.
+/// The publisher's role has only the privileges that docs/operations/configuration.md lists for a publisher without
+/// partition maintenance. These privileges must also suffice to park a row and to hold back the later rows of its
+/// aggregate.
 #[tokio::test]
-async fn a_role_with_minimal_privileges_publishes_and_parks() {
+async fn publisher_with_minimal_privileges_can_publish_rows_and_park_an_oversized_row() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 20).await;

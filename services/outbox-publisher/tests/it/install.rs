@@ -5,7 +5,7 @@ use testkit::run_to_end;
 use crate::{common::PROGRAM, support::run};
 
 #[tokio::test]
-async fn an_outbox_in_its_own_schema_leaves_the_owners_tables_alone() {
+async fn migrate_into_a_separate_schema_leaves_the_applications_own_tables_unchanged() {
     let own = database::Migration::new("app_0001", "create table outbox (note text)", "");
     let (database, topic) =
         (testkit::database(vec![own]).await, testkit::topic(&testkit::kafka(), None).await);
@@ -23,7 +23,7 @@ async fn an_outbox_in_its_own_schema_leaves_the_owners_tables_alone() {
 }
 
 #[tokio::test]
-async fn the_printed_script_installs_and_upgrades_and_can_be_repeated() {
+async fn migrate_sql_prints_a_script_that_installs_or_upgrades_the_outbox_and_can_run_twice() {
     let all = outbox::migrations("shop");
     for (applied, history) in [(0, "outbox_migrations"), (13, "seaql_migrations")] {
         let database = testkit::database(all[..applied].to_vec()).await;
@@ -36,7 +36,7 @@ async fn the_printed_script_installs_and_upgrades_and_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn pgpassword_is_used_and_errors_name_the_invalid_setting() {
+async fn publisher_uses_pgpassword_and_names_the_setting_that_has_an_invalid_address() {
     let database = testkit::database(Vec::new()).await;
     let password =
         database.url.parse::<database::ConnectionString>().unwrap().get("password").unwrap().to_owned();

@@ -5,7 +5,7 @@ use testkit::{Service, free_address, http_get, until};
 use crate::common::{PROGRAM, terminate};
 
 #[tokio::test]
-async fn records_carry_their_creation_time_and_failures_name_their_topic() {
+async fn records_have_a_created_at_header_and_the_failure_metric_has_a_topic_label() {
     let (kafka, admin) = (testkit::kafka(), free_address());
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -31,7 +31,8 @@ async fn records_carry_their_creation_time_and_failures_name_their_topic() {
     }
 }
 
-/// Otherwise a rollout with a wrong broker address would replace every working replica.
+/// If an idle publisher were ready without reaching Kafka, a rollout with a wrong broker address would replace every
+/// working replica.
 #[tokio::test]
 async fn an_idle_publisher_is_ready_only_after_a_broker_responds() {
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -43,7 +44,8 @@ async fn an_idle_publisher_is_ready_only_after_a_broker_responds() {
             ("BREW__ADMIN__ADDRESS", &admin),
         ];
         let publisher = Service::start(PROGRAM, &[], &settings);
-        // Wait until the relay's own check has passed, so that only the broker check decides readiness.
+        // Wait until `/readyz` no longer lists the relay's readiness check, so that the response depends only on the
+        // broker check.
         testkit::until("the expected readiness", async || {
             let answer = testkit::http_get(&admin, "/readyz").await?;
             let wanted = if ready { "200 OK" } else { "broker: no broker is reachable" };

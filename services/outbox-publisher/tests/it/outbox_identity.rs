@@ -1,5 +1,6 @@
-//! Exactly-once delivery keeps outboxes apart that share a name or a database. A row is marked only if a progress
-//! record proves that this same event was sent.
+//! Exactly-once delivery must not confuse two outboxes that have the same name or are in the same database. Outboxes
+//! with the same name share a progress topic, in which publishers record the rows that they have sent. A publisher may
+//! mark a row from a record in that topic only if the event id is the same, because row ids repeat across outboxes.
 
 use testkit::run_to_end;
 
@@ -24,7 +25,7 @@ async fn outboxes_with_one_name() -> (Stage, Stage) {
 }
 
 #[tokio::test]
-async fn two_outboxes_with_one_name_lose_nothing() {
+async fn exactly_once_loses_no_event_if_two_outboxes_have_the_same_name() {
     let (first, second) = outboxes_with_one_name().await;
     second.drain().await;
     first.append(100, 10).await;
@@ -36,7 +37,7 @@ async fn two_outboxes_with_one_name_lose_nothing() {
 }
 
 #[tokio::test]
-async fn a_shared_name_is_reported_and_renaming_removes_the_report() {
+async fn doctor_reports_two_outboxes_with_the_same_name_until_one_is_renamed() {
     let (first, second) = outboxes_with_one_name().await;
     first.doctor(&[]).await.unwrap();
     assert!(second.doctor(&[]).await.unwrap_err().contains("brewctl outbox rename"));

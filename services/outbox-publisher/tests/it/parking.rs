@@ -5,7 +5,8 @@ use crate::{
     support::until_streaming,
 };
 
-/// Byte 0x81 is not UTF-8, and has no character in WIN1252.
+/// An SQL expression for text that Postgres cannot convert to UTF-8. The byte 0x81 alone is invalid in UTF-8, and
+/// stands for no character in WIN1252.
 const BAD_TEXT: &str = "convert_from('\\x81', getdatabaseencoding())";
 
 #[tokio::test]
@@ -81,10 +82,10 @@ async fn a_row_with_damaged_toast_data_is_parked() {
 }
 
 /// Two aggregates each have an oversized record between valid ones. In every mode, the earlier records are sent, the
-/// oversized ones are parked, and the later ones wait. With exactly-once delivery, they all start in one Kafka
-/// transaction, which fails.
+/// oversized ones are parked, and the later ones wait. With exactly-once delivery, the first attempt sends valid and
+/// oversized records in the same Kafka transaction, which fails.
 #[tokio::test]
-async fn a_rejected_record_is_parked_after_its_predecessors_are_sent() {
+async fn row_that_kafka_rejects_is_parked_after_the_earlier_rows_of_its_aggregate_are_sent() {
     let kafka = testkit::kafka();
     let small_limit = messaging::KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
     let stages = [

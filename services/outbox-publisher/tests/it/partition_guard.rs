@@ -1,9 +1,9 @@
-//! A publisher does not write to a topic whose partition count differs from the declared one.
+//! A publisher does not write to a topic whose partition count differs from the count in `kafka.topic_partitions`.
 
 use crate::common::Stage;
 
 #[tokio::test]
-async fn a_users_topic_is_published_only_with_its_declared_partition_count() {
+async fn publisher_sends_nothing_to_a_topic_whose_partition_count_differs_from_the_settings() {
     for stage in [Stage::polling(testkit::kafka()).await, Stage::cdc(testkit::kafka()).await] {
         stage.append(10, 5).await;
         let declared = |partitions: usize| format!("brew.orders.v1=6, {}={partitions}", stage.topic);

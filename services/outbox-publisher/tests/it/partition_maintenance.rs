@@ -9,7 +9,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn rows_move_to_daily_partitions_while_they_are_published() {
+async fn rows_are_published_once_while_they_move_from_the_default_to_a_daily_partition() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

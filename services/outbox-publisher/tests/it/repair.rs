@@ -1,4 +1,5 @@
-//! `doctor` reports the tables and rows that another tool has removed, and `migrate` restores them.
+//! Tests in which another tool, such as an ORM, drops or empties the outbox's tables. `doctor` must report the damage,
+//! and `migrate` must restore the tables and the rows that Brew itself needs.
 
 use std::collections::BTreeSet;
 
@@ -20,17 +21,19 @@ fn on_tables(command: &str, kinds: &str) -> String {
     )
 }
 
-/// Empties every table, as a test reset or a restore from `pg_dump --schema-only` does.
+/// Returns SQL that empties every table, as a test suite's database reset or a restore from `pg_dump --schema-only`
+/// does.
 fn truncate_all() -> String {
     on_tables("truncate %I", "'r', 'p'")
 }
 
-/// `drizzle-kit push --force` drops every table that it does not know. It does not see partitioned tables.
+/// Returns SQL that imitates `drizzle-kit push --force`. That command drops every table that is not in the
+/// application's schema, except partitioned tables, which it does not see.
 fn drizzle_push() -> String {
     on_tables("drop table %I cascade", "'r'")
 }
 
-/// `typeorm schema:drop` leaves only the functions.
+/// Returns SQL that imitates `typeorm schema:drop`, which drops every table and leaves only the functions.
 fn typeorm_drop() -> String {
     on_tables("drop table if exists %I cascade", "'r', 'p'")
 }
@@ -44,7 +47,7 @@ async fn definitions(database: &TestDatabase) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn migrate_restores_each_released_schema_after_each_tool() {
+async fn migrate_repairs_an_outbox_of_any_release_after_its_tables_are_truncated_or_dropped() {
     let (all, topic) = (outbox::migrations("default"), testkit::topic(&testkit::kafka(), None).await);
     let expected = definitions(&testkit::database(all.clone()).await).await;
     for released in [13, 19, all.len()] {
@@ -66,7 +69,7 @@ async fn migrate_restores_each_released_schema_after_each_tool() {
 }
 
 #[tokio::test]
-async fn a_publisher_is_not_ready_while_a_fixed_row_is_missing_and_the_repair_changes_no_event() {
+async fn publisher_is_unready_until_migrate_restores_deleted_shard_control_or_watermark_rows() {
     for table in ["outbox_shard", "outbox_control", "outbox_bound"] {
         let stage = Stage::polling(testkit::kafka()).await;
         let admin = testkit::free_address();
@@ -91,7 +94,7 @@ async fn a_publisher_is_not_ready_while_a_fixed_row_is_missing_and_the_repair_ch
 }
 
 #[tokio::test]
-async fn rows_behind_a_parked_row_stay_blocked_when_outbox_blocked_is_restored() {
+async fn rows_behind_a_parked_row_stay_blocked_after_migrate_rebuilds_the_outbox_blocked_table() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage
         .database
@@ -116,7 +119,7 @@ async fn rows_behind_a_parked_row_stay_blocked_when_outbox_blocked_is_restored()
 }
 
 #[tokio::test]
-async fn the_printed_fixes_adopt_a_table_that_replaced_the_outbox() {
+async fn foreign_table_that_replaced_the_outbox_can_be_adopted_by_following_the_printed_fixes() {
     let database = testkit::database(outbox::migrations("shop")).await;
     database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
     assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");

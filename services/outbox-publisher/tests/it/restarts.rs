@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_crash_between_produce_and_mark_repeats_the_batch_and_loses_nothing() {
+async fn publisher_crash_between_ack_and_mark_duplicates_the_batch_and_loses_no_event() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 40).await;
@@ -36,9 +36,9 @@ async fn a_crash_between_produce_and_mark_repeats_the_batch_and_loses_nothing() 
     assert_eq!(history.out_of_order(), [""; 0]);
 }
 
-/// Two publishers at a time are killed at arbitrary moments.
+/// Each round starts two publishers, and kills both with SIGKILL at an arbitrary point of their work.
 #[tokio::test]
-async fn repeated_kills_lose_and_reorder_nothing() {
+async fn killing_publishers_repeatedly_causes_no_loss_or_reordering() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 3000).await;
@@ -67,7 +67,7 @@ async fn repeated_kills_lose_and_reorder_nothing() {
 }
 
 #[tokio::test]
-async fn sigterm_finishes_the_batch_and_causes_no_duplicates() {
+async fn publisher_finishes_its_batch_on_sigterm_so_that_every_sent_row_is_marked() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 5000).await;

@@ -34,8 +34,8 @@ pub(crate) async fn pending(database: &TestDatabase) -> i64 {
     database.number("select count(*) from outbox where published_at is null").await
 }
 
-/// Runs the publisher with `DATABASE_URL` and `KAFKA_BROKERS`. Returns its standard output, or on failure an error with
-/// its standard output and standard error.
+/// Runs `outbox-publisher` with `arguments` on the database at `url` and the test Kafka. On success, returns its
+/// standard output. On failure, returns an error that contains its standard output and standard error.
 pub(crate) async fn run(url: &str, arguments: &str) -> Result<String, String> {
     let settings = [("DATABASE_URL", url), ("KAFKA_BROKERS", &testkit::kafka().brokers)];
     let run = run_to_end(PROGRAM, &arguments.split(' ').collect::<Vec<_>>(), &settings).await;
