@@ -1,4 +1,4 @@
-//! Handles the events of order-service.
+//! The Kafka consumer's handler, which applies the events that order-service publishes.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

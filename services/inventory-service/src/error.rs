@@ -65,7 +65,7 @@ impl From<Error> for ApplyError {
             },
             Error::Overtaken => Self::Conflict(text),
             Error::NotReserved(_) => Self::Data(text),
-            // A retry cannot fix an event that is too large or invalid.
+            // Report an oversized or invalid outbox event as a data error, because a retry cannot fix it.
             Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
             Error::Outbox(_)
             | Error::Connect(database::Error::NoSchema { .. } | database::Error::Url)

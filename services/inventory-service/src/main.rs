@@ -6,7 +6,8 @@ use clap::Parser;
 use inventory_service::{Options, migrations, serve_with, settings};
 use shop_service::Program;
 
-/// Each record needs about 30 small allocations, which one thread allocates and another thread frees.
+/// Uses jemalloc for speed. Each consumed record needs about 30 small allocations, which one thread allocates and
+/// another thread frees.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -23,7 +24,7 @@ struct Args {
     /// Exit after reading the topics to the end.
     #[arg(long)]
     exit_when_idle: bool,
-    /// Print one INSERT or DUP line for each event, and the totals on exit.
+    /// Print INSERT for each applied event and DUP for each skipped duplicate, and print the totals on exit.
     #[arg(long)]
     print_records: bool,
 }

@@ -19,7 +19,7 @@ use crate::{Error, app::Rebuilder, consumer::Handler, grpc::Inventory, settings:
 pub struct Options {
     /// Stop after reading the topics to the end.
     pub exit_when_idle: bool,
-    /// Print an `INSERT` or `DUP` line for each event, and the totals on exit.
+    /// Print `INSERT` for each applied event and `DUP` for each skipped duplicate, and print the totals on exit.
     pub print_records: bool,
 }
 

@@ -10,9 +10,9 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long a batch in progress may take to finish at shutdown.
+    /// How long a batch of events that is being applied may take to finish at shutdown.
     pub drain_grace_ms: u64,
-    /// The admin port.
+    /// The HTTP listener for health checks and metrics.
     pub admin: AdminOptions,
     /// The gRPC port.
     pub grpc: Grpc,
@@ -22,11 +22,11 @@ pub struct Settings {
     pub kafka: KafkaOptions,
     /// The consumer of order events.
     pub consumer: ConsumerOptions,
-    /// Retention and pruning of the deduplication rows.
+    /// How long the inbox retains the ids of applied events, and how it prunes them.
     pub inbox: inbox::Options,
     /// Topic names.
     pub topics: Topics,
-    /// Wake-ups for publishers.
+    /// Whether the service notifies publishers after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
 }
 
@@ -36,7 +36,7 @@ pub struct Settings {
 pub struct Grpc {
     /// The listen address.
     pub address: SocketAddr,
-    /// The server cancels a call that takes longer than this.
+    /// The server cancels a gRPC call that takes longer than this.
     pub timeout_ms: u64,
 }
 

@@ -1,11 +1,12 @@
-//! Backpressure: decides whether `PlaceOrder` may add to the open orders.
+//! Backpressure: decides whether `PlaceOrder` may accept another order, given how many orders are still open.
 //!
 //! An order is **open** until it is completed or cancelled. A **census** is one query that counts the open orders. The
 //! counts come from the database, so all replicas agree.
 //!
-//! * While orders are moving, the limit on open orders is the number that finished in the last `max_backlog`. By
-//!   Little's law, a new order then takes about that long.
-//! * While no order moves, as in a broker outage, refusing orders would not help the pipeline. Only `max_open` applies.
+//! * While the pipeline is running, the limit on open orders is the number of orders that finished in the last
+//!   `max_backlog`. By Little's law, a new order then takes about `max_backlog` to finish.
+//! * While the pipeline is stalled, as in a broker outage, refusing orders would not help it recover. Only the fixed
+//!   limit `max_open` applies.
 
 use std::{
     collections::VecDeque,
@@ -24,18 +25,19 @@ use tonic::Status;
 
 use crate::store::open_orders::{self, Census};
 
-/// A backlog of this size is always allowed, so that an idle shop can accept a burst of orders.
+/// A backlog of this many open orders is always allowed, so that an idle shop can accept a burst of orders.
 const MIN_BACKLOG: i64 = 1000;
 /// The pipeline counts as stalled if no order was confirmed or completed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// Customers can cancel orders during an outage. If a census finds more finished orders than this, the pipeline must be
-/// running.
+/// If more orders than this have finished between two counts of the open orders, the pipeline counts as running. A
+/// smaller number proves nothing, because customers can cancel orders even during an outage.
 const MAX_CANCELLED_BY_CUSTOMERS: i64 = 20;
 const CENSUS_INTERVAL: Duration = Duration::from_millis(250);
-/// While the shop is far below its limits, a census runs only after this many new orders.
+/// While the shop is far below its limits, the open orders are counted again only after this many new orders.
 const CENSUS_AFTER_ORDERS: i64 = 100;
 
-/// Builds a `RESOURCE_EXHAUSTED` status with the pushback hint of gRPC's retry design (gRFC A6).
+/// Builds a `RESOURCE_EXHAUSTED` status that tells the client to retry after `retry_after`. The delay is sent in the
+/// metadata key `grpc-retry-pushback-ms`, which gRPC's retry design (gRFC A6) defines.
 pub(crate) fn overloaded(reason: &str, retry_after: Duration) -> Status {
     let ms = retry_after.as_millis() as u64;
     let mut status = Status::resource_exhausted(format!(
@@ -55,7 +57,7 @@ pub(crate) struct Limits {
 #[derive(Clone)]
 pub(crate) struct Admission {
     limits: Limits,
-    /// How many more orders may be placed before the next census.
+    /// How many more orders may be placed before the open orders are counted again.
     quota: Arc<AtomicI64>,
 }
 
@@ -68,7 +70,7 @@ impl Admission {
         if self.quota.load(Relaxed) > 0 {
             return Ok(());
         }
-        // The delay is random because gRPC clients add no jitter to a pushback hint.
+        // Randomize the retry delay, because gRPC clients add no jitter to a delay that the server specifies.
         Err(overloaded("too many orders are open", Duration::from_millis(fastrand::u64(500..1500))))
     }
 
@@ -108,7 +110,8 @@ impl Admission {
 struct History {
     last: Census,
     progressed_at: Option<Instant>,
-    /// The time of each recent census, and the number of orders that had finished since the previous one.
+    /// One entry for each recent count of the open orders: its time, and how many orders had finished since the
+    /// previous count.
     finished: VecDeque<(Instant, i64)>,
 }
 
@@ -139,7 +142,7 @@ mod tests {
 
     const LIMITS: Limits = Limits { max_open: 100_000, max_backlog: Duration::from_secs(5) };
 
-    /// A shop that finishes its orders at a given rate.
+    /// A simulated shop that finishes its orders at a given rate.
     struct Model {
         history: History,
         now: Instant,
@@ -159,7 +162,8 @@ mod tests {
             }
         }
 
-        /// Rates are per second. Returns the number of rejected orders.
+        /// Simulates `seconds` during which customers offer `offered` orders per second and the shop can finish
+        /// `capacity` per second. Returns the number of rejected orders.
         fn run(&mut self, seconds: i64, offered: i64, capacity: i64) -> i64 {
             let mut rejected = 0;
             for _ in 0..seconds * 4 {
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn overload_leaves_about_five_seconds_of_work() {
+    fn admission_limits_the_backlog_to_about_five_seconds_of_orders_under_overload() {
         for capacity in [400, 8000] {
             let mut shop = Model::new(0);
             assert!(shop.run(120, 3 * capacity, capacity) > 0);
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_rejects_nothing_below_max_open() {
+    fn admission_rejects_no_order_during_an_outage_until_max_open_is_reached() {
         let mut shop = Model::new(0);
         assert_eq!(shop.run(10, 400, 800) + shop.run(240, 400, 0), 0);
         assert!(shop.run(60, 400, 0) > 0);
@@ -197,12 +201,12 @@ mod tests {
     }
 
     #[test]
-    fn customer_cancellations_during_an_outage_do_not_count_as_progress() {
+    fn admission_keeps_accepting_orders_during_an_outage_while_customers_cancel_a_few() {
         assert_eq!(Model::new(0).run(60, 400, 8), 0);
     }
 
     #[test]
-    fn old_stuck_orders_do_not_cause_rejections() {
+    fn admission_does_not_count_old_stuck_orders_as_backlog() {
         assert_eq!(Model::new(20_000).run(60, 40, 400), 0);
     }
 }

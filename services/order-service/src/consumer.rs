@@ -1,4 +1,4 @@
-//! Handles the events of inventory-service and payment-service.
+//! The Kafka consumer's handler, which applies the events that inventory-service and payment-service publish.
 
 use brew_outbox::consumer::{Batch, Failure, Outcome};
 use events::Event;
@@ -16,7 +16,8 @@ pub(crate) struct Handler {
 
 impl Apply for Handler {
     const NAME: &str = "order-service";
-    /// The outbox lets the service accept orders during a Kafka outage.
+    /// The service reports itself ready during a Kafka outage, because it can still accept orders. Their events wait in
+    /// the outbox.
     const READY_WITHOUT_KAFKA: bool = true;
 
     async fn apply(&self, tx: &DatabaseTransaction, batch: Batch<'_, Event>) -> Result<usize, Failure> {

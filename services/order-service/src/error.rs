@@ -90,7 +90,7 @@ impl From<Error> for ApplyError {
             },
             // The event is invalid: it names an unknown order or has the wrong amount.
             Error::Refused(_) | Error::NoOrder(_) => Self::Data(text),
-            // A retry cannot fix an event that is too large or invalid.
+            // Report an oversized or invalid outbox event as a data error, because a retry cannot fix it.
             Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
             Error::Outbox(_)
             | Error::Inbox(_)
@@ -107,7 +107,8 @@ impl From<Error> for ApplyError {
     }
 }
 
-/// Returns a status that shows the client whether to retry, without exposing details of the database.
+/// Converts a database error to a gRPC status that tells the client whether to retry, without exposing details of the
+/// database.
 fn database_status(error: &DbErr) -> Status {
     if recovery::restore::is_fenced(error) {
         return restore_check_pending();

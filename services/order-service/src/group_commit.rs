@@ -1,8 +1,9 @@
 //! Lets `PlaceOrder` calls share a transaction when they are waiting for the database.
 //!
-//! Each call joins a queue and waits for a connection. A call that gets one and finds a long queue places all of it.
-//! Otherwise it places only its own order, so a quiet shop adds no delay. An order that its batch leaves unplaced is
-//! tried again alone. The idempotency key makes that safe.
+//! Each `PlaceOrder` call joins a queue and waits for a database connection. If at least `MIN_BATCH` orders are queued
+//! when a call gets a connection, that call places all of them in one transaction. Otherwise it places only its own
+//! order, so batching adds no delay at low load. If a batch does not place an order, the order's own call tries again
+//! in a separate transaction. The idempotency key makes that retry safe.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,7 @@ use crate::{
     domain::{NewOrder, Order},
 };
 
-/// Minimum queue length for a batch. With a shorter queue, each call uses its own connection.
+/// Minimum queue length for a batch. With a shorter queue, each `PlaceOrder` call uses its own transaction.
 const MIN_BATCH: usize = 10;
 
 struct Waiting {
@@ -30,7 +31,8 @@ struct Waiting {
     placed: oneshot::Sender<Order>,
 }
 
-/// Holds one entry per call in progress, which `grpc.max_calls` limits.
+/// The orders that are waiting to be placed. There is at most one per gRPC call in progress, so `grpc.max_calls` limits
+/// the queue's length.
 #[derive(Default)]
 struct Queue {
     last_ticket: u64,
@@ -88,7 +90,7 @@ impl GroupCommit {
         }
         let (requests, callers): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|one| ((one.new, one.trace), one.placed)).unzip();
-        // If the batch fails, each call retries alone and reports its own error.
+        // If the batch fails, each `PlaceOrder` call retries in its own transaction and reports its own error.
         let orders = place_orders(&self.db, &self.topic, self.answer_timeout, &requests)
             .await
             .inspect_err(|error| tracing::warn!(%error, "a batch of orders failed; placing each order alone"))
@@ -107,8 +109,8 @@ impl GroupCommit {
         (ticket, result)
     }
 
-    /// Takes the whole queue if it is long enough, and otherwise only this call's order. Returns nothing if another
-    /// call has already taken that order.
+    /// Removes and returns the whole queue if it has at least `MIN_BATCH` orders, and otherwise only the order with
+    /// `ticket`. Returns an empty batch if another `PlaceOrder` call has already taken the order with `ticket`.
     fn take_batch(&self, ticket: u64) -> Vec<Waiting> {
         let waiting = &mut self.queue().waiting;
         match waiting.iter().position(|one| one.ticket == ticket) {
@@ -118,7 +120,7 @@ impl GroupCommit {
         }
     }
 
-    /// Locks the queue and removes the entries of cancelled calls.
+    /// Locks the queue and removes the entries whose gRPC calls were cancelled.
     fn queue(&self) -> MutexGuard<'_, Queue> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         queue.waiting.retain(|one| !one.placed.is_closed());

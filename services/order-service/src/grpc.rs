@@ -30,7 +30,7 @@ use crate::{
 
 const DEFAULT_PAGE: i32 = 20;
 const MAX_PAGE: i32 = 100;
-/// How long a cancellation waits for the restore check of a service that has just started.
+/// How long `CancelOrder` waits for the restore check to pass, for example just after the service has started.
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// The implementation of the gRPC `OrderService`.
@@ -45,31 +45,32 @@ pub(crate) struct Orders {
     pub(crate) shutdown: CancellationToken,
     /// Wakes the publishers after each commit that appended an event.
     pub(crate) wake: Wake,
-    /// Limits concurrent calls to `grpc.max_calls`.
+    /// Limits concurrent gRPC calls to `grpc.max_calls`.
     pub(crate) call_permits: Semaphore,
     /// Limits open `WatchOrder` streams to `grpc.max_watches`.
     pub(crate) watch_permits: Arc<Semaphore>,
-    /// `None` if `orders.background` is off.
+    /// The restore check that `CancelOrder` waits for. It is `None` if `orders.background` is off.
     pub(crate) restore_check: Option<recovery::restore::Monitor>,
 }
 
 impl Orders {
-    /// Admits the call, or rejects it with `RESOURCE_EXHAUSTED`. Without a limit, all calls would wait for the database
-    /// until they fail.
+    /// Takes one of the `grpc.max_calls` permits, or returns `RESOURCE_EXHAUSTED` if none is free. Without this limit,
+    /// all gRPC calls would wait for the database under overload until they time out.
     fn admit(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.call_permits.try_acquire().map_err(|_| {
             overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))
         })
     }
 
-    /// Another customer's order is reported as missing, so that customers cannot find out which orders exist.
+    /// Returns order `id` if `caller` may see it. Another customer's order is reported as missing, so that customers
+    /// cannot find out which orders exist.
     async fn own_order(&self, caller: &Caller, id: OrderId) -> Result<Order, Error> {
         Some(get_order(&self.db, id).await?)
             .filter(|order| caller.acts_for(&order.customer))
             .ok_or(Error::NoOrder(id.to_string()))
     }
 
-    /// Admits the call, and waits for a database connection.
+    /// Takes one of the `grpc.max_calls` permits, and then waits for a database connection.
     async fn enter(&self) -> Result<(SemaphorePermit<'_>, Permit), Status> {
         Ok((self.admit()?, self.gate.enter().await.map_err(Error::from)?))
     }
@@ -225,7 +226,7 @@ async fn watch(
         }
         let reload = async {
             let _permit = gate.enter().await?;
-            // The gRPC timeout does not cover this task, so the query needs its own.
+            // The gRPC timeout does not cover this task, so the query needs its own timeout.
             with_timeout(get_order(&db, id)).await
         };
         next = match reload.await {

@@ -28,8 +28,8 @@ use crate::{
     watches::WatchedOrders,
 };
 
-/// Runs the service until `shutdown`, then finishes the calls in progress. The caller binds `listener`, so that it
-/// knows the port.
+/// Runs the service until `shutdown`, then finishes the gRPC calls in progress. The caller passes a bound `listener`,
+/// so that it can bind port 0 and learn which port was assigned.
 ///
 /// # Errors
 /// Returns an error if a setting is invalid, the admin port is in use or a task fails.
@@ -41,7 +41,7 @@ pub async fn serve(
     serve_with(settings.into(), Guard::default(), listener, shutdown).await
 }
 
-/// Like [`serve`], with every setting.
+/// Like [`serve`], with authentication, TLS and the settings that were added after the first release.
 ///
 /// # Errors
 /// Returns the same errors as [`serve`].
@@ -103,7 +103,7 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), Error> 
         "" => settings.database.url.expose_secret(),
         direct => direct,
     };
-    // The service wakes this relay in memory, so the relay needs no LISTEN connection.
+    // The service wakes this relay through an in-process channel, so the relay needs no LISTEN connection.
     let source = Source { workers, stands_by: false, ..Source::new("orders", url) };
     let maintenance = relay::upkeep(source.clone(), options.clone(), upkeep, service.stop.clone());
     service.tasks.spawn("upkeep", maintenance);
@@ -125,7 +125,8 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), Error> 
     Ok(())
 }
 
-/// Starts the restore check, the sweeper of expired orders, the consumer and the gauges. Returns the restore check.
+/// Starts the restore check, the task that cancels overdue orders, the consumer and the gauges. Returns the restore
+/// check.
 async fn start_background(
     service: &mut Service,
     settings: &Settings,

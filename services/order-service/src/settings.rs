@@ -11,9 +11,9 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long calls in progress may take to finish at shutdown.
+    /// How long gRPC calls in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
-    /// The admin port.
+    /// The HTTP listener for health checks and metrics.
     pub admin: AdminOptions,
     /// The gRPC port.
     pub grpc: Grpc,
@@ -23,13 +23,13 @@ pub struct Settings {
     pub kafka: KafkaOptions,
     /// The consumer of stock and payment events.
     pub consumer: ConsumerOptions,
-    /// Retention and pruning of the deduplication rows.
+    /// How long the inbox retains the ids of applied events, and how it prunes them.
     pub inbox: inbox::Options,
     /// Order timeouts and background work.
     pub orders: Orders,
     /// Topic names.
     pub topics: Topics,
-    /// Wake-ups for publishers.
+    /// Whether the service notifies publishers after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
     /// The in-process relay.
     pub relay: RelaySettings,
@@ -58,13 +58,14 @@ pub struct RelaySettings {
 pub struct Grpc {
     /// The listen address.
     pub address: SocketAddr,
-    /// The server cancels a call that takes longer than this.
+    /// The server cancels a gRPC call that takes longer than this.
     pub timeout_ms: u64,
-    /// Maximum number of concurrent calls, not counting `WatchOrder` streams. Further calls get `RESOURCE_EXHAUSTED`.
+    /// Maximum number of concurrent gRPC calls, not counting `WatchOrder` streams. Further calls get
+    /// `RESOURCE_EXHAUSTED`.
     pub max_calls: usize,
     /// Maximum number of open `WatchOrder` streams. Further streams get `RESOURCE_EXHAUSTED`.
     pub max_watches: usize,
-    /// How often the watched orders are polled for changes.
+    /// How often the orders with an open `WatchOrder` stream are polled for changes.
     pub watch_interval_ms: NonZeroU64,
 }
 
@@ -98,17 +99,19 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(all.base)
 }
 
-/// [`Settings`] and the keys that were added after its fields were released.
+/// All settings of order-service: [`Settings`] and the keys that were added after the first release. The new keys are
+/// separate, because adding a field to [`Settings`] would break code that constructs it.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct AllSettings {
-    /// The keys of the first release.
+    /// The settings that already existed in the first release.
     pub base: Settings,
     /// `orders.max_wait_ms`: the longest that an order stays pending while the pipeline is stalled.
     pub max_wait_ms: u64,
-    /// `orders.max_backlog_ms`: how much work may queue up while the pipeline is running.
+    /// `orders.max_backlog_ms`: while the pipeline is running, new orders are refused if finishing the open orders
+    /// would take longer than this.
     pub max_backlog_ms: u64,
-    /// `orders.max_open`: the maximum number of open orders, which also applies during an outage.
+    /// `orders.max_open`: new orders are refused once this many orders are pending or confirmed, even during an outage.
     pub max_open: u64,
     /// The `[auth]` and `[tls]` tables.
     pub security: auth::Options,

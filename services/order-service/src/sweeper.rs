@@ -1,8 +1,9 @@
-//! Cancels orders whose stock or payment result is overdue. Time during which Brew's own pipeline was stalled does not
-//! count.
+//! Cancels orders whose stock or payment result is overdue. Time during which the pipeline was stalled does not count
+//! towards an order's deadline.
 //!
-//! A probe repeatedly checks that events flow through the other services and back. A deadline expires only once a probe
-//! has succeeded after it. The first probe after a stall extends the deadlines by the length of the stall.
+//! A probe repeatedly checks that events flow through the other services and back. An overdue order is cancelled only
+//! once a probe has succeeded after the order's deadline, or once the order is `max_wait` old. The first probe after a
+//! stall extends the deadlines by the length of the stall.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Runs until `shutdown`. Failures are logged and retried.
+    /// Waits for the restore check, then probes the pipeline and cancels overdue orders until `shutdown`. Failures are
+    /// logged and retried.
     pub(crate) async fn run(
         self,
         service: Service,
@@ -46,7 +48,8 @@ impl Sweeper {
         Ok(())
     }
 
-    /// This loop runs about once a second, because it waits for the other services' progress reports.
+    /// Repeatedly checks that events flow through the pipeline, and records each success. The loop runs about once a
+    /// second without sleeping, because each probe waits for the other services' next progress reports.
     async fn probe_pipeline(&self, mut probe: Probe) {
         loop {
             let round = async {
@@ -71,7 +74,7 @@ impl Sweeper {
                 Ok(count) => {
                     self.wake.wake();
                     tracing::info!(count, "cancelled orders that timed out");
-                    // There may be more than one batch.
+                    // Check again without sleeping, because more orders may be overdue than fit in one batch.
                     continue;
                 }
                 Err(error) => {

@@ -50,7 +50,8 @@ impl WatchedOrders {
         if ids.is_empty() {
             return;
         }
-        // After an error every stream is notified. Each then reads its order, and reports any error to its caller.
+        // If the query fails, treat every order as changed. Each `WatchOrder` stream then reads its own order, and
+        // reports any error to its client.
         let versions = database::with_timeout(store::orders::versions(db, ids)).await.unwrap_or_default();
         for (id, sender) in self.lock().iter() {
             sender.send_if_modified(|known| {

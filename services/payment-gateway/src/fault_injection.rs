@@ -24,8 +24,9 @@ pub(crate) enum Fault {
 const RANDOM_FAULTS: [Fault; 6] =
     [Fault::Slow, Fault::Hang, Fault::LoseReply, Fault::FailBefore, Fault::FailAfter, Fault::TooManyRequests];
 
-/// Chooses the fault for an attempt. `attempt` starts at 1. A fault that the token selects affects only the first
-/// attempt of each call, so that a retry with the same key and body succeeds.
+/// Chooses the fault for one attempt at a request. `attempt` starts at 1. A fault that the payment token selects
+/// affects only the first attempt with each idempotency key, so that a retry succeeds. Otherwise, `percent` per cent of
+/// attempts get a fault, which a hash of `key` and `attempt` selects.
 pub(crate) fn decide(token: &str, key: &str, attempt: i64, percent: u64) -> Fault {
     if attempt == 1 {
         let selected = match token {
@@ -46,13 +47,15 @@ pub(crate) fn decide(token: &str, key: &str, attempt: i64, percent: u64) -> Faul
     if chance % 100 < percent { RANDOM_FAULTS[kind % RANDOM_FAULTS.len()] } else { Fault::None }
 }
 
-/// The token `tok_delay_300` delays every call of its payment by 300 ms.
+/// Returns the delay that the payment token asks for, if any. For example, `tok_delay_300` delays every request for its
+/// payment by 300 ms.
 pub(crate) fn delay(token: &str) -> Option<std::time::Duration> {
     let ms: u16 = token.strip_prefix("tok_delay_")?.parse().ok()?;
     Some(std::time::Duration::from_millis(ms.into()))
 }
 
-/// Returns the reason for a simulated decline, if any. Certain tokens are declined, as are amounts that end in 66.
+/// Returns the reason for a simulated decline, if any. `tok_declined` declines the authorization, and so does an amount
+/// whose last two digits are 66. `tok_capture_declined` declines the capture.
 pub(crate) fn declined(operation: &str, token: &str, amount_minor: i64) -> Option<&'static str> {
     match (operation, token) {
         ("authorize", "tok_declined") => Some("card_declined"),
@@ -67,14 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_faults_affect_only_the_first_attempt() {
+    fn fault_selected_by_the_payment_token_affects_only_the_first_attempt() {
         assert_eq!(decide("tok_timeout_once", "k", 1, 0), Fault::LoseReply);
         assert_eq!(decide("tok_timeout_once", "k", 2, 0), Fault::None);
         assert_eq!(decide("", "k", 1, 0), Fault::None);
     }
 
     #[test]
-    fn random_faults_match_the_percentage_and_are_reproducible() {
+    fn random_faults_occur_at_the_configured_percentage_and_are_reproducible() {
         let hits = |percent| {
             (0..10_000).filter(|n| decide("", &format!("key-{n}"), 1, percent) != Fault::None).count()
         };

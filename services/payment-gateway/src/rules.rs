@@ -6,7 +6,8 @@ use uuid::Uuid;
 
 use crate::fault_injection::declined;
 
-/// A request body. Stored fingerprints depend on the names and the order of these fields.
+/// A request body. Do not rename or reorder these fields: a hash of the serialized body is stored with each idempotency
+/// key, and retries must produce the same hash.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Payload {
@@ -15,7 +16,7 @@ pub(crate) struct Payload {
     pub(crate) currency: String,
     #[serde(default)]
     pub(crate) token: String,
-    /// Required by every operation except `authorize`.
+    /// The authorization to act on. Every operation except `authorize` requires it.
     #[serde(default)]
     pub(crate) authorization_id: Option<Uuid>,
 }
@@ -31,7 +32,7 @@ pub(crate) struct Authorization {
     pub(crate) token: String,
 }
 
-/// The status that a successful request gives an authorization.
+/// The effect of a successful request: the authorization `id` gets the status `status`.
 pub(crate) struct Change {
     pub(crate) id: Uuid,
     pub(crate) status: &'static str,
@@ -44,7 +45,8 @@ impl Change {
     }
 }
 
-/// Returns the change, or the error response that refuses it. `found` is the authorization that `payload` refers to.
+/// Decides the outcome of `operation`. Returns the change to the authorization, or the error response if the request is
+/// refused. `found` is the authorization that `payload` refers to.
 pub(crate) fn decide(
     operation: &str,
     payload: &Payload,
@@ -61,7 +63,7 @@ pub(crate) fn decide(
         None => Ok(change),
     };
     let (from, to) = match operation {
-        // Ids that ascend keep the inserts on the last pages of the index.
+        // Use a time-ordered UUID (v7), so that inserts touch only the last pages of the primary key's index.
         "authorize" => {
             return unless_declined(&payload.token, Change { id: Uuid::now_v7(), status: "authorized" });
         }

@@ -36,7 +36,8 @@ pub fn migrations() -> Vec<Migration> {
     )]
 }
 
-/// Serves until `shutdown`. The caller binds `listener`, so that it knows the port.
+/// Serves until `shutdown`. The caller passes a bound `listener`, so that it can bind port 0 and learn which port was
+/// assigned.
 ///
 /// # Errors
 /// Returns an error if the database settings are invalid or a task fails.
@@ -62,7 +63,7 @@ pub async fn serve(
         axum::serve(listener, routes).with_graceful_shutdown(shutdown.cancelled_owned()).await
     });
     match tasks.run(Duration::from_millis(settings.drain_grace_ms)).await {
-        // Fault injection makes some calls hang, and these must not fail the shutdown.
+        // Treat a shutdown timeout as success, because fault injection deliberately makes some requests hang.
         Err(runtime::Error::Undrained { .. }) | Ok(()) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 pub struct Settings {
     /// How long requests in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
-    /// The admin port.
+    /// The HTTP listener for health checks and metrics.
     pub admin: Port,
     /// The port of the payment API.
     pub http: Port,

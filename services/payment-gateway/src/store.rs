@@ -7,7 +7,8 @@ use sha2::{Digest, Sha256};
 use crate::rules::{Answer, Authorization, Change, Payload, decide};
 
 /// Stores a response, its change to the authorization, and its ledger entry. Stores nothing and returns no row if the
-/// key already has a response, or if authorization $5 no longer has the status $6 that the response was based on.
+/// idempotency key already has a response, or if authorization $5 no longer has the status $6 that the response was
+/// based on.
 const RECORD: &str = "
     with answered as (
         insert into answers (idempotency_key, fingerprint, status, body)
@@ -44,7 +45,8 @@ impl From<DbErr> for Refusal {
     }
 }
 
-/// Counts an attempt with `key`, regardless of its outcome. Returns the attempt's number.
+/// Counts a request with the idempotency key `key` as one attempt, regardless of its outcome. Returns the attempt's
+/// number.
 pub(crate) async fn count_attempt(db: &DatabaseConnection, key: &str) -> Result<i64, DbErr> {
     let sql = "insert into attempts (idempotency_key, count) values ($1, 1)
                on conflict (idempotency_key) do update set count = attempts.count + 1 returning count";
@@ -97,7 +99,8 @@ pub(crate) async fn perform(
         if let Some(answer) = stored_answer(db, key, &fingerprint).await? {
             return Ok(answer);
         }
-        // Another request has changed the authorization. That can happen twice at most.
+        // Another request has changed the authorization's status, so reload it and decide again. The loop ends, because
+        // the status changes at most twice (authorized, captured, refunded).
         found = authorization(db, payload).await?;
     }
 }

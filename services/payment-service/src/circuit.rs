@@ -1,8 +1,9 @@
 //! A circuit breaker and an adaptive concurrency limit for provider calls.
 //!
-//! The concurrency limit grows by one with each response, and shrinks by a quarter with each call that gets none. A
-//! slow provider therefore gets many concurrent calls, and an overloaded one gets few. After `circuit_failures`
-//! consecutive calls without a response, the circuit opens and only trial calls are sent.
+//! The concurrency limit grows by one with each definite response, and shrinks by a quarter with each call that times
+//! out or gets an inconclusive response. A slow provider therefore gets many concurrent calls, and an overloaded one
+//! gets few. After `circuit_failures` consecutive calls without a definite response, the circuit opens. It then admits
+//! one trial call every `circuit_open_ms`, until a call gets a definite response.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(crate) struct Circuit {
     open_for: Duration,
     concurrency: usize,
     failures: u32,
-    /// Set while the circuit is open.
+    /// When the next trial call may start. It is `None` while the circuit is closed.
     next_trial: Option<Instant>,
 }
 
@@ -36,7 +37,7 @@ impl Circuit {
         }
     }
 
-    /// Returns which calls may start now and how many, or `None` if no call may start.
+    /// Returns how to pick the next provider calls and how many may start now, or `None` if no call may start.
     pub(crate) fn admit(&mut self, in_flight: usize) -> Option<(Pick, usize)> {
         let free = self.concurrency.checked_sub(in_flight).filter(|free| *free > 0)?;
         let Some(next_trial) = &mut self.next_trial else { return Some((Pick::LongestDue, free)) };
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_circuit_opens_admits_one_trial_and_closes() {
+    async fn circuit_opens_after_failures_admits_one_trial_call_and_closes_on_a_response() {
         let mut circuit = circuit(4);
         circuit.record_failure();
         assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrency_grows_with_answers_and_shrinks_with_failures() {
+    fn concurrency_limit_grows_with_provider_responses_and_shrinks_with_failures() {
         let mut circuit = circuit(100);
         assert_eq!(circuit.admit(16), None);
         (0..500).for_each(|_| circuit.record_answer());

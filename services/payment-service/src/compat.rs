@@ -1,4 +1,4 @@
-//! Released names that forward to their replacements.
+//! Deprecated aliases that keep the public names of earlier releases working.
 
 use events::Event;
 

@@ -60,7 +60,7 @@ impl From<Error> for ApplyError {
                 database::Failure::Data => Self::Data(text),
             },
             Error::Impossible(_) => Self::Data(text),
-            // A retry cannot fix an event that is too large or invalid.
+            // Report an oversized or invalid outbox event as a data error, because a retry cannot fix it.
             Error::Outbox(outbox::Error::TooLarge { .. } | outbox::Error::Invalid { .. }) => Self::Data(text),
             Error::Outbox(_)
             | Error::Inbox(_)

@@ -19,7 +19,7 @@ use crate::{
 pub(crate) struct Gateway {
     client: reqwest::Client,
     url: String,
-    /// The host name for spans. The full URL may contain a password.
+    /// The provider's host name. Spans record it instead of the full URL, which may contain a password.
     host: String,
     key_retention: Duration,
 }
@@ -79,7 +79,8 @@ impl Gateway {
     }
 
     /// Sends `call`, unless the provider has executed it already. The idempotency key normally prevents a second
-    /// execution. After a restore (`ask_provider`), or once the key may have expired, the payment is looked up first.
+    /// execution. After a restore (`ask_provider`), or once the key may have expired, the payment is first looked up at
+    /// the provider to see whether the operation has already run.
     pub(crate) async fn execute(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
         let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
         if !ask_provider && !key_may_have_expired {
@@ -126,7 +127,8 @@ impl Gateway {
         }
     }
 
-    /// Sends `request` in the current trace. `template` is the request's path without ids.
+    /// Sends `request` in the current trace. `template` names the span: it is the request's path, with placeholders
+    /// instead of ids.
     async fn send(
         &self,
         method: &'static str,
@@ -145,8 +147,8 @@ impl Gateway {
         sent
     }
 
-    /// Fetches the authorization that `call` refers to. If the call names none, fetches the order's newest matching
-    /// authorization.
+    /// Fetches from the provider the authorization that `call` refers to. If `call` has no authorization id, fetches
+    /// the order's newest authorization with the same amount and currency.
     async fn look_up(&self, call: &Call) -> Result<Option<Authorization>, String> {
         let request = self.client.get(format!("{}/v1/references/{}", self.url, call.order_id));
         let answer = self.send("GET", "/v1/references/{reference}", request).await;
@@ -177,14 +179,14 @@ fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
     let error = body.error.unwrap_or_default();
     match (status.as_u16(), body.authorization_id) {
         (200 | 201, Some(id)) => Answer::Settled(Outcome::Done(id)),
-        // A definite refusal is never retried. A refused void or refund needs an operator, because the customer must
-        // get the money back.
+        // The provider has declined the operation, so it is never retried. A refused void or refund needs an operator,
+        // because the customer must get the money back.
         (402, _) => match call.operation {
             Operation::Authorize | Operation::Capture => Answer::Settled(Outcome::Refused(error)),
             Operation::Void | Operation::Refund => Answer::Unexpected(format!("{status}: {error}")),
         },
         // The authorization already has the target status. An earlier attempt succeeded, and the provider has since
-        // expired its key.
+        // expired that attempt's idempotency key.
         (409, _) if body.status.as_deref() == Some(status_after(call.operation)) => {
             match call.authorization_id() {
                 Some(id) => Answer::Settled(Outcome::Done(id)),
@@ -193,7 +195,8 @@ fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
         }
         (409, _) if error == "in_flight" => Answer::Unclear(error),
         (403, _) => Answer::Denied(format!("{status}: {error}")),
-        // These come from wrong credentials or from a proxy, for example. They do not show whether the operation ran.
+        // Retry after these statuses, because they do not show whether the operation ran. They can come from wrong
+        // credentials or from a proxy, for example.
         (401 | 408 | 425 | 429 | 500..=599, _) => Answer::Unclear(format!("{status}: {error}")),
         _ if error.is_empty() => Answer::Unclear(status.to_string()),
         _ => Answer::Unexpected(format!("{status}: {error}")),
@@ -223,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_definite_provider_response_ends_a_call() {
+    fn inconclusive_provider_responses_are_classified_for_retry_and_definite_ones_are_not() {
         assert!(matches!(answer(Operation::Refund, 403, Some("no")), Answer::Denied(_)));
         for status in [401, 408, 429, 500, 503] {
             assert!(matches!(answer(Operation::Refund, status, Some("no")), Answer::Unclear(_)), "{status}");

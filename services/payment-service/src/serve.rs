@@ -1,4 +1,4 @@
-//! Starts the service's tasks: the restore check, the consumer, the provider's worker and the gRPC server.
+//! Starts the service's tasks: the restore check, the consumer, the sender of provider calls and the gRPC server.
 
 use std::{
     sync::{Arc, Mutex},

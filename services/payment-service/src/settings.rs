@@ -10,9 +10,9 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long batches and calls in progress may take to finish at shutdown.
+    /// How long event batches, gRPC calls and provider calls in progress may take to finish at shutdown.
     pub drain_grace_ms: u64,
-    /// The admin port.
+    /// The HTTP listener for health checks and metrics.
     pub admin: AdminOptions,
     /// The gRPC port.
     pub grpc: Grpc,
@@ -22,13 +22,13 @@ pub struct Settings {
     pub kafka: KafkaOptions,
     /// The consumer of order events.
     pub consumer: ConsumerOptions,
-    /// Retention and pruning of the deduplication rows.
+    /// How long the inbox retains the ids of applied events, and how it prunes them.
     pub inbox: inbox::Options,
     /// Calls to the payment provider.
     pub gateway: Gateway,
     /// Topic names.
     pub topics: Topics,
-    /// Wake-ups for publishers.
+    /// Whether the service notifies publishers after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
 }
 
@@ -38,7 +38,7 @@ pub struct Settings {
 pub struct Grpc {
     /// The listen address.
     pub address: SocketAddr,
-    /// The server cancels a call that takes longer than this.
+    /// The server cancels a gRPC call that takes longer than this.
     pub timeout_ms: u64,
 }
 
@@ -48,9 +48,9 @@ pub struct Grpc {
 pub struct Gateway {
     /// The base URL of the provider's API.
     pub url: String,
-    /// Maximum number of concurrent calls.
+    /// Maximum number of concurrent provider calls.
     pub workers: usize,
-    /// The timeout of one call.
+    /// The timeout of one provider call.
     pub timeout_ms: u64,
     /// The delay before the first retry.
     pub retry_min_ms: u64,
@@ -58,11 +58,11 @@ pub struct Gateway {
     pub retry_max_ms: u64,
     /// How long the provider retains an idempotency key.
     pub key_retention_ms: u64,
-    /// The number of consecutive calls without a definite response that opens the circuit breaker.
+    /// The number of consecutive provider calls without a definite response that opens the circuit breaker.
     pub circuit_failures: u32,
-    /// How long the circuit breaker stays open before a trial call.
+    /// How long the circuit breaker stays open before it lets one call through to test the provider.
     pub circuit_open_ms: u64,
-    /// How often to poll the database for due calls.
+    /// How often to poll the database for stored provider calls that are due to be sent.
     pub poll_ms: NonZeroU64,
 }
 

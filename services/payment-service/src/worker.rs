@@ -1,7 +1,8 @@
-//! Sends the stored provider calls. Each replica runs one worker.
+//! Sends the provider calls that are stored in `gateway_calls`. Each payment-service replica runs one `Worker` for
+//! this, which is unrelated to the relay's workers.
 //!
-//! The worker leases due calls in batches, sends them concurrently, and stores the responses in batches. A call holds
-//! no database connection while it waits for the provider.
+//! The `Worker` leases the calls that are due in batches, sends them concurrently, and stores the responses in batches.
+//! A call holds no database connection while it waits for the provider.
 
 use std::{
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
@@ -37,7 +38,8 @@ static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&cata
 /// A lease outlasts the call's timeout by this much, which leaves time to store the response.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 const RETRY_DATABASE_AFTER: Duration = Duration::from_secs(1);
-/// A response waits this long for each other call in flight, so that their responses can share its transaction.
+/// Before a response is stored, it waits for more responses to share its transaction. The wait is this duration times
+/// the number of calls still in flight, up to `GATHER_MAX`.
 const GATHER_PER_CALL: Duration = Duration::from_millis(2);
 const GATHER_MAX: Duration = Duration::from_millis(50);
 
@@ -54,21 +56,21 @@ pub(crate) struct Worker {
     pub(crate) topic: String,
     pub(crate) settings: settings::Gateway,
     pub(crate) circuit: Arc<Mutex<Circuit>>,
-    /// Signalled after each commit that may have stored a call.
+    /// Signalled after each commit that may have stored a provider call.
     pub(crate) new_calls: Wake,
     /// Signalled after each commit that appended an event.
     pub(crate) new_events: Wake,
 }
 
 impl Worker {
-    /// Whether calls are waiting although the provider is responding. Such a delay counts as a stall of Brew's own
-    /// pipeline.
+    /// Returns whether provider calls are overdue for sending although the circuit breaker is closed. The delay is then
+    /// not the provider's fault, so it counts as a pipeline stall, which suspends order timeouts.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
         let is_open = self.circuit().is_open();
         Ok(!is_open && with_timeout(calls::is_backlogged(&self.db)).await?)
     }
 
-    /// Sends calls until `shutdown`, then finishes the calls in flight. Fails only if a call panics.
+    /// Sends calls until `shutdown`, then finishes the calls in flight. Fails only if one of its spawned tasks panics.
     pub(crate) async fn run(self, shutdown: CancellationToken) -> Result<(), JoinError> {
         let (mut in_flight, mut new_calls) = (InFlight::new(), self.new_calls.subscribe());
         let mut stores = JoinSet::new();
@@ -112,7 +114,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether more calls may be due than the circuit admitted.
+    /// Leases and starts as many due provider calls as the circuit breaker admits. Returns true if more calls may be
+    /// due.
     async fn start_due_calls(&self, in_flight: &mut InFlight) -> Result<bool, sea_orm::DbErr> {
         let Some((pick, limit)) = self.circuit().admit(in_flight.len()) else { return Ok(true) };
         let lease = Duration::from_millis(self.settings.timeout_ms) + LEASE_MARGIN;
@@ -124,7 +127,8 @@ impl Worker {
         Ok(more_due)
     }
 
-    /// Stores a batch of responses. If one cannot be stored, its call is sent again when the lease ends.
+    /// Stores a batch of responses. If a response cannot be stored, its provider call is sent again when the lease
+    /// ends.
     async fn store(self, mut answers: Vec<(Call, Answer)>) {
         let mut definite = Vec::new();
         for (call, answer) in &answers {
@@ -135,12 +139,13 @@ impl Worker {
                 }
                 Answer::Unexpected(_) => self.circuit().record_answer(),
                 Answer::Unclear(_) => self.circuit().record_failure(),
-                // These results do not show whether other calls would succeed.
+                // Leave the circuit breaker unchanged, because these results do not show whether other calls would
+                // succeed.
                 Answer::Denied(_) | Answer::NotNeeded => {}
             }
         }
-        // If the batch fails, its responses are stored one by one, so that a bad or locked payment does not block the
-        // others.
+        // Try to store all definite responses in one transaction. If that fails, store them one by one, so that a bad
+        // or locked payment does not block the others.
         if definite.len() > 1 && with_timeout(self.settle(&definite)).await.is_ok() {
             answers.retain(|(_, answer)| !matches!(answer, Answer::Settled(_)));
         }

@@ -17,14 +17,15 @@ use crate::{
     store::{self, stock},
 };
 
-/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting stock events for
-/// `topic`. Returns the inbox's result for each event, in batch order.
+/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting stock events to the
+/// outbox, for `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
 /// Every batch takes its locks in the same order, so that batches do not deadlock: `dead_letter_waits`,
 /// `processed_outbox_ids`, existing reservations by order id, new reservations by order id, and the stock by SKU.
 ///
-/// If two batches create the same order's reservation concurrently, one of them must be retried. The same applies if
-/// two batches do deadlock, which is possible when one of them has locked the stock first.
+/// If two batches create the same order's reservation concurrently, one of them must be retried. A retry may lock the
+/// stock before it inserts new reservations, which departs from the order above and can deadlock. The batch that
+/// Postgres then aborts must also be retried.
 ///
 /// # Errors
 /// Returns [`Error::Overtaken`] if a concurrent batch has created one of the reservations. Also returns an error if a
@@ -42,8 +43,9 @@ pub async fn apply_orders(
     apply_once(db, consumer, topic, batch, true).await?.ok_or(Error::Overtaken)
 }
 
-/// Returns `None` if a concurrent change to the stock has invalidated the decision. That cannot happen with
-/// `lock_first`.
+/// Makes one attempt to apply `batch` in a transaction. Rolls back and returns `None` if a concurrent change to the
+/// stock has altered which orders can be reserved. That cannot happen with `lock_first`, which locks the stock before
+/// reading it.
 async fn apply_once(
     db: &DatabaseConnection,
     consumer: &str,
@@ -67,8 +69,9 @@ async fn apply_once(
     Ok(Some(accepted))
 }
 
-/// Applies events that the inbox has accepted as new. Returns the number of events appended, or `None` if the stock
-/// changed meanwhile. That cannot happen with `lock_first`, which locks the stock before reading it.
+/// Applies events that the inbox has accepted as new. Returns the number of events appended to the outbox, or `None` if
+/// a concurrent change to the stock has altered which orders can be reserved. That cannot happen with `lock_first`,
+/// which locks the stock before reading it.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
@@ -86,7 +89,8 @@ pub(crate) async fn apply(
         return Err(Error::Overtaken);
     }
     // The stock is locked as late as possible, because a lock on a popular SKU blocks every other batch until the
-    // commit. The decision from the unlocked read must therefore be checked against the locked levels.
+    // commit. The reservations above may therefore be based on an unlocked read, so compute them again from the locked
+    // stock levels and check that they are the same.
     let levels = stock::lock(tx, &skus).await?;
     let rechecked = decide_with(levels.clone())?;
     if rechecked.reservations != reservations {
@@ -98,7 +102,8 @@ pub(crate) async fn apply(
     Ok(Some(brew_outbox::append_already_locked(tx, answers).await?.len()))
 }
 
-/// Builds the outbox rows for `answers`. Each row continues the trace of the event that caused it.
+/// Builds an outbox row for each stock event in `answers`. Each row continues the trace of the order event that caused
+/// it.
 fn outbox_rows(
     topic: &str,
     events: &[(&Envelope, &Event)],

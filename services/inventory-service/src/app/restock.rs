@@ -24,7 +24,7 @@ pub(crate) async fn restock_as(
     key: &str,
 ) -> Result<i64, Error> {
     let tx = db.begin().await?;
-    // Locking the stock first serializes concurrent calls with the same key.
+    // Lock the SKU's stock row first, so that concurrent requests with the same idempotency key run one at a time.
     let Some(available) = store::stock::lock(&tx, &[sku.clone()].into()).await?.get(sku).copied() else {
         return Err(Error::NoSku(sku.clone()));
     };

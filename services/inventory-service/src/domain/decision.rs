@@ -16,12 +16,13 @@ pub struct Decision {
     pub reservations: Reservations,
     /// The remaining quantity of each SKU.
     pub levels: Levels,
-    /// The stock event to publish for each input event, in the same order. It is `None` if the input changed nothing.
+    /// The stock event to publish for each input event, in the same order. An entry is `None` if its input event
+    /// changed nothing.
     pub answers: Vec<Option<Event>>,
 }
 
-/// Applies `events` in order. `before` and `levels` must contain every existing reservation and SKU that the events
-/// refer to.
+/// Computes the reservations, stock levels and stock events that result from applying `events` in order. `before` and
+/// `levels` must contain every existing reservation and SKU that the events refer to.
 ///
 /// # Errors
 /// Returns [`NotReserved`] if an event confirms an order that has no reserved stock.

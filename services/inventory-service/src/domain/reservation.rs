@@ -1,7 +1,7 @@
 //! The state machine of an order's stock reservation.
 //!
-//! A new order reserves all its lines or none. A confirmation commits the reservation. A cancellation releases it, even
-//! if the cancellation arrives before the order.
+//! A new order reserves all its lines or none. A confirmation commits the reservation. A cancellation releases it. If
+//! the cancellation arrives before `order.created`, the order never reserves any stock.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub enum Status {
     New,
     /// All lines are reserved.
     Reserved,
-    /// Nothing is reserved, because at least one line could not be.
+    /// Nothing is reserved, because at least one order line was invalid or short of stock.
     Rejected,
     /// The order is confirmed, and the reserved stock is sold.
     Committed,
@@ -59,7 +59,7 @@ pub struct Reservation {
     pub status: Status,
     /// The version, which increases by one with each change.
     pub version: i64,
-    /// The reserved lines. They remain here after a commit or a release.
+    /// The reserved lines. They are kept after the reservation is committed or released.
     pub lines: Vec<ReservedLine>,
 }
 
@@ -102,8 +102,9 @@ impl Reservation {
         }
     }
 
-    /// Restores the decision that inventory-service announced in `event`. Returns the change to each sku's level, or
-    /// `None` if the reservation reflects the event already.
+    /// Updates the reservation to the state that inventory-service itself published in `event`, after a database
+    /// restore has lost that state. Returns the amount to add to each SKU's stock level, or `None` if the reservation
+    /// already reflects the event.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Levels> {
         let (status, version, lines, sign) = match event {
             Event::StockReserved(event) => (Status::Reserved, event.version, event.lines.clone(), -1),
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_skus_invalid_quantities_and_empty_orders_are_rejected() {
+    fn reservation_is_rejected_for_an_unknown_sku_an_invalid_quantity_or_an_empty_order() {
         let mut stock = levels(&[("latte", 5)]);
         for lines in [&[("tea", 1)][..], &[("latte", 0)], &[("latte", -3)], &[]] {
             assert_eq!(emitted_events(&[created(lines)], &mut stock), ["stock.rejected"], "{lines:?}");
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_events_change_nothing() {
+    fn repeated_order_events_leave_the_reservation_and_the_stock_unchanged() {
         let mut stock = levels(&[("latte", 5)]);
         let order = || created(&[("latte", 2)]);
         let events = [order(), order(), confirmed(), confirmed(), order()];
@@ -273,14 +274,14 @@ mod tests {
     }
 
     #[test]
-    fn cancellation_before_creation_leaves_a_tombstone() {
+    fn order_created_after_its_cancellation_reserves_no_stock() {
         let mut stock = levels(&[("latte", 5)]);
         assert_eq!(emitted_events(&[cancelled(), created(&[("latte", 2)])], &mut stock), ["stock.released"]);
         assert_eq!(stock, levels(&[("latte", 5)]));
     }
 
     #[test]
-    fn a_confirmation_without_reservation_is_an_error() {
+    fn confirming_an_order_without_reserved_stock_returns_an_error() {
         let mut stock = levels(&[]);
         assert!(Reservation::new(ID).apply(&confirmed(), &mut stock).is_err());
     }

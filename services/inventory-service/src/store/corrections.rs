@@ -1,4 +1,5 @@
-//! Table `stock_corrections`, which sums up the stock changes per SKU during a rebuild.
+//! Table `stock_corrections`. While reservations are rebuilt from Kafka after a database restore, it sums up their
+//! stock changes per SKU.
 
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 
@@ -6,7 +7,7 @@ use super::statement;
 use crate::domain::Levels;
 use events::Sku;
 
-/// Adds `changes` to the sum of each SKU.
+/// Adds each SKU's amount in `changes` to that SKU's running total in `stock_corrections`.
 pub(crate) async fn add(tx: &DatabaseTransaction, changes: Levels) -> Result<(), DbErr> {
     let sql = "
         insert into stock_corrections (sku, change) select * from unnest($1::text[], $2::bigint[])
@@ -16,8 +17,9 @@ pub(crate) async fn add(tx: &DatabaseTransaction, changes: Levels) -> Result<(),
     tx.execute_raw(statement(sql, [skus.into(), changes.into()])).await.map(drop)
 }
 
-/// Applies the sums to `stock` and empties the table. A level that would fall below zero proves that a restock was
-/// lost. That shortfall is booked as a restock and returned.
+/// Adds the totals in `stock_corrections` to table `stock`, and empties `stock_corrections`. If a stock level would
+/// fall below zero, the restore must have lost a restock. The level is then set to zero, and the shortfall is recorded
+/// as a restock. Returns the shortfall of each such SKU.
 pub(crate) async fn apply(tx: &DatabaseTransaction) -> Result<Levels, DbErr> {
     let lost_skus =
         "insert into stock (sku, available) select sku, 0 from stock_corrections on conflict do nothing";

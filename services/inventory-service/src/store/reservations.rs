@@ -33,7 +33,8 @@ const SAVE_LINES: &str = "
 insert into reservation_lines (order_id, sku, quantity)
 select * from unnest($1::text[], $2::text[], $3::integer[])";
 
-/// Locks the existing reservations of `orders`. Every batch locks them in the same order, which prevents deadlocks.
+/// Locks and returns the existing reservations of `orders`. Every batch locks them sorted by order id, which prevents
+/// deadlocks.
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Reservations, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
     let mut found = Reservations::new();
@@ -85,7 +86,8 @@ pub(crate) async fn save(
         let insert = spans::statement("INSERT", "reservations");
         match tx.execute_raw(statement(INSERT, columns(&new))).instrument(insert).await {
             Ok(_) => {}
-            // Handling the error is cheaper than ON CONFLICT DO NOTHING, which looks up each row before inserting it.
+            // Catching the unique violation is cheaper than ON CONFLICT DO NOTHING, which looks up each row before
+            // inserting it.
             Err(error) if matches!(error.sql_err(), Some(SqlErr::UniqueConstraintViolation(_))) => {
                 return Ok(false);
             }

@@ -44,7 +44,7 @@ pub(crate) async fn add(tx: &DatabaseTransaction, sku: &Sku, quantity: i32) -> R
     tx.execute_raw(statement(ADD, [sku.0.clone().into(), i64::from(quantity).into()])).await.map(drop)
 }
 
-/// Reads the levels of `skus` without locking them, so they can change at any time.
+/// Reads the levels of `skus` without locking them, so a concurrent transaction can still change them.
 pub(crate) async fn read(tx: &DatabaseTransaction, skus: &BTreeSet<Sku>) -> Result<Levels, DbErr> {
     levels(tx, READ, skus).await
 }
@@ -63,7 +63,7 @@ async fn levels(tx: &DatabaseTransaction, sql: &str, skus: &BTreeSet<Sku>) -> Re
     rows.iter().map(|row| Ok((Sku(row.try_get("", "sku")?), row.try_get("", "available")?))).collect()
 }
 
-/// Stores the levels that differ from `before`. The caller must have locked their rows.
+/// Stores the stock levels in `after` that differ from `before`. The caller must have locked their rows.
 pub(crate) async fn set(tx: &DatabaseTransaction, before: &Levels, after: &Levels) -> Result<(), DbErr> {
     let (skus, levels): (Vec<String>, Vec<i64>) = after
         .iter()

@@ -3,7 +3,7 @@
 use crate::fixture::{Inventory, order};
 
 #[tokio::test]
-async fn a_replay_of_the_whole_topic_changes_nothing() {
+async fn consuming_the_whole_topic_again_changes_no_stock_or_reservation() {
     let inventory = Inventory::new().await;
     let orders: Vec<_> = (1..=200).map(|n| order(n, &[("latte", 2)])).collect();
     inventory.send(&orders).await;
@@ -22,7 +22,7 @@ async fn a_replay_of_the_whole_topic_changes_nothing() {
 }
 
 #[tokio::test]
-async fn two_concurrent_groups_apply_each_event_once() {
+async fn two_consumer_groups_that_share_an_inbox_apply_each_event_once() {
     let inventory = Inventory::new().await;
     let orders: Vec<_> = (1..=500).map(|n| order(n, &[("latte", 1), ("mocha", 1)])).collect();
     inventory.send(&orders).await;

@@ -1,11 +1,12 @@
-//! An outbox id alone does not identify an event.
+//! Tests how the inbox recognizes duplicates. Two different events can have the same outbox id, and both must be
+//! applied.
 
 use events::header;
 
 use crate::fixture::{Inventory, order};
 
 #[tokio::test]
-async fn two_sources_with_the_same_outbox_ids_both_take_effect() {
+async fn consumer_applies_events_from_two_outboxes_that_use_the_same_outbox_ids() {
     let inventory = Inventory::new().await;
     let web: Vec<_> = (1..=20).map(|n| order(n, &[("latte", 1)])).collect();
     let kiosk: Vec<_> = (1..=20)
@@ -23,7 +24,7 @@ async fn two_sources_with_the_same_outbox_ids_both_take_effect() {
 
 /// A database that is restored from a backup assigns already used outbox ids to new events.
 #[tokio::test]
-async fn a_restored_database_that_reuses_outbox_ids_loses_nothing() {
+async fn consumer_applies_new_events_whose_outbox_ids_were_reused_after_a_restore() {
     let inventory = Inventory::new().await;
     let before: Vec<_> = (1..=20).map(|n| order(n, &[("latte", 1)])).collect();
     inventory.send(&before).await;
@@ -35,9 +36,10 @@ async fn a_restored_database_that_reuses_outbox_ids_loses_nothing() {
     assert_eq!(inventory.effects().await, (40, 40, 40));
 }
 
-/// The reservation's state is a second defence: a new event for an already reserved order reserves nothing more.
+/// The inbox accepts both events, because their event ids differ. The second event still reserves nothing, because the
+/// order's reservation already exists.
 #[tokio::test]
-async fn order_is_reserved_once_even_with_different_event_ids() {
+async fn order_created_twice_with_different_event_ids_reserves_stock_once() {
     let inventory = Inventory::new().await;
     inventory.send(&[order(1, &[("latte", 1)]), order(1, &[("latte", 1)])]).await;
     let before = inventory.available("latte").await;

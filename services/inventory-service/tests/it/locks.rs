@@ -45,7 +45,7 @@ async fn apply<const N: usize>(pool: &DatabaseConnection, events: [Event; N]) {
     let envelopes: Vec<Envelope> = events.iter().map(envelope).collect();
     let arrived = |envelope| Arrival { envelope, first_place: None };
     let batch: Vec<(Arrival<'_>, &Event)> = envelopes.iter().map(arrived).zip(&events).collect();
-    // This bypasses the consumer, which would retry a deadlocked batch and so hide the deadlock.
+    // Call the use case directly, because the Kafka consumer would retry a deadlocked batch and so hide the deadlock.
     let accepted = loop {
         match apply_orders(pool, CONSUMER, "answers", &batch).await {
             Err(Error::Overtaken) => {}
@@ -57,7 +57,7 @@ async fn apply<const N: usize>(pool: &DatabaseConnection, events: [Event; N]) {
 
 /// Each round runs four concurrent batches over the same orders and SKUs, each in a different sequence.
 #[tokio::test]
-async fn batches_in_opposite_order_do_not_deadlock() {
+async fn concurrent_batches_that_list_orders_and_skus_in_opposite_sequence_do_not_deadlock() {
     let inventory = Inventory::new().await;
     let pool = inventory.database.pool().await;
     let before = (inventory.available("latte").await, inventory.available("mocha").await);
@@ -75,8 +75,8 @@ async fn batches_in_opposite_order_do_not_deadlock() {
     assert_eq!(inventory.database.number(released).await, ROUNDS * 2);
 }
 
-/// A decision from an unlocked read must still hold once the stock is locked. The stock of five panettoni serves
-/// exactly five orders.
+/// A batch first reads the stock without a lock, so it must check the levels again once it has locked them. The test
+/// places 20 orders for one panettone each. Five are in stock, so exactly five orders may be reserved.
 #[tokio::test]
 async fn concurrent_batches_do_not_oversell_the_last_items() {
     let inventory = Inventory::new().await;

@@ -23,7 +23,7 @@ fn poison() -> Vec<(&'static str, Order)> {
         ("payload cannot be read", with_payload(b"{\"type\":\"order.created\"}")),
         ("unknown currency `QQQ`", changed("EUR", "QQQ")),
         ("payload cannot be read", changed("\"total_minor\":100", "\"total_minor\":9223372036854775808")),
-        // A later version might change an event type's fields, or send a type that this version does not know.
+        // A newer order-service might change an event type's fields, or send a type that this consumer does not know.
         ("missing field `lines`", changed("\"lines\"", "\"items\"")),
         ("unknown event type `order.created.v2`", good().with(header::EVENT_TYPE, "order.created.v2")),
         ("`outbox-id` is missing", without(header::OUTBOX_ID)),
@@ -40,7 +40,7 @@ fn poison() -> Vec<(&'static str, Order)> {
 }
 
 #[tokio::test]
-async fn each_kind_of_poison_is_a_dead_letter_with_its_reason() {
+async fn consumer_dead_letters_each_malformed_record_with_its_reason_and_applies_the_rest() {
     let inventory = Inventory::new().await;
     let mut records = Vec::new();
     for (number, (_, bad)) in (100..).zip(poison()) {
@@ -62,9 +62,9 @@ async fn each_kind_of_poison_is_a_dead_letter_with_its_reason() {
     assert_eq!(inventory.consume("a").await, (0, 0, 0));
 }
 
-/// An older version sends no payment token. A newer version sends fields that this version does not know.
+/// An older order-service sends no payment token. A newer one sends fields that this consumer does not know.
 #[tokio::test]
-async fn events_from_older_and_newer_versions_are_applied() {
+async fn consumer_applies_events_from_older_and_newer_versions_of_order_service() {
     let inventory = Inventory::new().await;
     let changed = |number, from: &str, to: &str| {
         let good = order(number, &[("latte", 1)]);

@@ -12,7 +12,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_inventory-service");
 /// The process is killed after its database commit and before its offset commit. Every event is redelivered and takes
 /// effect once.
 #[tokio::test]
-async fn a_consumer_killed_between_commit_and_offset_repeats_no_effect() {
+async fn consumer_killed_between_database_commit_and_offset_commit_applies_each_event_once() {
     let inventory = Inventory::new().await;
     let orders: Vec<_> = (1..=30).map(|n| order(n, &[("latte", 1)])).collect();
     inventory.send(&orders).await;
@@ -44,7 +44,7 @@ async fn a_consumer_killed_between_commit_and_offset_repeats_no_effect() {
 }
 
 #[tokio::test]
-async fn readiness_follows_database_availability() {
+async fn service_reports_ready_only_while_its_database_is_reachable() {
     let inventory = Inventory::new().await;
     let brokers = testkit::kafka().brokers;
     let settings = [
@@ -57,7 +57,7 @@ async fn readiness_follows_database_availability() {
 }
 
 #[tokio::test]
-async fn misspelt_settings_and_unknown_crash_points_fail_startup() {
+async fn service_refuses_to_start_with_a_misspelt_setting_or_an_unknown_fault_injection_name() {
     let typo = run_to_end(PROGRAM, &[], &[("BREW__CONSUMER__GRUOP", "x")]).await;
     assert!(!typo.status.success());
     assert!(String::from_utf8(typo.stderr).unwrap().contains("`consumer.gruop`"));

@@ -1,5 +1,5 @@
-//! Redriving dead letters. A redriven event takes effect once and in its aggregate's order, however often it is
-//! redriven.
+//! Redriving dead letters. A redriven event takes effect once, however often it is redriven. With
+//! `dead_letter_aggregates_wait`, the events of its aggregate also stay in order.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -82,7 +82,8 @@ async fn dead_letter_redriven_twice_takes_effect_once() {
     let dead = inventory.read_dead_letters().await;
     assert_eq!(dead.len(), 1);
     redrive_all(&[&dead[0]]).await;
-    // This simulates a crash before the redrive was recorded. The second copy is skipped as a duplicate.
+    // Redrive the record again, as an operator would if the first redrive had crashed before recording its progress.
+    // The second copy is skipped as a duplicate.
     redrive_all(&[&dead[0]]).await;
     assert_eq!(inventory.consume("a").await, (1, 1, 0));
     assert_eq!(inventory.effects().await, (20, 20, 20));
@@ -94,7 +95,7 @@ async fn dead_letter_redriven_twice_takes_effect_once() {
 }
 
 #[tokio::test]
-async fn an_aggregate_waits_behind_its_dead_letter_and_keeps_its_order() {
+async fn dead_letter_blocks_later_events_of_its_aggregate_and_redrives_apply_them_in_order() {
     let inventory = Inventory::new().await;
     inventory.reject_order_13().await;
     inventory.send(&[order(13, &[("latte", 1)]), confirmed(), order(16, &[("latte", 1)])]).await;
@@ -105,12 +106,12 @@ async fn an_aggregate_waits_behind_its_dead_letter_and_keeps_its_order() {
     assert!(reasons[0].contains("not_13"), "{reasons:?}");
     assert_eq!(reasons[1], format!("waits behind outbox-id 13, {}", dead[0].origin));
 
-    // The cause is not fixed yet, so both records are dead-lettered again and keep their order.
+    // The database still rejects order 13, so both redriven records are dead-lettered again, in the same sequence.
     redrive_all(&dead.iter().collect::<Vec<_>>()).await;
     assert_eq!(inventory.consume_in_order().await, (0, 0, 2));
     assert_eq!((inventory.waiting().await, inventory.read_dead_letters().await.len()), (2, 2));
 
-    // A newer record arrives in the middle of the redrive.
+    // Order 13's cancellation arrives between the two redriven records, and must not overtake the second one.
     inventory.accept_order_13().await;
     let dead = inventory.read_dead_letters().await;
     redrive_all(&[&dead[0]]).await;
@@ -127,13 +128,14 @@ async fn an_aggregate_waits_behind_its_dead_letter_and_keeps_its_order() {
     assert_eq!(inventory.waiting().await, 0);
 }
 
-/// An unreadable record also blocks its aggregate, provided that its key names one.
+/// A record with an unreadable payload also blocks the later records of its aggregate, provided that the record key
+/// holds an aggregate id.
 #[tokio::test]
-async fn unreadable_record_blocks_its_aggregate() {
+async fn unreadable_record_blocks_the_later_records_of_its_aggregate() {
     let inventory = Inventory::new().await;
     let unreadable = Order { payload: b"{".to_vec(), ..order(13, &[]) };
     let before = order(13, &[("latte", 1)]);
-    // All three are in one batch. The record before the unreadable one is not blocked.
+    // All three records are in one batch. The record before the unreadable one is not blocked.
     inventory.send(&[before, unreadable, cancelled()]).await;
     assert_eq!(inventory.consume_in_order().await, (1, 0, 2));
     assert_eq!(inventory.answers().await, ["stock.reserved"]);

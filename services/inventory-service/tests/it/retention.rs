@@ -9,11 +9,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fixture::{CONSUMER, Inventory};
 
-/// The `retention.ms` of testkit's topics (one hour) plus the broker's `segment.ms` (one week).
+/// How long a test topic can keep a record: its `retention.ms` (one hour) plus the broker's `segment.ms` (one week).
 const TOPIC_MS: u64 = 3_600_000 + 604_800_000;
 
 #[tokio::test]
-async fn too_short_inbox_retention_fails_startup() {
+async fn service_refuses_to_start_if_the_inbox_would_prune_ids_that_can_still_be_redelivered() {
     let inventory = Inventory::new().await;
     let brokers = testkit::kafka().brokers;
     let settings = [
@@ -38,7 +38,7 @@ async fn too_short_inbox_retention_fails_startup() {
 }
 
 #[tokio::test]
-async fn topic_retention_is_read_from_the_broker() {
+async fn retention_lookup_reads_the_topic_config_and_fails_if_broker_or_topic_is_missing() {
     let inventory = Inventory::new().await;
     let topics = [inventory.topic.clone()];
     let found = retentions(&testkit::kafka(), &topics, Duration::from_secs(20)).await.unwrap();
@@ -49,10 +49,10 @@ async fn topic_retention_is_read_from_the_broker() {
     assert!(retentions(&testkit::kafka(), &missing, Duration::from_secs(20)).await.is_err());
 }
 
-/// The topics' retention is unknown while the broker is down. The gRPC API needs no broker, so the service still
-/// starts.
+/// The topics' retention is unknown while the broker is down, so no inbox row can safely be pruned. The gRPC API needs
+/// no broker, so the service still starts.
 #[tokio::test]
-async fn service_starts_and_prunes_nothing_while_the_broker_is_down() {
+async fn service_starts_and_prunes_no_inbox_rows_while_the_broker_is_down() {
     let inventory = Inventory::new().await;
     let sql = "insert into processed_outbox_ids (outbox_id, source, event_id, consumer, processed_at)
                values (1, 'order-service', gen_random_uuid(), $1, now() - interval '90 days')";
@@ -76,7 +76,7 @@ async fn service_starts_and_prunes_nothing_while_the_broker_is_down() {
 }
 
 #[tokio::test]
-async fn running_service_prunes_only_expired_ids() {
+async fn running_service_prunes_only_inbox_rows_older_than_the_retention() {
     let inventory = Inventory::new().await;
     let sql = "insert into processed_outbox_ids (outbox_id, source, event_id, consumer, processed_at)
                select id, 'order-service', gen_random_uuid(), $1, now() - make_interval(days => 7, mins => id * 10)
@@ -90,7 +90,8 @@ async fn running_service_prunes_only_expired_ids() {
     let shutdown = CancellationToken::new();
     let service = serve(settings, Options::default(), Arc::new(Tally::default()), shutdown.clone());
     let watch = async {
-        // The retention is a week and 95 minutes. That leaves the nine ids that are a week and 10 to 90 minutes old.
+        // The inbox retention is one week plus 95 minutes. Only the nine ids whose age is one week plus 10 to 90
+        // minutes must remain.
         let left = "select count(*) from processed_outbox_ids";
         testkit::until("expired ids to be pruned", async || {
             (inventory.database.number(left).await == 9).then_some(())

@@ -1,5 +1,5 @@
-//! An order reserves all its lines or none, and stock never falls below zero. Each order gets a stock event in its own
-//! trace.
+//! An order reserves all its lines or none, and stock never falls below zero. Each order results in a stock event that
+//! continues the order's trace.
 
 use crate::fixture::{Inventory, order};
 
@@ -10,7 +10,7 @@ async fn order_with_insufficient_stock_is_rejected_entirely() {
     let orders: Vec<_> = (1..=10).map(|n| order(n, &[("latte", 1), ("panettone", 2)])).collect();
     inventory.send(&orders).await;
     assert_eq!(inventory.consume("a").await, (10, 0, 0));
-    // Five panettoni are enough for two orders.
+    // Five panettoni are in stock, which is enough for two orders of two each.
     assert_eq!(inventory.available("panettone").await, 1);
     assert_eq!(inventory.available("latte").await, before - 2);
     assert_eq!(inventory.effects().await, (10, 2, 10));
@@ -19,7 +19,7 @@ async fn order_with_insufficient_stock_is_rejected_entirely() {
 }
 
 #[tokio::test]
-async fn each_order_is_answered_in_its_own_trace() {
+async fn each_order_results_in_a_stock_event_that_continues_the_orders_trace() {
     let inventory = Inventory::new().await;
     inventory
         .send(&[order(1, &[("latte", 1)]), order(2, &[("panettone", 6)]), order(3, &[("tea", 1)])])

@@ -22,13 +22,14 @@ static SPANS: LazyLock<InMemorySpanExporter> = LazyLock::new(|| {
     exporter
 });
 
-/// Identifies the span in another process that created an event.
+/// The trace id and span id of the upstream span that created an event. The consumer's spans use it as parent.
 struct Created {
     trace: TraceId,
     span: SpanId,
 }
 
-/// Builds an order record with a new trace id.
+/// Builds an order record with a new trace id and the W3C trace flags `flags`. Also returns the ids in its
+/// `traceparent` header.
 fn traced(number: i64, flags: &str) -> (Order, Created) {
     let (trace, span) = (Uuid::new_v4().simple().to_string(), &Uuid::new_v4().simple().to_string()[..16]);
     let order = order(number, &[("latte", 1)])
@@ -52,7 +53,7 @@ fn attributes(span: &SpanData) -> BTreeMap<&str, String> {
     span.attributes.iter().map(|pair| (pair.key.as_str(), pair.value.to_string())).collect()
 }
 
-/// Returns the `process` spans of `order` from all traces.
+/// Returns the consumer's `process` spans for the record `order`, whichever trace they belong to.
 fn processed(order: &Order) -> Vec<SpanData> {
     let id = &order.headers[header::EVENT_ID];
     let all = SPANS.get_finished_spans().unwrap().into_iter();
@@ -63,7 +64,7 @@ fn processed(order: &Order) -> Vec<SpanData> {
 }
 
 #[tokio::test]
-async fn event_spans_have_the_expected_names_kinds_parents_links_and_attributes() {
+async fn spans_of_a_consumed_event_have_the_expected_names_kinds_parents_links_and_attributes() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let answers = testkit::topic(&testkit::kafka(), None).await;
@@ -129,10 +130,11 @@ async fn event_spans_have_the_expected_names_kinds_parents_links_and_attributes(
 }
 
 #[tokio::test]
-async fn statements_are_traced_under_the_new_event_when_a_batch_starts_with_duplicates() {
+async fn sql_spans_join_the_trace_of_the_first_new_event_when_a_batch_starts_with_duplicates() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
-    // These orders cover every partition, so a new consumer group reads one of them first.
+    // These 40 orders cover every partition. Group `b` below therefore reads one of them, as a duplicate, before it
+    // reads the new order.
     let old: Vec<Order> = (1..=40).map(|number| traced(number, "01").0).collect();
     inventory.send(&old).await;
     assert_eq!(inventory.consume("a").await, (40, 0, 0));
@@ -163,7 +165,7 @@ fn assert_process_attributes(found: &BTreeMap<&str, String>, topic: &str, order:
 }
 
 #[tokio::test]
-async fn missing_or_malformed_context_starts_a_new_trace_and_the_event_is_applied() {
+async fn event_with_a_missing_or_malformed_traceparent_is_applied_in_a_new_trace() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let mut without = order(1, &[("latte", 1)]);
@@ -197,7 +199,7 @@ async fn missing_or_malformed_context_starts_a_new_trace_and_the_event_is_applie
 }
 
 #[tokio::test]
-async fn unsampled_trace_stays_unsampled_through_the_outbox() {
+async fn unsampled_event_records_no_spans_and_its_outbox_row_stays_unsampled() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let (order, created) = traced(1, "00");
@@ -209,7 +211,7 @@ async fn unsampled_trace_stays_unsampled_through_the_outbox() {
 }
 
 #[tokio::test]
-async fn a_dead_letter_is_in_its_orders_trace() {
+async fn span_that_sends_a_dead_letter_belongs_to_the_trace_of_the_failed_record() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let (order, created) = traced(1, "01");
@@ -237,7 +239,7 @@ async fn only_server_and_consumer_spans_start_a_trace() {
     }
 }
 
-/// Fails unless docs/operations/telemetry.md documents the span.
+/// Fails unless docs/operations/telemetry.md documents the span's name and attributes.
 fn assert_documented(span: &SpanData) {
     let attributes = attributes(span);
     let operation = attributes.get("messaging.operation.name").map(String::as_str);

@@ -15,8 +15,8 @@ use crate::{
     store,
 };
 
-/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting order events for
-/// `topic`. Returns the inbox's result for each event, in batch order.
+/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting order events to the
+/// outbox, for `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
 /// Every batch takes its locks in the same order, so two batches cannot deadlock: first `dead_letter_waits`, then
 /// `processed_outbox_ids`, then the orders by id.
@@ -43,7 +43,7 @@ pub async fn apply_answers(
     Ok(accepted)
 }
 
-/// Applies events that the inbox has accepted as new. Returns the number of events appended.
+/// Applies events that the inbox has accepted as new. Returns the number of order events appended to the outbox.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,

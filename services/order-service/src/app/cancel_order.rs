@@ -11,8 +11,8 @@ use crate::{
     store,
 };
 
-/// Cancels order `id`, appends `order.cancelled` for `topic`, and returns the updated order. Cancelling an order again
-/// changes nothing.
+/// Cancels order `id`, appends `order.cancelled` to the outbox for `topic`, and returns the updated order. Cancelling
+/// an order again changes nothing.
 ///
 /// # Errors
 /// Returns [`Error::NoOrder`] if the order does not exist, and [`Error::Refused`] if it is completed. Also returns an
@@ -39,7 +39,8 @@ pub(crate) async fn cancel_order_as(
     {
         database::audit::record(&tx, operator, "cancel", &id.to_string()).await?;
     }
-    // The event belongs to the order's own trace. The span that writes it links to the span of the gRPC call.
+    // Write `order.cancelled` in the trace that placed the order, not in the trace of this gRPC call. The span that
+    // writes the event gets a link to the gRPC call's span.
     let trace = locked.trace.clone();
     let cause = "cancel_requested".to_owned();
     let transitions = Transitions { order_id: id, steps, cause, event_id: None, trace };

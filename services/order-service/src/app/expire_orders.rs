@@ -15,8 +15,9 @@ use crate::{
 /// Maximum number of orders to cancel in one transaction.
 const BATCH: i64 = 100;
 
-/// Cancels up to 100 pending orders that are past their deadline, and appends `order.cancelled` for `topic`. Returns
-/// the number of cancelled orders. Concurrent calls are safe, because each skips the orders that another has locked.
+/// Cancels up to 100 pending orders that are past their deadline, and appends `order.cancelled` to the outbox for
+/// `topic`. Returns the number of cancelled orders. Several tasks can run this at once, because each skips the orders
+/// that another has locked.
 ///
 /// # Errors
 /// Returns an error if a query fails. The transaction is then rolled back.
@@ -24,7 +25,8 @@ pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize
     expire_unless_stalled(Fence::Optional, db, topic, Duration::ZERO).await
 }
 
-/// Like [`expire_orders`], but while the pipeline is stalled it spares orders that are younger than `max_wait`.
+/// Like [`expire_orders`], but while the pipeline is stalled it does not cancel an overdue order until the order is
+/// `max_wait` old.
 pub(crate) async fn expire_unless_stalled(
     fence: Fence,
     db: &DatabaseConnection,

@@ -24,7 +24,7 @@ pub async fn list_orders(
     before: Option<OrderId>,
     size: u64,
 ) -> Result<Page, Error> {
-    // The extra row shows whether there is a next page.
+    // Fetch one extra row to find out whether there is a next page.
     let mut orders = store::orders::list(db, customer, before, size + 1).await?;
     let more = orders.len() as u64 > size;
     orders.truncate(usize::try_from(size).unwrap_or(usize::MAX));

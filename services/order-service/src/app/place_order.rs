@@ -1,4 +1,4 @@
-//! Places an order: the order, its lines and its event in one transaction, once per idempotency key.
+//! Places an order. The order, its lines and its outbox event are stored in one transaction, once per idempotency key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,19 +18,19 @@ use crate::{
 pub struct Placed {
     /// The new order, or the existing one if the request was a repeat.
     pub order: Order,
-    /// True if an earlier request had the same idempotency key and body. This call then stored nothing.
+    /// True if an earlier request had the same idempotency key and body. The repeated request stored nothing.
     pub replayed: bool,
 }
 
-/// Stores `new` and appends `order.created` for `topic`. A repeated request gets its existing order back. The order is
-/// cancelled unless both the stock and the payment result arrive within `answer_timeout`.
+/// Stores the order `new`, and appends `order.created` to the outbox for `topic`. A repeated request gets its existing
+/// order back. The order is cancelled unless both the stock and the payment result arrive within `answer_timeout`.
 ///
 /// # Errors
 /// Returns [`Error::KeyReused`] if the idempotency key was used with a different body, and [`Error::Invalid`] if a SKU
 /// is not on the menu. Also returns an error if a query fails.
 ///
-/// Nothing is stored after an error, unless the connection was lost during the commit. The outcome is then unknown, and
-/// repeating the call resolves it.
+/// Nothing is stored after an error, unless the connection was lost during the commit. The order may then have been
+/// stored or not, and the caller should repeat the request with the same idempotency key.
 pub async fn place_order(
     db: &DatabaseConnection,
     topic: &str,
@@ -40,7 +40,8 @@ pub async fn place_order(
     let trace = telemetry::context::current();
     let tx = db.begin().await?;
     let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
-    // Keys are unique in the table, but belong to a customer. The first customer to use a key stores it as it is.
+    // Different customers may use the same idempotency key, but the key column is unique across all customers. The
+    // first customer to use a key stores it unchanged. Any other customer stores it with their name appended.
     for key in [new.idempotency_key(), &new.customer_scoped_key()] {
         if let Ok(order) = priced.clone() {
             let placing = Placing { order, key, fingerprint: new.fingerprint(), trace: &trace };
@@ -62,8 +63,9 @@ pub async fn place_order(
     Err(priced.map_or_else(Error::Invalid, |_| Error::KeyReused))
 }
 
-/// Places many orders in one transaction, each in its own trace. Returns `None` for an order that needs
-/// [`place_order`], because its key is taken or it cannot be priced.
+/// Places many orders in one transaction, each in its own trace. Returns one result per request. The result is `None`
+/// if the request's idempotency key is already in use or its order cannot be priced. The caller must pass such a
+/// request to [`place_order`].
 pub(crate) async fn place_orders(
     db: &DatabaseConnection,
     topic: &str,
@@ -73,7 +75,7 @@ pub(crate) async fn place_orders(
     let tx = db.begin().await?;
     let skus: BTreeSet<String> = requests.iter().flat_map(|(new, _)| new.skus()).collect();
     let menu = store::menu::find(&tx, &Vec::from_iter(skus)).await?;
-    // Only the first request with each key takes part, and only it gets the result.
+    // If several requests have the same idempotency key, only the first is inserted. The others get `None`.
     let (mut keys, mut placings) = (BTreeSet::new(), Vec::new());
     for (new, trace) in requests {
         let key = new.idempotency_key();
@@ -88,7 +90,8 @@ pub(crate) async fn place_orders(
     Ok(requests.iter().map(|(new, _)| placed.remove(new.idempotency_key())).collect())
 }
 
-/// Stores the orders whose keys are free, with their lines and their events. Returns them by key.
+/// Stores the orders whose idempotency keys are not in use yet, with their lines and their outbox events. Returns the
+/// stored orders by idempotency key.
 async fn insert<'a>(
     tx: &DatabaseTransaction,
     topic: &str,

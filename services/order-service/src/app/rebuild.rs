@@ -43,8 +43,10 @@ impl Rebuild for Rebuilder {
             && saga.status == OrderStatus::Pending
             && restored::has_own_event(tx, order_id).await?;
         let (step, cause) = if number_reused {
-            // This happens only if an empty database was created for topics that already had events. The other services
-            // ignore the new order. An `order.cancelled` event would undo the old order, so none is appended.
+            // A new order has taken the number of an old order that exists only in Kafka. This happens only if an empty
+            // database was created for topics that already had events. The other services ignore the new order, because
+            // they know its number already, so cancel it. Append no `order.cancelled` event, because they would apply
+            // it to the old order.
             record_finding(tx, subject, "a new order took the number of a lost one and was cancelled")
                 .await?;
             (saga.apply(Input::TimedOut)?.pop(), "number_reused")

@@ -1,4 +1,5 @@
-//! The last steps of every use case that changes an order's status: save it, record its history, append its events.
+//! The last steps of every use case that changes an order's status: save the order, record the change in
+//! `order_history`, and append the order's events to the outbox.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -30,7 +31,8 @@ pub(super) struct Transitions {
     pub(super) trace: BTreeMap<String, String>,
 }
 
-/// Saves the orders that differ from `before`. Records each step in `order_history` and appends its event for `topic`.
+/// Saves the orders in `after` that differ from `before`. Records each transition in `order_history`, and appends its
+/// event to the outbox for `topic`.
 pub(super) async fn save_transitions(
     tx: &DatabaseTransaction,
     topic: &str,
@@ -59,7 +61,8 @@ pub(super) async fn save_transitions(
     Ok(())
 }
 
-/// Runs before the commit, so a transaction that is rolled back and retried is counted twice.
+/// Records the metrics for status changes and for the time that an order took to reach a final status. This runs before
+/// the commit, so a transaction that is rolled back and retried is counted twice.
 fn record_metrics(history: &[HistoryRow<'_>], before: &BTreeMap<OrderId, Locked>) {
     for row in history.iter().filter(|row| row.step.from != row.step.to) {
         let status = [KeyValue::new("status", row.step.to.as_str())];

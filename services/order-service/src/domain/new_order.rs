@@ -94,8 +94,8 @@ impl NewOrder {
         &self.idempotency_key
     }
 
-    /// The key to store when another customer has already used the plain key. It contains a space, so no client can
-    /// send it.
+    /// Returns the idempotency key with the customer's name appended. This form is stored when another customer has
+    /// already used the same key. It contains a space, so it cannot collide with a key that a client sends.
     pub(crate) fn customer_scoped_key(&self) -> String {
         format!("{} {}", self.idempotency_key, self.customer)
     }
@@ -104,8 +104,8 @@ impl NewOrder {
         self.customer == customer
     }
 
-    /// Whether this request repeats the one that placed `order`. Stored fingerprints depend on the line order, so the
-    /// lines are first sorted as they were then.
+    /// Returns whether this request has the same body as the request that placed `order`, whose hash is `fingerprint`.
+    /// The hash depends on the sequence of the lines, so this request's lines are first sorted like those of `order`.
     pub(crate) fn repeats(&self, order: &Order, fingerprint: &[u8]) -> bool {
         let mut sorted = self.clone();
         sorted.lines.sort_by_key(|line| order.lines.iter().position(|stored| stored.sku == line.sku));
@@ -162,7 +162,8 @@ impl NewOrder {
     }
 }
 
-/// Rejects control characters, because Postgres cannot store U+0000 and the others do not belong in names or logs.
+/// Checks that `text` is not blank, has at most `max_chars` characters, and has no control characters. Postgres cannot
+/// store U+0000, and the other control characters do not belong in names or logs.
 fn check_text(field: &str, text: &str, max_chars: usize) -> Result<(), Invalid> {
     let count = text.chars().count();
     if text.trim().is_empty() {
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn prices_add_up_with_checked_arithmetic() {
+    fn pricing_sums_the_lines_and_rejects_overflow_unknown_skus_and_mixed_currencies() {
         let order = |lines| NewOrder::parse("ada".to_owned(), lines, KEY.to_owned(), String::new()).unwrap();
         let menu = BTreeMap::from([
             (Sku("latte".to_owned()), item(420, "EUR")),
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn different_bodies_have_different_fingerprints() {
+    fn different_request_bodies_have_different_fingerprints() {
         let order = |customer: &str, lines| {
             NewOrder::parse(customer.to_owned(), lines, KEY.to_owned(), String::new()).unwrap().fingerprint()
         };

@@ -1,4 +1,4 @@
-//! An order, and the event that announces it.
+//! An order, and the `order.created` event that is published when it is placed.
 
 use events::{Event, OrderCreated, OrderId, OrderLine};
 use time::OffsetDateTime;

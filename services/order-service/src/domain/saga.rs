@@ -1,7 +1,7 @@
 //! The state machine of an order (`docs/shop/states.md`).
 //!
 //! An **answer** is an event from inventory-service or payment-service about the order. Late, repeated and reordered
-//! answers are normal input.
+//! answers are expected, and are not errors.
 
 use events::{
     CancelReason, Event, OrderCancelled, OrderCompleted, OrderConfirmed, OrderId, PaymentAuthorized,
@@ -77,7 +77,7 @@ pub enum Input<'e> {
     CancelRequested,
 }
 
-/// The reason why the saga refused an input. A refused input changes nothing.
+/// The reason why the order's state machine refused an input. A refused input changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The payment's amount or currency differs from the order's.
@@ -102,7 +102,7 @@ pub enum Refused {
     Completed(OrderId),
 }
 
-/// One state transition, with the event that announces it.
+/// One state transition, with the event to publish for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     /// The status before the transition.
@@ -171,7 +171,8 @@ impl Saga {
         Ok(steps)
     }
 
-    /// Restores the step that order-service announced in `event`. Returns `None` if the order cannot take that step.
+    /// Repeats the transition that order-service itself published in `event`, after a database restore has lost it.
+    /// Returns `None` if that transition is not possible from the order's current status.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Step> {
         let (to, version, stock, payment) = match (self.status, event) {
             (OrderStatus::Pending, Event::OrderConfirmed(event)) => {
@@ -192,7 +193,8 @@ impl Saga {
         Some(self.go(to, |_| event.clone()))
     }
 
-    /// Retains the most advanced state of each service, so that a repeated or late event cannot move it backwards.
+    /// Records the stock or payment state that `event` reports, unless the recorded state is more advanced. A repeated
+    /// or late event therefore cannot move the state backwards.
     fn note(&mut self, event: &Event) {
         let (stock, payment) = match event {
             Event::StockReserved(_) => (StockAnswer::Reserved, PaymentAnswer::None),

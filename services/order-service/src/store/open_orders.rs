@@ -4,7 +4,8 @@ use sea_orm::{DatabaseConnection, DbErr, FromQueryResult};
 
 use super::statement;
 
-/// Each status has a partial index, so the cost does not depend on the number of finished orders.
+/// Counts the pending and confirmed orders. Each of these two statuses has a partial index, so the cost does not depend
+/// on the number of finished orders.
 const CENSUS: &str = "
     select count(*) as open,
            coalesce(sum(hashint8(id)) filter (where status = 'confirmed'), 0) as confirmed_checksum,
@@ -18,11 +19,13 @@ const CENSUS: &str = "
 #[derive(Clone, Copy, Default, FromQueryResult)]
 pub(crate) struct Census {
     pub(crate) open: i64,
-    /// Changes when an order is confirmed or completed.
+    /// A checksum of the confirmed orders' ids. It changes when an order enters or leaves the status `confirmed`, which
+    /// is taken as a sign that the pipeline is running.
     pub(crate) confirmed_checksum: i64,
-    /// Open orders from the last minute. Older orders may be waiting for an operator, so they do not delay new orders.
+    /// The number of open orders that were created in the last minute. Only these count as backlog, because older
+    /// orders may be waiting for an operator and do not delay new orders.
     pub(crate) recent: i64,
-    /// Open orders that existed at the previous census.
+    /// The number of open orders that already existed at the previous count.
     pub(crate) still_open: i64,
     pub(crate) newest_id: i64,
 }

@@ -46,8 +46,9 @@ impl Related<order_lines::Entity> for Entity {
 
 impl ActiveModelBehavior for ActiveModel {}
 
-/// The deadline comes from the database's clock, which is also the clock that expires orders.
-/// `not exists` keeps a repeated request from using up an order number. The sort keeps two batches from deadlocking.
+/// Inserts a batch of orders and their lines. The deadline `answer_due_at` comes from the database's clock, because the
+/// query for overdue orders uses that clock too. `not exists` keeps a repeated request from using up an order number.
+/// Inserting in key order keeps two batches from deadlocking.
 const INSERT: &str = "
     with new as (
         select *
@@ -77,8 +78,9 @@ pub(crate) struct Placing<'a> {
     pub(crate) trace: &'a BTreeMap<String, String>,
 }
 
-/// Stores orders with distinct keys, and their lines. Returns the ids by key. Skips a key that is taken, after waiting
-/// for any transaction that is about to take it.
+/// Stores `orders`, which must have distinct idempotency keys, and their lines. Returns each stored order's id and
+/// creation time by key. Skips an order whose key is already in use. If an uncommitted transaction has inserted the
+/// same key, waits for that transaction first.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
     orders: &[Placing<'_>],
@@ -142,7 +144,7 @@ pub(crate) async fn list(
     if let Some(before) = before {
         query = query.filter(Column::Id.lt(before.0));
     }
-    // A generic plan could scan all orders when the customer has only a few.
+    // Force a custom plan, because a generic plan could scan the whole table for a customer with only a few orders.
     let tx = db.begin().await?;
     tx.execute_unprepared("set local plan_cache_mode = force_custom_plan").await?;
     let orders = with_lines(&tx, query.all(&tx).await?).await?;

@@ -1,4 +1,4 @@
-//! Table `pipeline_probe`.
+//! Table `pipeline_probe`, which records when a probe last confirmed that events flow through all services.
 
 use std::time::Duration;
 
@@ -6,7 +6,9 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
 
 use super::statement;
 
-/// A gap of more than five seconds between two probes is a stall. Locks orders by id, as the consumer does.
+/// Extends the deadlines of pending orders by the time that they waited through a pipeline stall. A gap of more than
+/// five seconds between two successful probes counts as a stall. The orders are locked in id order, as in the consumer,
+/// to avoid deadlocks.
 const EXTEND_DEADLINES: &str = "
     with stalled as (
         select id, now() - greatest(flowing_at, created_at) as stall
@@ -23,8 +25,8 @@ const EXTEND_DEADLINES: &str = "
       from stalled
      where orders.id = stalled.id";
 
-/// Records that events are flowing now. If that ends a stall, extends the deadlines of pending orders by the stall's
-/// length, up to `max_wait` after their creation.
+/// Records that events are flowing through the pipeline now. If the pipeline was stalled until now, also extends the
+/// deadlines of pending orders by the stall's length, up to `max_wait` after their creation.
 pub(crate) async fn record_flowing(db: &DatabaseConnection, max_wait: Duration) -> Result<(), DbErr> {
     let tx = db.begin().await?;
     tx.execute_unprepared("select from pipeline_probe for update").await?;
@@ -33,7 +35,7 @@ pub(crate) async fn record_flowing(db: &DatabaseConnection, max_wait: Duration) 
     tx.commit().await
 }
 
-/// Seconds since the last successful probe.
+/// Returns the seconds since a probe last confirmed that events flow through the pipeline.
 pub(crate) async fn stall_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     let sql = "select extract(epoch from now() - flowing_at)::float8 from pipeline_probe";
     db.query_one_raw(statement(sql, [])).await?.map_or(Ok(0.0), |row| row.try_get_by_index(0))

@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::statement;
 
-/// Stores a lost order and its lines. Events carry no personal data, so the customer is unknown.
+/// Recreates an order that a database restore has lost, and its lines, from its `order.created` event. Events carry no
+/// personal data, so the customer is unknown.
 pub(crate) async fn insert(
     tx: &DatabaseTransaction,
     envelope: &Envelope,
@@ -36,7 +37,7 @@ pub(crate) async fn insert(
     tx.execute_raw(statement(sql, values)).await.map(drop)
 }
 
-/// Whether the outbox still has the `order.created` row of the stored order.
+/// Returns whether the outbox still has the `order.created` row that was written together with the stored order `id`.
 pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Result<bool, DbErr> {
     let sql = "
         select 1 from outbox
@@ -45,7 +46,8 @@ pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Resu
     Ok(tx.query_one_raw(statement(sql, [id.0.into(), id.to_string().into()])).await?.is_some())
 }
 
-/// Skips order numbers if data was lost. After a clean restart, lets them continue without a gap.
+/// Decides how order numbers continue after a restore check. If data was lost, advances the sequence past every number
+/// that may have been issued. After a clean Postgres restart, lets the numbers continue without a gap.
 pub(crate) async fn update_numbering(tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
     let resume = "
         update order_numbering set incarnation = database_incarnation()

@@ -1,4 +1,5 @@
-//! Reads and writes the saga state in table `orders`, and its transitions in table `order_history`.
+//! Reads and writes each order's state (its `Saga`) in table `orders`, and its state transitions in table
+//! `order_history`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +17,9 @@ select id, total_minor, currency, status, stock, payment, cancel_reason, version
        extract(epoch from clock_timestamp() - created_at)::float8 as age_s
   from orders where id = any ($1::bigint[]) order by id for update";
 
-/// Skips the rows that another sweeper has locked. The query never waits, so it need not lock in id order. It sorts by
-/// `answer_due_at`, because the planner might otherwise scan all orders.
+/// Locks overdue pending orders, and skips the rows that another transaction has locked. The query never waits, so it
+/// cannot deadlock and need not lock in id order. It sorts by `answer_due_at`, because the planner might otherwise scan
+/// all orders.
 const LOCK_OVERDUE: &str = "
 select id, total_minor, currency, status, stock, payment, cancel_reason, version, trace::text,
        extract(epoch from clock_timestamp() - created_at)::float8 as age_s
@@ -40,7 +42,8 @@ select h.order_id, h.version, h.from_status, h.to_status, h.cause, nullif(h.even
        as h(order_id, version, from_status, to_status, cause, event_id)";
 
 /// Finds the oldest pending and the oldest confirmed order, each through an index. An order's deadline is set at its
-/// creation, so `answer_due_at` also sorts pending orders by age.
+/// creation, so `answer_due_at` also sorts pending orders by age. The result is approximate after a pipeline stall has
+/// extended deadlines.
 const OLDEST_OPEN: &str = "
 select greatest(
        (select extract(epoch from now() - created_at) from orders
@@ -49,7 +52,7 @@ select greatest(
          where status = 'confirmed' order by created_at limit 1),
        0)::float8";
 
-/// A saga whose row is locked, with the order's trace context and its age in seconds.
+/// The state of an order whose row is locked, with the order's trace context and its age in seconds.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Locked {
     pub(crate) saga: Saga,
@@ -65,7 +68,7 @@ pub(crate) struct HistoryRow<'a> {
     pub(crate) event_id: Option<Uuid>,
 }
 
-/// Locks the existing orders among `orders`, in id order.
+/// Locks and returns the orders with the given ids, in id order. Ids that do not exist are left out.
 pub(crate) async fn lock(
     tx: &DatabaseTransaction,
     orders: BTreeSet<OrderId>,
@@ -78,7 +81,8 @@ pub(crate) async fn lock(
     rows.iter().map(read_locked).collect()
 }
 
-/// Locks up to `limit` pending orders that are past their deadline.
+/// Locks up to `limit` pending orders that are past their deadline. While the pipeline is stalled, an overdue order is
+/// left out until it is `max_wait` old.
 pub(crate) async fn lock_overdue(
     tx: &DatabaseTransaction,
     limit: i64,
@@ -95,7 +99,7 @@ pub(crate) async fn oldest_open_age_s(db: DatabaseConnection) -> Result<f64, DbE
     row.map_or(Ok(0.0), |row| row.try_get_by_index(0))
 }
 
-/// Updates `sagas`. The caller must have locked their rows.
+/// Writes the states in `sagas` to table `orders`. The caller must have locked their rows.
 pub(crate) async fn save(tx: &DatabaseTransaction, sagas: Vec<&Saga>) -> Result<(), DbErr> {
     if sagas.is_empty() {
         return Ok(());
@@ -154,7 +158,8 @@ fn read_locked(row: &QueryResult) -> Result<(OrderId, Locked), DbErr> {
         cancel_reason,
         version: row.try_get("", "version")?,
     };
-    // Only this service writes the column, and an unreadable trace must not fail the order.
+    // Treat an unreadable trace context as empty, because it must not make the order fail. This is not expected to
+    // happen, because only this service writes the column.
     let trace = serde_json::from_str(&text("trace")?).unwrap_or_default();
     Ok((order_id, Locked { saga, trace, age_s: row.try_get("", "age_s")? }))
 }

@@ -1,4 +1,4 @@
-//! `PlaceOrder` with many open orders. SQL statements simulate the rest of the pipeline.
+//! Tests how `PlaceOrder` behaves when many orders are open. SQL statements simulate the rest of the pipeline.
 
 use testkit::until;
 use tonic::Code;
@@ -8,7 +8,7 @@ use crate::fixture::{Shop, order};
 const FINISH: &str = "update orders set status = 'cancelled', cancel_reason = 'requested'";
 
 #[tokio::test]
-async fn a_stalled_shop_accepts_up_to_max_open() {
+async fn place_order_accepts_up_to_max_open_orders_while_the_pipeline_is_stalled() {
     let shop = Shop::open_with_all(|all| all.max_open = 3).await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     for _ in 0..3 {
@@ -25,7 +25,7 @@ async fn a_stalled_shop_accepts_up_to_max_open() {
 }
 
 #[tokio::test]
-async fn a_backlog_sheds_load_only_while_orders_move() {
+async fn place_order_is_rejected_for_a_large_backlog_only_while_the_pipeline_is_running() {
     let shop = Shop::open().await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     let client = shop.database.client().await;
@@ -49,7 +49,7 @@ async fn a_backlog_sheds_load_only_while_orders_move() {
 }
 
 #[tokio::test]
-async fn waiting_calls_share_a_transaction_and_keep_their_own_results() {
+async fn queued_place_order_calls_share_a_transaction_and_each_gets_its_own_result() {
     let shop = Shop::open_with(|settings| settings.database.max_connections = 3).await;
     let distinct: Vec<_> = (1..=40).map(|quantity| order(&[("mocha", 1), ("latte", quantity)])).collect();
     let mut other_customer = distinct[21].clone();

@@ -29,7 +29,7 @@ fn bad_orders() -> Vec<(&'static str, PlaceOrderRequest)> {
 }
 
 #[tokio::test]
-async fn each_bad_field_is_named_and_nothing_is_stored() {
+async fn place_order_names_the_invalid_field_in_its_error_and_stores_nothing() {
     let shop = Shop::open().await;
     for (field, request) in bad_orders() {
         let status = shop.place(request).await.unwrap_err();
@@ -40,7 +40,7 @@ async fn each_bad_field_is_named_and_nothing_is_stored() {
 }
 
 #[tokio::test]
-async fn invalid_order_ids_and_page_parameters_are_rejected() {
+async fn get_order_and_list_orders_reject_invalid_ids_and_page_parameters() {
     let mut shop = Shop::open().await;
     for order_id in ["", "42", "order-", "order-0", "order-1; drop table orders"] {
         let request = GetOrderRequest { order_id: order_id.to_owned() };

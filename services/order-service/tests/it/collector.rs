@@ -8,7 +8,8 @@ use tokio::net::TcpListener;
 
 use crate::{fixture::order, process::PROGRAM};
 
-/// Each order has several spans, so the total far exceeds the exporter's queue size.
+/// The number of orders to place. Each order has several spans, so the number of spans far exceeds the exporter's queue
+/// size.
 const ORDERS: i64 = 120;
 const QUEUE_SIZE: &str = "16";
 
@@ -22,7 +23,7 @@ async fn assert_orders_succeed_with_collector(collector: &str) {
         ("BREW__DATABASE__URL", database.url.as_str()),
         ("BREW__GRPC__ADDRESS", &address),
         ("BREW__ORDERS__BACKGROUND", "false"),
-        // A call that waited for the collector would exceed this timeout.
+        // A `PlaceOrder` call that waited for the collector would exceed this timeout.
         ("BREW__GRPC__TIMEOUT_MS", "5000"),
         ("OTEL_EXPORTER_OTLP_ENDPOINT", collector),
         ("OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SIZE),
@@ -51,12 +52,12 @@ async fn assert_orders_succeed_with_collector(collector: &str) {
 }
 
 #[tokio::test]
-async fn unreachable_collector_does_not_block_orders() {
+async fn unreachable_trace_collector_does_not_block_orders() {
     assert_orders_succeed_with_collector(&format!("http://{}", testkit::free_address())).await;
 }
 
 #[tokio::test]
-async fn unresponsive_collector_does_not_block_orders() {
+async fn unresponsive_trace_collector_does_not_block_orders() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let unresponsive = format!("http://{}", listener.local_addr().unwrap());
     let accepting = tokio::spawn(async move {

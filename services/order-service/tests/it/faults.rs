@@ -7,7 +7,7 @@ use tonic::Code;
 use crate::fixture::{Shop, order};
 
 #[tokio::test]
-async fn a_failing_outbox_insert_leaves_no_order() {
+async fn place_order_stores_no_order_if_the_outbox_insert_fails() {
     let shop = Shop::open().await;
     let client = shop.database.client().await;
     client.batch_execute("alter table outbox rename to outbox_away").await.unwrap();
@@ -21,7 +21,7 @@ async fn a_failing_outbox_insert_leaves_no_order() {
 
 /// A trigger terminates the session after the order's insert and before the event's insert.
 #[tokio::test]
-async fn a_connection_that_dies_between_the_two_inserts_leaves_no_order() {
+async fn place_order_stores_nothing_if_the_connection_dies_between_order_and_outbox_insert() {
     let shop = Shop::open().await;
     let client = shop.database.client().await;
     client
@@ -39,7 +39,7 @@ async fn a_connection_that_dies_between_the_two_inserts_leaves_no_order() {
 }
 
 #[tokio::test]
-async fn calls_are_unavailable_during_a_postgres_outage_and_succeed_afterwards() {
+async fn place_order_returns_unavailable_during_a_postgres_outage_and_succeeds_afterwards() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let name = shop.database.url.rsplit('/').next().unwrap().to_owned();
@@ -57,9 +57,10 @@ async fn calls_are_unavailable_during_a_postgres_outage_and_succeed_afterwards()
     assert_eq!(shop.rows().await, (2, 2, 2));
 }
 
-/// `grpc.max_calls` calls wait for the database. One more call is rejected immediately and stores nothing.
+/// A table lock blocks as many `PlaceOrder` calls as `grpc.max_calls` allows. One more call is rejected immediately and
+/// stores nothing.
 #[tokio::test]
-async fn calls_beyond_max_calls_are_rejected_while_the_others_succeed() {
+async fn grpc_call_beyond_max_calls_is_rejected_while_the_earlier_calls_succeed() {
     const MAX_CALLS: usize = 4;
     let shop = Shop::open_with(|settings| settings.grpc.max_calls = MAX_CALLS).await;
     let mut client = shop.database.client().await;
@@ -87,10 +88,10 @@ async fn calls_beyond_max_calls_are_rejected_while_the_others_succeed() {
     assert_eq!(shop.rows().await, (five, five, five));
 }
 
-/// Connecting takes longer than a call waits. The calls time out, but their connection attempts must continue.
-/// Otherwise no connection would ever open under load.
+/// Opening a database connection takes longer than a gRPC call is allowed to wait for one. The calls time out, but
+/// their connection attempts must continue. Otherwise no connection would ever open under load.
 #[tokio::test]
-async fn slow_connection_attempts_continue_after_their_calls_time_out() {
+async fn slow_database_connection_attempts_continue_after_their_grpc_calls_time_out() {
     let proxy = testkit::Proxy::start().await;
     let shop = Shop::open_with(|settings| {
         settings.database = through(&proxy, settings.database.clone());
@@ -104,7 +105,7 @@ async fn slow_connection_attempts_continue_after_their_calls_time_out() {
             assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
         }
     }
-    // Calls that arrive meanwhile do not each start another connection attempt.
+    // Later calls must not start more connection attempts than the pool has connections.
     assert!((1..=max_connections).contains(&proxy.connections()), "{}", proxy.connections());
     proxy.lead_to(testkit::server_of(&shop.database.url));
     testkit::until("a call to succeed", async || shop.place(order(&[("latte", 1)])).await.ok()).await;
@@ -113,7 +114,7 @@ async fn slow_connection_attempts_continue_after_their_calls_time_out() {
 
 /// Calls that are blocked in the database cannot use the connections reserved for background work.
 #[tokio::test]
-async fn blocked_calls_do_not_use_the_reserved_connections() {
+async fn blocked_grpc_calls_do_not_use_the_connections_reserved_for_background_work() {
     let shop = Shop::open_with(|settings| {
         settings.database.max_connections = 4;
         settings.database.acquire_timeout_ms = 300;

@@ -1,4 +1,4 @@
-//! One order per idempotency key.
+//! Tests that `PlaceOrder` creates only one order per customer and idempotency key.
 
 use proto::order::v1::PlaceOrderRequest;
 use tonic::Code;
@@ -6,7 +6,7 @@ use tonic::Code;
 use crate::fixture::{Shop, order};
 
 #[tokio::test]
-async fn same_key_and_body_return_the_same_order() {
+async fn place_order_repeated_with_the_same_key_and_body_returns_the_same_order() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 2)]);
     let first = shop.place(request.clone()).await.unwrap();
@@ -17,7 +17,7 @@ async fn same_key_and_body_return_the_same_order() {
 }
 
 #[tokio::test]
-async fn the_same_key_with_another_body_is_refused() {
+async fn place_order_refuses_an_idempotency_key_that_is_reused_with_a_different_body() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 2)]);
     shop.place(request.clone()).await.unwrap();
@@ -35,7 +35,7 @@ async fn the_same_key_with_another_body_is_refused() {
 }
 
 #[tokio::test]
-async fn concurrent_requests_with_one_key_create_one_order() {
+async fn concurrent_requests_with_the_same_idempotency_key_create_one_order() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 1)]);
     let calls = (0..20).map(|_| shop.place(request.clone()));
@@ -60,7 +60,7 @@ async fn idempotency_keys_are_scoped_per_customer() {
 }
 
 #[tokio::test]
-async fn a_retry_may_list_the_lines_in_another_order() {
+async fn place_order_retried_with_reordered_lines_returns_the_original_order() {
     let shop = Shop::open().await;
     let mut request = order(&[("mocha", 1), ("latte", 2)]);
     let first = shop.place(request.clone()).await.unwrap();

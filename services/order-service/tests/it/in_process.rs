@@ -1,4 +1,4 @@
-//! The service publishes its own outbox.
+//! Tests the setting `relay.in_process`, with which order-service publishes its own outbox.
 
 use order_service::{migrations, serve, settings};
 use proto::order::v1::order_service_client::OrderServiceClient;
@@ -8,10 +8,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fixture::order;
 
-/// Two instances share a database, and each polls only every ten minutes. An order placed at either instance is still
-/// published immediately, in order and once. No other publisher runs, so the instances also create the partitions.
+/// Two instances share a database, and each polls the outbox only every ten minutes. An order placed at either instance
+/// is still published immediately, in order and once. No other publisher runs, so the instances also create the outbox
+/// table's partitions.
 #[tokio::test]
-async fn in_process_relays_publish_orders_and_create_partitions() {
+async fn in_process_relays_publish_order_events_and_create_the_outbox_partitions() {
     let database = testkit::database(migrations()).await;
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
@@ -41,7 +42,7 @@ async fn in_process_relays_publish_orders_and_create_partitions() {
     until("all events to be published", async || (database.number(published).await == 40).then_some(()))
         .await;
     let days = "select count(*) from pg_inherits where inhparent = 'outbox'::regclass";
-    // Today, two days ahead, and the default partition.
+    // Expect four partitions: one for today, one for each of the next two days, and the default partition.
     until("partitions to be created", async || (database.number(days).await == 4).then_some(())).await;
     shutdown.cancel();
     for (_, running) in instances {

@@ -13,7 +13,7 @@ use tonic_reflection::pb::v1::{
 use crate::fixture::{Shop, order};
 
 #[tokio::test]
-async fn an_order_its_lines_and_its_event_are_stored_together() {
+async fn place_order_stores_the_order_its_lines_and_its_outbox_event() {
     let shop = Shop::open().await;
     let placed = shop.place(order(&[("latte", 2), ("croissant", 1)])).await.unwrap();
     let order = placed.order.unwrap();
@@ -39,7 +39,7 @@ async fn an_order_its_lines_and_its_event_are_stored_together() {
 }
 
 #[tokio::test]
-async fn orders_are_found_and_listed_a_page_at_a_time() {
+async fn get_order_finds_an_order_by_id_and_list_orders_returns_pages_newest_first() {
     let mut shop = Shop::open().await;
     for quantity in 1..=5 {
         shop.place(order(&[("latte", quantity)])).await.unwrap();
@@ -66,7 +66,7 @@ async fn orders_are_found_and_listed_a_page_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_watch_sends_the_order_and_each_change_of_it() {
+async fn watch_order_streams_the_current_order_and_then_each_new_version() {
     let mut shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let watch = WatchOrderRequest { order_id: "order-1".to_owned() };
@@ -107,7 +107,7 @@ async fn health_and_reflection_services_respond() {
 }
 
 #[tokio::test]
-async fn shutdown_completes_while_a_health_watch_is_open() {
+async fn shutdown_completes_while_a_grpc_health_watch_stream_is_open() {
     let shop = Shop::open().await;
     let check = HealthCheckRequest { service: String::new() };
     let mut health = HealthClient::new(shop.channel.clone()).watch(check).await.unwrap().into_inner();
@@ -118,7 +118,7 @@ async fn shutdown_completes_while_a_health_watch_is_open() {
 }
 
 #[tokio::test]
-async fn open_watches_have_a_limit() {
+async fn watch_order_is_rejected_while_max_watches_streams_are_open() {
     let mut shop = Shop::open_with(|settings| settings.grpc.max_watches = 1).await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let watch = || WatchOrderRequest { order_id: "order-1".to_owned() };
@@ -131,7 +131,7 @@ async fn open_watches_have_a_limit() {
 }
 
 #[tokio::test]
-async fn reflection_also_answers_v1alpha() {
+async fn grpc_reflection_also_serves_the_v1alpha_protocol() {
     use tonic_reflection::pb::v1alpha::{
         ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
         server_reflection_request::MessageRequest,

@@ -1,4 +1,5 @@
-//! The standard `OTEL_*` variables, against a collector that requires TLS.
+//! Tests span export as configured by the standard `OTEL_*` variables, including export to a collector that requires
+//! TLS.
 
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -27,7 +28,7 @@ impl TraceService for Collector {
     }
 }
 
-/// Starts order-service and places an order. Also returns whether the order was traced.
+/// Starts order-service and places an order. Returns the running service, and whether the order was traced.
 async fn place(variables: &[(&str, &str)]) -> (Service, bool) {
     let (database, address) = (testkit::database(order_service::migrations()).await, free_address());
     let settings = [
@@ -81,7 +82,7 @@ async fn spans_are_exported_over_tls_and_failed_exports_are_counted() {
 }
 
 #[tokio::test]
-async fn a_drain_that_runs_out_of_time_still_sends_the_earlier_spans() {
+async fn service_exports_its_buffered_spans_even_if_graceful_shutdown_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (endpoint, (sender, received)) =
         (format!("http://{}", listener.local_addr().unwrap()), watch::channel(String::new()));
@@ -94,7 +95,7 @@ async fn a_drain_that_runs_out_of_time_still_sends_the_earlier_spans() {
         ("BREW__ADMIN__ADDRESS", &admin),
     ])
     .await;
-    // The drain waits for the rest of this request.
+    // Leave this HTTP request unfinished, so that the graceful shutdown waits for it until it times out.
     let mut unfinished = tokio::net::TcpStream::connect(&admin).await.unwrap();
     unfinished.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
     http_get(&admin, "/livez").await.unwrap();

@@ -1,5 +1,5 @@
-//! Delivers the saga's events twice each and in every order, over a real Kafka and Postgres. The final status must not
-//! depend on the order.
+//! Delivers an order's stock and payment events twice each and in every possible sequence, over a real Kafka and
+//! Postgres. The order's final status must not depend on the sequence.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ fn permutations<'a>(items: &[&'a str]) -> Vec<Vec<&'a str>> {
 }
 
 #[tokio::test]
-async fn every_permutation_with_duplicates_reaches_the_same_final_status() {
+async fn order_reaches_the_same_final_status_for_every_permutation_of_duplicated_events() {
     let mut shop = ConsumingShop::open().await;
     let (mut events, mut expected, mut number) = (Vec::new(), BTreeMap::new(), 0_u128);
     for (scenario, status) in SCENARIOS {
@@ -68,7 +68,8 @@ async fn every_permutation_with_duplicates_reaches_the_same_final_status() {
         let (status, messages) = &expected[&row.get::<_, i64>(0)];
         assert_eq!(row.get::<_, &str>(1), *status, "after {messages:?}");
     }
-    // Each transition appends exactly one event. This checks the handlers' effects, not only the deduplication keys.
+    // Check that each transition has appended exactly one outbox event. The inbox count above does not show whether a
+    // duplicate had an effect.
     let twice =
         "select count(*) from (select from outbox group by aggregate_id, event_type having count(*) > 1) t";
     assert_eq!(shop.database.number(twice).await, 0);

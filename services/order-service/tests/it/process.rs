@@ -8,7 +8,7 @@ use testkit::{Service, free_address, run_to_end, until};
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_order-service");
 
 #[tokio::test]
-async fn misspelt_settings_fail_startup_and_are_all_reported() {
+async fn service_refuses_to_start_and_reports_every_misspelt_or_invalid_setting() {
     let output = run_to_end(
         PROGRAM,
         &[],
@@ -27,9 +27,10 @@ async fn misspelt_settings_fail_startup_and_are_all_reported() {
     assert!(!printed.contains("hunter2"), "a secret is in {printed}");
 }
 
-/// An invalid URL may contain a password: half of all random passwords have a character that a URL does not allow.
+/// The error must not print an invalid URL, because the URL may contain a password. The password is often what makes it
+/// invalid: half of all random passwords have a character that a URL does not allow.
 #[tokio::test]
-async fn invalid_database_url_is_not_printed() {
+async fn error_for_an_invalid_database_url_does_not_print_the_password() {
     for url in ["postgres://u:a@b/hunter2@h/d", "postgres://u:hunter2/d", "'postgres://u:hunter2@h/d'", ""] {
         for command in [&[][..], &["migrate"], &["await-schema"]] {
             let output = run_to_end(PROGRAM, command, &[("BREW__DATABASE__URL", url)]).await;
@@ -41,7 +42,7 @@ async fn invalid_database_url_is_not_printed() {
 }
 
 #[tokio::test]
-async fn migrate_creates_the_schema_and_can_run_twice() {
+async fn migrate_command_creates_the_schema_and_can_run_twice() {
     let database = testkit::database(Vec::new()).await;
     for _ in 0..2 {
         let output = run_to_end(PROGRAM, &["migrate"], &[("BREW__DATABASE__URL", &database.url)]).await;
@@ -56,7 +57,7 @@ async fn migrate_creates_the_schema_and_can_run_twice() {
 
 /// Writers queue behind a migration that waits for a table lock, so the migration must not wait for long.
 #[tokio::test]
-async fn migration_waiting_for_a_reader_does_not_block_writers() {
+async fn migration_waiting_for_a_table_lock_held_by_a_reader_does_not_block_writers() {
     let database = testkit::database(Vec::new()).await;
     let pool = database.pool().await;
     let create_table = Migration::new("one", "create table t (id int)", "drop table t");
@@ -77,9 +78,10 @@ async fn migration_waiting_for_a_reader_does_not_block_writers() {
     assert_eq!(database.number("select count(*) from t where more is null").await, 1);
 }
 
-/// The command starts before the migration, as an init container does. It also accepts the schema of a later version.
+/// `await-schema` starts before the migration, as it does in a Kubernetes init container. It must also accept a schema
+/// that a newer release has migrated.
 #[tokio::test]
-async fn await_schema_ends_when_another_process_has_migrated() {
+async fn await_schema_command_exits_once_another_process_has_applied_the_migrations() {
     let database = testkit::database(Vec::new()).await;
     let settings = [("BREW__DATABASE__URL", database.url.as_str())];
     let waiting = Service::start(PROGRAM, &["await-schema"], &settings);
@@ -100,7 +102,8 @@ async fn await_schema_ends_when_another_process_has_migrated() {
         let output = run_to_end(PROGRAM, &[command], &settings).await;
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    // After a rollback, another release may bring a migration that sorts before the later version's.
+    // After a rollback, a hotfix release may add a migration whose name sorts before one that the newer release has
+    // already applied. The hotfix migration must still run.
     let more = Migration::new("order_service_0999_hotfix", "create table hotfix ()", "drop table hotfix");
     let all = migrations().into_iter().chain([more]).collect();
     database::migrate(&database.pool().await, all).await.unwrap();
@@ -110,7 +113,7 @@ async fn await_schema_ends_when_another_process_has_migrated() {
 /// Kafka is unreachable here. The service stays ready, because it can accept orders while their events wait in the
 /// outbox.
 #[tokio::test]
-async fn readiness_follows_database_availability() {
+async fn service_reports_ready_only_while_its_database_is_reachable() {
     let database = testkit::database(migrations()).await;
     let waits =
         "insert into outbox (aggregate_id, topic, payload) values ('order-1', 'brew.orders.v1', '{}')";
@@ -125,7 +128,7 @@ async fn readiness_follows_database_availability() {
 }
 
 #[tokio::test]
-async fn sigterm_exits_successfully() {
+async fn service_exits_successfully_on_sigterm() {
     let database = testkit::database(migrations()).await;
     let address = free_address();
     let service = Service::start(

@@ -76,7 +76,7 @@ async fn status(shop: &Shop) -> (OrderStatus, String) {
 }
 
 #[tokio::test]
-async fn successful_order_is_confirmed_then_completed_with_history() {
+async fn successful_order_is_confirmed_then_completed_and_both_steps_are_in_its_history() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let pool = shop.database.pool().await;
@@ -96,21 +96,21 @@ async fn successful_order_is_confirmed_then_completed_with_history() {
 }
 
 #[tokio::test]
-async fn stock_or_payment_failure_cancels_with_its_reason() {
+async fn stock_or_payment_failure_cancels_the_order_and_records_the_reason() {
     for (bad, reason) in [(rejected(), "out_of_stock"), (declined(), "payment_declined")] {
         let shop = Shop::open().await;
         shop.place(order(&[("latte", 1)])).await.unwrap();
         let pool = shop.database.pool().await;
         apply(&pool, 1, &bad).await.unwrap();
         assert_eq!(status(&shop).await, (OrderStatus::Cancelled, reason.to_owned()));
-        // A late authorization is normal input.
+        // An authorization that arrives after the cancellation is accepted, and appends no event.
         apply(&pool, 2, &authorized(420)).await.unwrap();
         assert_eq!(outbox_event_types(&shop.database).await, ["order.created", "order.cancelled"]);
     }
 }
 
 #[tokio::test]
-async fn overdue_orders_are_cancelled_once_by_any_number_of_sweepers() {
+async fn concurrent_expiry_tasks_cancel_each_overdue_order_exactly_once() {
     let shop = Shop::open_with(|settings| settings.orders.answer_timeout_ms = 600_000).await;
     for _ in 0..250 {
         shop.place(order(&[("latte", 1)])).await.unwrap();
@@ -129,7 +129,7 @@ async fn overdue_orders_are_cancelled_once_by_any_number_of_sweepers() {
         }
     };
     let (one, two, three) = tokio::join!(sweep(), sweep(), sweep());
-    // A sweeper that found only locked rows may have stopped early.
+    // Run the expiry once more, because a task that found only locked rows may have stopped early.
     assert_eq!(one + two + three + sweep().await, 250);
     let cancelled = "select count(*) from outbox where event_type = 'order.cancelled'";
     assert_eq!(shop.database.number(cancelled).await, 250);
@@ -141,7 +141,7 @@ async fn overdue_orders_are_cancelled_once_by_any_number_of_sweepers() {
 }
 
 #[tokio::test]
-async fn cancellation_racing_with_events_reaches_exactly_one_final_state() {
+async fn order_reaches_exactly_one_final_status_when_a_cancellation_races_with_its_completion() {
     for round in 0..10 {
         let mut shop = Shop::open().await;
         shop.place(order(&[("latte", 1)])).await.unwrap();
@@ -169,7 +169,7 @@ async fn cancellation_racing_with_events_reaches_exactly_one_final_state() {
 }
 
 #[tokio::test]
-async fn cancel_rejects_bad_ids_and_is_idempotent() {
+async fn cancel_order_rejects_malformed_and_unknown_ids_and_is_idempotent() {
     let mut shop = Shop::open().await;
     let cancel = |id: &str| CancelOrderRequest { order_id: id.to_owned() };
     assert_eq!(shop.client.cancel_order(cancel("42")).await.unwrap_err().code(), Code::InvalidArgument);
@@ -223,7 +223,7 @@ async fn consumer_applies_valid_events_and_dead_letters_invalid_ones() {
 }
 
 #[tokio::test]
-async fn the_deadline_comes_from_the_databases_clock() {
+async fn order_deadline_is_computed_from_the_database_clock() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     // The difference is exact only if both timestamps come from the same clock.

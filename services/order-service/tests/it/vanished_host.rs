@@ -1,11 +1,11 @@
-//! The pool when the database host vanishes without closing its connections.
+//! Tests how the connection pool recovers when the database host vanishes without closing its connections.
 
 use futures::future::join_all;
 use sea_orm::{ConnectionTrait, TransactionTrait};
 use testkit::{Proxy, TestDatabase, server_of, until};
 
 #[tokio::test]
-async fn the_pool_replaces_connections_that_no_longer_respond() {
+async fn database_pool_replaces_connections_that_no_longer_respond() {
     let database = testkit::database(Vec::new()).await;
     let (proxy, server) = (Proxy::start().await, server_of(&database.url));
     proxy.lead_to(server);

@@ -1,4 +1,4 @@
-//! The gateway over HTTP, on a real Postgres.
+//! Tests payment-gateway through its HTTP API, on a real Postgres.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Gateway {
         Self { database, url, client: reqwest::Client::new() }
     }
 
-    /// Returns the response's status and body.
+    /// Posts `operation` with the idempotency key `key`. Returns the response's status and body.
     async fn post(&self, operation: &str, key: &str, body: &Value) -> (u16, Value) {
         let url = format!("{}/v1/{operation}", self.url);
         let request = self.client.post(url).header("Idempotency-Key", key).json(body);
@@ -49,7 +49,7 @@ fn with_id(id: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn idempotency_key_has_one_effect_and_one_response() {
+async fn request_repeated_with_the_same_key_gets_the_same_response_and_takes_effect_once() {
     let gateway = Gateway::open().await;
     let first = gateway.post("authorize", "k1", &authorize_body("")).await;
     assert_eq!(first.0, 201);
@@ -67,9 +67,10 @@ async fn idempotency_key_has_one_effect_and_one_response() {
 }
 
 #[tokio::test]
-async fn token_fault_occurs_once_and_a_retry_with_the_same_key_succeeds() {
+async fn fault_selected_by_the_payment_token_occurs_once_and_the_retry_succeeds() {
     let gateway = Gateway::open().await;
-    // Each case has a token, the first response's status (`None` for a timeout), and the ledger entries that it adds.
+    // Each case has a payment token, the first response's status (`None` for a timeout), and the number of ledger
+    // entries that the first attempt adds.
     let cases = [
         ("tok_500_before_once", Some(500), 0),
         ("tok_500_after_once", Some(500), 1),
@@ -94,7 +95,7 @@ async fn token_fault_occurs_once_and_a_retry_with_the_same_key_succeeds() {
 }
 
 #[tokio::test]
-async fn declines_and_bad_input_are_definite() {
+async fn declined_and_invalid_requests_get_a_4xx_status_and_add_no_ledger_entry() {
     let gateway = Gateway::open().await;
     assert_eq!(gateway.post("authorize", "a", &authorize_body("tok_declined")).await.0, 402);
     let mut amount = authorize_body("");
@@ -110,7 +111,7 @@ async fn declines_and_bad_input_are_definite() {
 }
 
 #[tokio::test]
-async fn lookup_by_reference_returns_its_authorizations() {
+async fn lookup_by_order_reference_returns_the_authorizations_of_that_order() {
     let gateway = Gateway::open().await;
     gateway.post("authorize", "k1", &authorize_body("")).await;
     let url = format!("{}/v1/references/order-1", gateway.url);
@@ -122,16 +123,17 @@ async fn lookup_by_reference_returns_its_authorizations() {
 }
 
 #[tokio::test]
-async fn readiness_follows_database_availability() {
+async fn gateway_reports_ready_only_while_its_database_is_reachable() {
     let database = testkit::database(migrations()).await;
     let http = testkit::free_address();
     let program = env!("CARGO_BIN_EXE_payment-gateway");
     testkit::assert_readiness_follows_database(program, &database, &[("BREW__HTTP__ADDRESS", &http)]).await;
 }
 
-/// The token's delay occurs between reading the authorization and storing the response.
+/// The token `tok_delay_200` pauses each request after it has read the authorization and before it stores its response.
+/// All three requests therefore read the authorization before any of them changes it.
 #[tokio::test]
-async fn only_one_of_several_concurrent_changes_takes_effect() {
+async fn only_one_of_a_concurrent_capture_and_void_takes_effect() {
     let gateway = Gateway::open().await;
     let (_, authorized) = gateway.post("authorize", "k", &authorize_body("tok_delay_200")).await;
     let body = with_id(&authorized["authorization_id"]);

@@ -1,5 +1,5 @@
 //! Applies a batch of order events to the payments. The inbox, the payments and the stored provider calls change in one
-//! transaction. The worker sends the calls later.
+//! transaction. The task in `worker.rs` sends the calls to the provider later.
 
 use std::collections::btree_map::Entry;
 
@@ -15,8 +15,8 @@ use crate::{
     store::{self, calls::NewCall, payments::Payments},
 };
 
-/// Applies the events in `batch` that `consumer` has not applied yet. Returns the inbox's result for each event, in
-/// batch order.
+/// Applies the events in `batch` that `consumer` has not applied yet. Returns the inbox's result for each event (such
+/// as new or duplicate), in batch order.
 ///
 /// Every batch takes its locks in the same order, so two batches cannot deadlock: first `dead_letter_waits`, then
 /// `processed_outbox_ids`, then the payments by order id.
@@ -41,7 +41,8 @@ pub async fn apply_orders(
     Ok(accepted)
 }
 
-/// Applies events that the inbox has accepted as new. Returns the number of calls stored.
+/// Applies events that the inbox has accepted as new. Returns the number of provider calls that were stored for
+/// sending.
 pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<usize, Error> {
     let orders = events.iter().map(|(_, event)| event.order_id()).collect();
     let before = store::payments::lock(tx, orders).await?;
@@ -64,8 +65,8 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
     Ok(calls.len())
 }
 
-/// Drops the untried authorizations of cancelled orders. After a provider outage, they would otherwise delay the orders
-/// that can still be served until those time out too.
+/// Deletes the authorization calls of cancelled orders if they have never been attempted. After a provider outage,
+/// these calls would otherwise delay the calls of open orders until those orders time out too.
 async fn withdraw_cancelled(tx: &DatabaseTransaction, mut before: Payments) -> Result<(), Error> {
     before.retain(|_, payment| payment.wasted().is_some());
     if before.is_empty() {

@@ -1,4 +1,5 @@
-//! The use cases, one per file. Each has the same steps: begin, load, decide, store and append, commit.
+//! The use cases, one per file. A use case that changes data begins a transaction, loads the state, applies the rules
+//! in `domain`, stores the result together with any outbox events, and commits.
 
 mod apply_orders;
 mod get_payment;

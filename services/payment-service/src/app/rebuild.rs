@@ -1,8 +1,9 @@
 //! Rebuilds payments from Kafka after the database was restored to an earlier state.
 //!
-//! The provider may have executed calls whose results never reached Kafka. An idempotency key does not cover them,
-//! because providers expire keys and the first release used random ones. Every payment that the restore check touches
-//! therefore gets the flag `ask_provider`. The worker looks up a flagged payment at the provider before each call.
+//! The provider may have executed calls whose results never reached Kafka. Idempotency keys do not reliably prevent a
+//! second execution, because providers expire keys and the first release used random ones. Every payment that the
+//! restore check rebuilds, or finds with a pending call, therefore gets the flag `ask_provider`. The service looks up a
+//! flagged payment at the provider before it sends any call for it.
 
 use events::{Envelope, Event};
 use messaging::Delivery;
@@ -31,7 +32,8 @@ impl Rebuild for Rebuilder {
             return Ok(false);
         };
         store::payments::save(tx, &before, &[(order_id, payment.clone())].into()).await?;
-        // A payment has at most one open call, and this event is its result.
+        // Mark the payment's unfinished provider call as done. A payment has at most one such call, and this event
+        // reports its result.
         store::calls::close_all(tx, order_id).await?;
         store::payments::force_lookup(tx, Some(vec![order_id.to_string()])).await?;
         if let Some(operation) = next_call {
@@ -46,8 +48,8 @@ impl Rebuild for Rebuilder {
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        // Events are applied one at a time, so that a new payment is flagged before a cancellation can withdraw its
-        // call.
+        // Apply the events one at a time, so that a new payment gets `ask_provider` before its cancellation is applied.
+        // Without the flag, the cancellation would delete an authorization call that the provider may have executed.
         for &(envelope, event) in events {
             apply(tx, &[(envelope, event)]).await?;
             store::payments::force_lookup(tx, Some(vec![event.order_id().to_string()])).await?;

@@ -15,7 +15,8 @@ use crate::{
 };
 
 /// Applies the provider's definite response to `call`. Updates the payment, stores any follow-up call, and appends the
-/// payment event for `topic`. Returns false if another worker has already applied a response.
+/// payment event to the outbox for `topic`. Returns false if another attempt at the same call has already applied a
+/// response.
 ///
 /// # Errors
 /// Returns an error if a query fails, or if the provider refused a void or a refund. Nothing is changed after an error.
@@ -31,7 +32,8 @@ pub async fn settle_call(
 /// The numbers of responses and follow-up calls that [`settle_calls`] has stored.
 pub(crate) struct Settled {
     answers: usize,
-    /// Calls that undo the payments of orders that were cancelled meanwhile.
+    /// The number of void and refund calls that were stored, because their orders were cancelled while the previous
+    /// provider call was in progress.
     pub(crate) new_calls: usize,
 }
 
@@ -80,8 +82,8 @@ pub async fn postpone_call(
     Ok(store::calls::postpone(db, &call.idempotency_key, delay, why).await?)
 }
 
-/// Marks `call` as stuck, for an operator to resolve. The provider's response was unexpected, and a retry would get the
-/// same one.
+/// Marks `call` as stuck, for an operator to resolve. Use this when the provider's response was unexpected and a retry
+/// would get the same response.
 ///
 /// # Errors
 /// Returns an error if the query fails.

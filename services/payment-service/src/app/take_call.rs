@@ -1,4 +1,4 @@
-//! Leases the next provider call that is due.
+//! Leases the next stored provider call that is due to be sent. No other replica takes the call during the lease.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use crate::{Error, store};
 
 pub use store::calls::{Call, Pick};
 
-/// Leases one due call, chosen by `pick`, for at least `lease`. Returns `None` if no call is due. When the lease ends,
-/// another worker may repeat the call with the same idempotency key and body.
+/// Leases one provider call that is due, chosen by `pick`, for at least `lease`. Returns `None` if no call is due. When
+/// the lease ends, any replica may repeat the call with the same idempotency key and body.
 ///
 /// # Errors
 /// Returns an error if the query fails.

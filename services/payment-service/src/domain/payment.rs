@@ -110,7 +110,7 @@ impl Operation {
     }
 }
 
-/// The provider's definite response to a call.
+/// The provider's definite response to a call, which shows that the operation either succeeded or was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The operation succeeded. The value is the authorization id.
@@ -122,7 +122,7 @@ pub enum Outcome {
 /// The effects of a payment's state transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Next {
-    /// The provider call to store.
+    /// The provider call to store in `gateway_calls`, from where it is sent later.
     pub call: Option<Operation>,
     /// The event to append to the outbox.
     pub event: Option<Event>,
@@ -225,8 +225,9 @@ impl Payment {
         }
     }
 
-    /// Restores the provider's response that payment-service announced in `event`. Returns `None` if `stored` reflects
-    /// the event already. Otherwise returns the payment and the call that has to follow.
+    /// Rebuilds the payment state that payment-service itself published in `event`, after a database restore has lost
+    /// that state. Returns `None` if `stored` already reflects the event. Otherwise returns the updated payment, and
+    /// the void or refund to request if the order was cancelled meanwhile.
     pub(crate) fn adopt(stored: Option<Self>, event: &Event) -> Option<(Self, Option<Operation>)> {
         let (status, version, amount) = match event {
             Event::PaymentAuthorized(e) => {
@@ -257,7 +258,8 @@ impl Payment {
         Some((payment, call))
     }
 
-    /// Acts on a cancellation that arrived while a call was in progress.
+    /// Applies a cancellation that arrived while a provider call was in progress, if there was one. Returns the void or
+    /// refund to request, if any.
     fn cancel_if_requested(&mut self) -> Option<Operation> {
         if std::mem::take(&mut self.cancel_requested) { self.cancel().call } else { None }
     }
@@ -279,13 +281,15 @@ impl Payment {
         }
     }
 
-    /// Returns the pending call if it would only have to be undone. That is the authorization of a cancelled order.
+    /// Returns the pending provider operation if sending it would be pointless. This is the case only for the
+    /// authorization of a cancelled order, which would have to be voided at once.
     #[must_use]
     pub fn wasted(&self) -> Option<Operation> {
         (self.status == Status::Authorizing && self.cancel_requested).then_some(Operation::Authorize)
     }
 
-    /// Cancels the payment after its [wasted](Self::wasted) call was deleted without being sent.
+    /// Marks the payment as cancelled, after its [unneeded authorization call](Self::wasted) was deleted without being
+    /// sent.
     pub fn withdraw(&mut self) {
         if self.wasted().is_some() {
             self.cancel_requested = false;
@@ -310,7 +314,7 @@ impl Payment {
                 Event::PaymentDeclined(PaymentDeclined { order_id, version, reason })
             }
             (Status::Capturing, Outcome::Done(id)) => {
-                // A restored payment learns its authorization only now.
+                // A payment that was rebuilt from Kafka has no authorization id yet, so take it from this response.
                 self.authorization_id.get_or_insert(*id);
                 let version = self.transition_to(Status::Captured);
                 Event::PaymentCaptured(PaymentCaptured { order_id, version, amount_minor, currency })

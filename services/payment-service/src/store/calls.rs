@@ -38,13 +38,14 @@ pub struct Call {
     pub age: Duration,
 }
 
-/// Selects which due call to lease.
+/// Selects which provider call to lease first when several are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pick {
     /// The call that has been due the longest.
     LongestDue,
-    /// A call that has never been attempted, or else the call with the latest first attempt. The circuit breaker uses
-    /// this for trial calls. Old calls that never get a response would otherwise make every trial fail.
+    /// A call that has never been attempted, or else the call with the latest first attempt. An open circuit breaker
+    /// uses this to pick the trial call that tests whether the provider is back. Old calls that never get a response
+    /// would otherwise make every trial fail.
     Newest,
 }
 
@@ -52,16 +53,17 @@ const INSERT: &str = "
 insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
 select order_id, operation, idempotency_key, request, trace from jsonb_populate_recordset(null::gateway_calls, $1)";
 
-/// A worker sets `first_tried_at` before it sends a call, so this never deletes a call that a worker has leased
-/// meanwhile.
+/// Deletes authorization calls that have never been attempted, unless their payment has the flag `ask_provider`.
+/// Leasing a call sets `first_tried_at`, so this never deletes a call that may have been sent.
 const WITHDRAW: &str = "
 delete from gateway_calls c
  where order_id = any ($1::text[]) and operation = 'authorize' and state not in ('done', 'stuck')
    and first_tried_at is null and not (select ask_provider from payments p where p.order_id = c.order_id)
 returning order_id";
 
-/// Calls are found by key. After a restore, the id that a worker holds may belong to another call.
-/// Lookups by key write "pending" as `not in ('done', 'stuck')`, so that the planner does not scan a partial index.
+/// Marks provider calls as done. It finds them by idempotency key, because after a database restore the row id of a
+/// call in flight may belong to another call. The queries that search by key write `state not in ('done', 'stuck')`
+/// instead of `state = 'pending'`, so that the planner does not scan a partial index of all pending calls.
 const FINISH: &str = "
 update gateway_calls set state = 'done', last_error = null
  where idempotency_key = any ($1::text[]) and state not in ('done', 'stuck')
@@ -79,9 +81,9 @@ update gateway_calls
 const MARK_STUCK: &str = "update gateway_calls set state = 'stuck', last_error = $2
                       where idempotency_key = $1 and state not in ('done', 'stuck')";
 
-/// The same call gets the same key in every replay. `origin` is the id of the `order.created` event for an
-/// authorization, and the authorization id for the other operations. The order number alone would repeat in a new
-/// database.
+/// Derives a provider call's idempotency key, so that replaying the same events produces the same key. `origin` is the
+/// id of the `order.created` event for an authorization, and the authorization id for the other operations. The key
+/// includes `origin`, because a new database would issue the same order numbers again.
 fn idempotency_key(operation: Operation, order_id: OrderId, origin: Uuid) -> String {
     format!("{}:{order_id}:{origin}", operation.as_str())
 }
@@ -91,7 +93,8 @@ impl Call {
         self.request["authorization_id"].as_str()?.parse().ok()
     }
 
-    /// Completes the call of a restored payment, whose authorization id only the provider knew.
+    /// Returns a copy of this call that uses the authorization `id` in its body and its idempotency key. A payment that
+    /// was rebuilt from Kafka needs this, because its authorization id has to be looked up at the provider.
     pub(crate) fn with_authorization(&self, id: Uuid) -> Self {
         let mut call =
             Self { idempotency_key: idempotency_key(self.operation, self.order_id, id), ..self.clone() };
@@ -100,16 +103,17 @@ impl Call {
     }
 }
 
-/// A call that a worker has leased.
+/// A provider call that this replica has leased. No other replica takes the call until the lease ends.
 pub(crate) struct Leased {
     pub(crate) call: Call,
-    /// The provider may have executed the call before a restore.
+    /// True if the provider may have executed the call before a database restore. The payment must then be looked up at
+    /// the provider before the call is sent.
     pub(crate) ask_provider: bool,
     /// True on the first attempt to authorize an order that is already cancelled.
     pub(crate) unwanted: bool,
 }
 
-/// A row for [`insert`].
+/// A new provider call, in the form that [`insert`] stores.
 #[derive(serde::Serialize)]
 pub(crate) struct NewCall {
     order_id: String,
@@ -120,7 +124,8 @@ pub(crate) struct NewCall {
 }
 
 impl NewCall {
-    /// `cause` is the id of the event that caused the call.
+    /// Builds the provider call that performs `operation` on `payment`. `cause` is the id of the event that caused the
+    /// call.
     pub(crate) fn new(
         payment: &Payment,
         operation: Operation,
@@ -260,7 +265,7 @@ pub(crate) async fn close_all(tx: &DatabaseTransaction, order_id: OrderId) -> Re
     tx.execute_raw(statement(sql, [order_id.to_string().into()])).await.map(drop)
 }
 
-/// Whether a call has been due for five seconds without being leased.
+/// Returns whether any provider call has been due for more than five seconds without being leased.
 pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr> {
     let sql = "
         select 1 from gateway_calls
@@ -268,7 +273,7 @@ pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr
     Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
 }
 
-/// Deletes a call that this worker has leased but not sent. Returns false if another worker has leased it since.
+/// Deletes a call that this replica has leased but not sent. Returns false if the call has been leased again since.
 pub(crate) async fn withdraw_leased(tx: &DatabaseTransaction, call: &Call) -> Result<bool, DbErr> {
     let sql = "
         delete from gateway_calls where idempotency_key = $1 and state not in ('done', 'stuck') and attempts = 1";

@@ -34,7 +34,8 @@ select order_id, amount_minor, currency, token, status, cancel_requested, versio
 
 pub(crate) type Payments = BTreeMap<OrderId, Payment>;
 
-/// Locks the existing payments of `orders`. Every batch locks them in the same order, which prevents deadlocks.
+/// Locks and returns the existing payments of `orders`. Every batch locks them sorted by order id, which prevents
+/// deadlocks.
 pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) -> Result<Payments, DbErr> {
     let ids: Vec<String> = orders.iter().map(ToString::to_string).collect();
     let rows = tx
@@ -95,8 +96,8 @@ fn payment(row: &QueryResult) -> Result<Payment, DbErr> {
     })
 }
 
-/// Sets `ask_provider` on the payments of `orders`, so that workers look them up at the provider before each call. If
-/// `orders` is `None`, sets it on every payment with a pending call.
+/// Sets `ask_provider` on the payments of `orders`, so that the service looks each payment up at the provider before it
+/// sends a call for it. If `orders` is `None`, sets the flag on every payment with a pending provider call.
 pub(crate) async fn force_lookup(tx: &DatabaseTransaction, orders: Option<Vec<String>>) -> Result<(), DbErr> {
     let sql = "
         update payments set ask_provider = true

@@ -104,7 +104,7 @@ fn done() -> Outcome {
 }
 
 #[tokio::test]
-async fn call_is_stored_once_and_its_result_is_published_once() {
+async fn provider_call_is_stored_once_and_its_result_is_appended_to_the_outbox_once() {
     let fixture = Fixture::open().await;
     assert!(fixture.deliver(1, &created(500)).await.unwrap());
     assert!(!fixture.deliver(1, &created(500)).await.unwrap(), "a redelivery is skipped");
@@ -130,9 +130,10 @@ async fn call_is_stored_once_and_its_result_is_published_once() {
     assert_eq!(fixture.database.number(traced).await, 2);
 }
 
-/// A worker that crashes may or may not have sent its call. The next worker therefore sends exactly the same call.
+/// A replica that crashes may or may not have sent its provider call. The next attempt must therefore send exactly the
+/// same call.
 #[tokio::test]
-async fn call_without_a_response_is_retried_with_the_same_key_and_body() {
+async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     let first = fixture.take(Duration::ZERO).await.unwrap();
@@ -144,10 +145,10 @@ async fn call_without_a_response_is_retried_with_the_same_key_and_body() {
     assert_eq!(fixture.status().await, Status::Authorizing);
 }
 
-/// A call that never gets a response is due again and again. If it were also the circuit breaker's trial call, the
-/// circuit would never close for other customers' calls.
+/// A provider call that never gets a response keeps becoming due. If the open circuit breaker picked that call to test
+/// the provider, every test would fail, and other customers' calls would never be sent.
 #[tokio::test]
-async fn trial_call_prefers_a_call_that_was_never_attempted() {
+async fn circuit_breaker_trial_prefers_a_provider_call_that_was_never_attempted() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.take(Duration::ZERO).await.unwrap();
@@ -157,10 +158,10 @@ async fn trial_call_prefers_a_call_that_was_never_attempted() {
     assert_eq!(fixture.take(LEASE).await.unwrap().order_id, OrderId(1));
 }
 
-/// The provider retains idempotency keys. A replay must produce the same key, and a different order with the same
-/// number must not.
+/// The provider retains idempotency keys. Replaying an event into an empty database must produce the same key. A
+/// different order with the same order number must get a different key.
 #[tokio::test]
-async fn idempotency_key_is_derived_from_the_event_id() {
+async fn idempotency_key_of_a_provider_call_is_derived_from_the_event_id() {
     let mut keys = Vec::new();
     for event_id in [1, 1, 2] {
         let fixture = Fixture::open().await;
@@ -172,7 +173,7 @@ async fn idempotency_key_is_derived_from_the_event_id() {
 }
 
 #[tokio::test]
-async fn a_cancel_during_the_capture_refunds() {
+async fn order_cancelled_during_the_capture_is_refunded() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.answer(Operation::Authorize, &done()).await;
@@ -188,7 +189,7 @@ async fn a_cancel_during_the_capture_refunds() {
 }
 
 #[tokio::test]
-async fn cancellation_before_creation_stores_no_call() {
+async fn order_created_after_its_cancellation_schedules_no_provider_call() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &cancelled()).await.unwrap();
     fixture.deliver(2, &created(500)).await.unwrap();
@@ -199,7 +200,7 @@ async fn cancellation_before_creation_stores_no_call() {
 /// When the provider is slow, a cancellation can arrive before the authorization is attempted. The call is then never
 /// sent.
 #[tokio::test]
-async fn cancellation_withdraws_a_call_that_was_never_attempted() {
+async fn cancellation_deletes_an_authorization_call_that_was_never_attempted() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.deliver(2, &cancelled()).await.unwrap();
@@ -224,7 +225,7 @@ async fn cancellation_keeps_an_attempted_authorization_and_then_voids_it() {
 }
 
 #[tokio::test]
-async fn invalid_events_have_no_effect() {
+async fn invalid_order_events_fail_and_store_no_payment_or_inbox_row() {
     let fixture = Fixture::open().await;
     for total in [0, -500] {
         assert!(matches!(fixture.deliver(1, &created(total)).await, Err(Error::Impossible(_))));
@@ -243,7 +244,7 @@ async fn migrations_can_be_reverted_and_reapplied() {
 }
 
 #[tokio::test]
-async fn readiness_follows_database_availability() {
+async fn service_reports_ready_only_while_its_database_is_reachable() {
     let database = testkit::database(migrations()).await;
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, Some("payment-service")).await;
@@ -258,7 +259,7 @@ async fn readiness_follows_database_availability() {
 }
 
 #[tokio::test]
-async fn order_cancelled_within_its_batch_leaves_no_call() {
+async fn order_created_and_cancelled_in_one_batch_schedules_no_provider_call() {
     let fixture = Fixture::open().await;
     let events = [created(500), ordered(OrderId(2), 700), cancelled()];
     let envelopes: Vec<_> = (1..).zip(&events).map(|(id, event)| envelope(id, event)).collect();

@@ -1,4 +1,4 @@
-//! Checks that the saga ends in an allowed state for any order of events, including repeats.
+//! Checks that an order's state machine ends in an allowed state for any sequence of events, including repeats.
 
 use events::{
     PaymentCaptureFailed, PaymentDeclined, PaymentVoided, StockCommitted, StockRejected, StockReleased,
@@ -55,7 +55,7 @@ fn emitted_events(saga: &mut Saga, answers: &[&str]) -> Vec<&'static str> {
 }
 
 #[test]
-fn reserved_stock_and_authorized_payment_confirm_in_either_order_and_then_complete() {
+fn order_is_confirmed_and_completed_whether_stock_or_payment_events_arrive_first() {
     let mut orders = [
         ["stock.reserved", "payment.authorized", "stock.committed", "payment.captured"],
         ["payment.authorized", "stock.reserved", "payment.captured", "stock.committed"],
@@ -68,7 +68,7 @@ fn reserved_stock_and_authorized_payment_confirm_in_either_order_and_then_comple
 }
 
 #[test]
-fn stock_or_payment_failure_cancels_and_later_events_change_nothing() {
+fn stock_or_payment_failure_cancels_the_order_and_later_events_change_nothing() {
     let cases = [
         (vec!["stock.rejected", "payment.authorized", "payment.voided"], CancelReason::OutOfStock),
         (vec!["stock.reserved", "payment.declined", "stock.released"], CancelReason::PaymentDeclined),
@@ -122,7 +122,7 @@ fn order_can_be_cancelled_until_it_is_completed() {
 }
 
 #[test]
-fn wrong_amount_or_currency_is_refused_and_changes_nothing() {
+fn payment_with_the_wrong_amount_or_currency_is_refused_and_leaves_the_order_unchanged() {
     for (amount_minor, currency) in [(99, "EUR"), (100, "USD"), (i64::MAX, "EUR"), (-100, "EUR")] {
         let mut saga = saga();
         let currency = currency.to_owned();
@@ -150,17 +150,18 @@ const SCENARIOS: [(&[&str], &[&str], &[OrderStatus]); 4] = [
 ];
 
 proptest! {
-    /// Events are interleaved and repeated at random, with an optional cancellation or timeout. The transitions must
-    /// form one path with increasing versions, and none may leave a final state.
+    /// Events are interleaved and repeated at random, with an optional cancellation or timeout. Each transition must
+    /// start in the status where the previous one ended, and must increase the version. No transition may start in a
+    /// final status.
     #[test]
-    fn any_event_order_ends_in_an_allowed_state(
+    fn order_ends_in_an_allowed_state_for_any_sequence_of_events(
         scenario in 0_usize..4,
         picks in proptest::collection::vec(any::<prop::sample::Index>(), 0..40),
         disturbance in proptest::option::of((0_usize..40, any::<bool>())),
     ) {
         let (stock, payment, final_statuses) = SCENARIOS[scenario];
         let mut all: Vec<&str> = stock.iter().chain(payment).copied().collect();
-        // Random repeats come first. Every event then follows once, so that none is missing.
+        // Deliver randomly picked events first. Then deliver every event once, so that none is missing.
         let mut messages: Vec<&str> = picks.iter().map(|pick| *pick.get(&all)).collect();
         messages.append(&mut all);
 

@@ -55,14 +55,14 @@ fn payment_is_authorized_then_captured_once() {
 }
 
 #[test]
-fn cancellation_undoes_the_payment_in_every_state() {
-    // Authorized, then cancelled.
+fn cancellation_voids_an_authorized_payment_and_refunds_a_captured_one() {
+    // The order is cancelled after the payment is authorized.
     let mut payment = new_payment();
     payment.settle(&done()).unwrap();
     assert_eq!(effects(payment.apply(&cancelled()).unwrap()), (None, Some(Operation::Void)));
     assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.voided"), None));
 
-    // Cancelled while the authorization is in progress.
+    // The order is cancelled while the authorization is in progress.
     let mut payment = new_payment();
     assert_eq!(effects(payment.apply(&cancelled()).unwrap()), (None, None));
     assert_eq!(
@@ -74,7 +74,7 @@ fn cancellation_undoes_the_payment_in_every_state() {
     payment.apply(&cancelled()).unwrap();
     assert_eq!(effects(payment.settle(&refused()).unwrap()), (Some("payment.declined"), None));
 
-    // Cancelled while the capture is in progress.
+    // The order is cancelled while the capture is in progress.
     let mut payment = new_payment();
     payment.settle(&done()).unwrap();
     payment.apply(&confirmed()).unwrap();
@@ -99,7 +99,7 @@ fn cancellation_undoes_the_payment_in_every_state() {
 }
 
 #[test]
-fn only_the_pending_authorization_of_a_cancelled_order_is_wasted() {
+fn pending_authorization_can_be_withdrawn_only_after_the_order_is_cancelled() {
     let mut payment = new_payment();
     assert_eq!(payment.wasted(), None);
     payment.withdraw();
@@ -112,7 +112,7 @@ fn only_the_pending_authorization_of_a_cancelled_order_is_wasted() {
 }
 
 #[test]
-fn cancellation_before_creation_prevents_the_authorization() {
+fn order_created_after_its_cancellation_is_never_authorized() {
     let (mut payment, next) = Payment::begin(&cancelled()).unwrap().unwrap();
     assert_eq!(next, Next::default());
     assert_eq!(payment.apply(&created(100)).unwrap(), Next::default());
@@ -120,7 +120,7 @@ fn cancellation_before_creation_prevents_the_authorization() {
 }
 
 #[test]
-fn invalid_amounts_early_confirmations_and_refused_voids_are_errors() {
+fn payment_fails_on_an_invalid_amount_an_unauthorized_confirmation_or_a_refused_void() {
     for amount in [0, -1, i64::MIN] {
         assert!(matches!(Payment::begin(&created(amount)), Err(Impossible::Amount(..))));
     }
