@@ -1,12 +1,13 @@
-//! Generates messages and stubs from `proto/`, without a `protoc` on the machine: protox compiles
-//! the files in this process.
+//! Generates the gRPC messages and stubs from `proto/`. The protox crate compiles the files inside this build script,
+//! so `protoc` need not be installed.
 
 use std::{env, error::Error, fs, path::PathBuf};
 
 const FILES: &[&str] = &["inventory/v1/inventory.proto", "order/v1/order.proto", "payment/v1/payment.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // `proto` is a symlink to the workspace's folder. `cargo package` copies the files.
+    // `proto` is a symlink to the workspace's `proto/` folder. `cargo package` follows the link, so the packaged crate
+    // contains the files.
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("proto");
     println!("cargo:rerun-if-changed={}", root.display());
 

@@ -2,23 +2,23 @@
 
 use tonic::{Code, Status};
 
-/// Why a request is refused. No message contains a part of the token.
+/// The reason why a request is refused. The error messages never contain any part of the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
     /// The request has no token.
     #[error("a bearer token is required")]
     NoToken,
-    /// The token fails a check.
+    /// The token is invalid, for example because it has expired or has a wrong signature.
     #[error("the token {0}")]
     BadToken(&'static str),
     /// A customer attempted an action that requires an operator.
     #[error("this needs the operator scope")]
     NotOperator,
-    /// A customer has named another customer.
+    /// A customer's request names a different customer than the token's subject.
     #[error("customer: must be empty or the token's subject")]
     OtherCustomer,
-    /// The token's key is unknown, and the key set cannot be loaded.
+    /// The token is signed with an unknown key, and the issuer's key set cannot be loaded to look for it.
     #[error("the signing keys cannot be loaded; try again")]
     KeysUnavailable,
 }
@@ -42,7 +42,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// An operator who has been authenticated in some other way.
+    /// Creates a caller with operator rights, for someone who was authenticated without a token.
     pub fn operator(subject: &str) -> Self {
         Self { subject: subject.to_owned(), is_operator: true }
     }
@@ -52,12 +52,13 @@ impl Caller {
         &self.subject
     }
 
-    /// The name for the audit trail. `None` for a customer, and for any caller while authentication is off.
+    /// Returns the operator's name for the audit trail. Returns `None` for a customer, and for any caller while
+    /// authentication is off.
     pub fn operator_name(&self) -> Option<&str> {
         (self.is_operator && !self.subject.is_empty()).then_some(&self.subject)
     }
 
-    /// Refuses a customer.
+    /// Returns [`Denied::NotOperator`] unless the caller is an operator.
     pub fn require_operator(&self) -> Result<(), Denied> {
         self.is_operator.then_some(()).ok_or(Denied::NotOperator)
     }
@@ -67,7 +68,8 @@ impl Caller {
         self.is_operator || self.subject == customer
     }
 
-    /// Returns the customer that a request applies to. If a customer leaves `requested` empty, it is that customer.
+    /// Returns the customer that a request applies to, given the customer that the request names. An operator may name
+    /// anyone. A customer may name only themselves, and an empty `requested` then defaults to the token's subject.
     pub fn customer(&self, requested: String) -> Result<String, Denied> {
         if self.acts_for(&requested) {
             Ok(requested)

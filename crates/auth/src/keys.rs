@@ -1,4 +1,5 @@
-//! The issuer's public keys. Requests reload them, so a rotation needs no restart.
+//! Caches the token issuer's public keys. An incoming request reloads them when they are out of date, so a key rotation
+//! needs no restart.
 
 use std::{
     collections::HashMap,
@@ -16,9 +17,10 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::Denied;
 
-/// A key that the issuer has removed is accepted for this long, or until a reload succeeds.
+/// The keys are reloaded when they are this old. A key that the issuer has removed is therefore accepted for up to this
+/// long, or for longer if the reload fails.
 const MAX_AGE: Duration = Duration::from_secs(60);
-/// Tokens with unknown keys cause at most one reload in this time.
+/// A token with an unknown key causes a reload only if the last reload was at least this long ago.
 const MIN_AGE: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_BYTES: usize = 1 << 20;
@@ -48,12 +50,13 @@ struct Attempt {
 pub(crate) struct Keys {
     source: Source,
     by_id: RwLock<HashMap<String, DecodingKey>>,
-    /// Locked during a reload.
+    /// The most recent attempt to load the keys. The mutex is held during a reload, so only one runs at a time.
     last: Mutex<Attempt>,
 }
 
 impl Keys {
-    /// A file must be readable now. An issuer that is down does not stop the service from starting.
+    /// Loads the keys from `location`, which is a file path or a URL. A file that cannot be loaded is an error. A
+    /// failed download is only logged, so that the service can start while the issuer is down.
     pub(crate) async fn new(location: &str) -> Result<Self, LoadError> {
         let last = Mutex::new(Attempt { at: Instant::now(), succeeded: false });
         let keys = Self { source: Source::new(location)?, by_id: RwLock::default(), last };
@@ -70,7 +73,7 @@ impl Keys {
             None => (self.last.lock().await, MIN_AGE),
             Some(key) => match self.last.try_lock() {
                 Ok(last) => (last, MAX_AGE),
-                // A known key does not wait for another request's reload.
+                // Another request is reloading the keys. Use the cached key instead of waiting for the reload.
                 Err(_) => return Ok(key),
             },
         };
@@ -84,7 +87,7 @@ impl Keys {
         })
     }
 
-    /// A failed reload keeps the previous keys.
+    /// Loads the keys again and records the attempt in `last`. If loading fails, the previous keys stay in use.
     async fn reload(&self, last: &mut Attempt) -> Result<(), LoadError> {
         let loaded = self.source.load().await;
         *last = Attempt { at: Instant::now(), succeeded: loaded.is_ok() };
@@ -124,7 +127,7 @@ impl Source {
     }
 }
 
-/// Stops reading after [`MAX_BYTES`].
+/// Downloads the key set at `url`. Stops reading once the body exceeds [`MAX_BYTES`].
 async fn download(client: &reqwest::Client, url: &Url) -> reqwest::Result<Vec<u8>> {
     let (mut response, mut body) = (client.get(url.clone()).send().await?.error_for_status()?, Vec::new());
     while body.len() <= MAX_BYTES

@@ -16,7 +16,7 @@ pub use caller::{Caller, Denied};
 pub use options::{Options, load};
 use verifier::Verifier;
 
-/// A setting that cannot be used.
+/// An `[auth]` or `[tls]` setting is invalid, or names a file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("`{setting}` cannot be used: {problem}")]
 pub struct Error {
@@ -40,7 +40,7 @@ pub struct Certificate {
     pub key: Vec<u8>,
 }
 
-/// Protects one listener. The default has neither authentication nor TLS.
+/// Provides token authentication and TLS for one listening port. The default guard has both turned off.
 #[derive(Clone, Default)]
 pub struct Guard {
     verifier: Option<Arc<Verifier>>,
@@ -48,12 +48,12 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Checks the settings and reads the files that they name.
+    /// Creates a guard. Validates the settings, and loads the signing keys and the certificate that they name.
     pub async fn new(options: &Options) -> Result<Self, Error> {
         let mut guard =
             Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), certificate: None };
         if options.tls.is_set() {
-            // Two providers are linked in, so rustls has no default.
+            // rustls cannot choose a default crypto provider by itself, because two are linked in. Install one.
             let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
             let read =
                 async |setting, path| tokio::fs::read(path).await.map_err(|error| Error::new(setting, error));
@@ -69,7 +69,8 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Like [`Self::new`], with a warning if other machines can reach an unprotected listener at `address`.
+    /// Like [`Self::new`], but also logs a warning if `address` is not a loopback address and authentication or TLS is
+    /// off.
     pub async fn for_listener(options: &Options, address: SocketAddr) -> Result<Self, Error> {
         let guard = Self::new(options).await?;
         match (address.ip().is_loopback(), guard.checks_tokens(), &guard.certificate) {
@@ -99,7 +100,8 @@ impl Guard {
         server.tls_config(ServerTlsConfig::new().identity(Identity::from_pem(chain, key)).timeout(handshake))
     }
 
-    /// Verifies `token` and returns its holder. With authentication off, every caller is an operator.
+    /// Verifies `token` and returns the caller that it identifies. With authentication off, every caller is an
+    /// operator.
     pub async fn identify(&self, token: Option<&str>) -> Result<Caller, Denied> {
         match &self.verifier {
             Some(verifier) => verifier.verify(token.ok_or(Denied::NoToken)?).await,
@@ -107,13 +109,13 @@ impl Guard {
         }
     }
 
-    /// The caller of a gRPC request.
+    /// Identifies the caller of a gRPC request from the bearer token in its `authorization` metadata.
     pub async fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Denied> {
         self.identify(metadata.get("authorization").and_then(|value| bearer(value.to_str().ok()?))).await
     }
 }
 
-/// The token in the value of an `Authorization` header.
+/// Extracts the token from the value of an `Authorization` header. Returns `None` unless the scheme is `Bearer`.
 pub fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

@@ -41,7 +41,7 @@ impl Tls {
 }
 
 impl Options {
-    /// Reads the `BREW__AUTH__` and `BREW__TLS__` variables among `env`.
+    /// Builds the options from the `BREW__AUTH__*` and `BREW__TLS__*` variables in `env`, and ignores all others.
     pub fn from_variables(env: impl IntoIterator<Item = (String, String)>) -> Result<Self, settings::Error> {
         let ours = env
             .into_iter()
@@ -49,8 +49,9 @@ impl Options {
         settings::load(include_str!("../default.toml"), None, ours)
     }
 
-    /// Fails if `[auth]` or `[tls]` is set. The services' released `settings::load` functions call this. Their result
-    /// cannot carry these settings, and ignoring them would leave the listener unprotected.
+    /// Fails if `[auth]` or `[tls]` is set. Each service's `settings::load` calls this, because that function is kept
+    /// for compatibility and its return type has no field for these settings. Silently dropping them would leave the
+    /// listener unprotected.
     pub fn require_off(&self) -> Result<(), settings::Error> {
         if self.auth.is_set() || self.tls.is_set() {
             let problem = "`auth` and `tls` need `settings::load_all` and `serve_with`";

@@ -15,7 +15,7 @@ struct Claims {
     sub: String,
     #[serde(default)]
     scope: Value,
-    /// Okta and Microsoft Entra use this name.
+    /// Okta and Microsoft Entra put the scopes in `scp` instead of `scope`.
     #[serde(default)]
     scp: Value,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    /// Returns `None` if authentication is off.
+    /// Validates the `[auth]` settings and loads the issuer's keys. Returns `None` if authentication is off.
     pub(crate) async fn new(options: &Tokens) -> Result<Option<Self>, Error> {
         if !options.is_set() {
             return Ok(None);
@@ -79,7 +79,7 @@ impl Verifier {
         rules.leeway = LEEWAY_S;
         let claims: Claims =
             jsonwebtoken::decode(token, &key, &rules).map_err(|error| refusal(error.kind()))?.claims;
-        // ListOrders would treat an empty subject as "all customers".
+        // Refuse an empty subject, because the `ListOrders` RPC would treat it as "all customers".
         if claims.sub.trim().is_empty() {
             return Err(Denied::BadToken("has an empty subject"));
         }

@@ -1,4 +1,4 @@
-//! Claims, signatures, key rotation and settings.
+//! Tests how a `Guard` checks claims and signatures, follows key rotation and validates its settings.
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ async fn skip(seconds: u64) {
 }
 
 #[tokio::test]
-async fn a_token_must_pass_every_check() {
+async fn guard_rejects_invalid_tokens_and_reads_the_operator_scope_from_valid_ones() {
     let issuer = Issuer::new("one");
     let valid = issuer.token(json!({}));
     let rsa_only = guard(&issuer, &[("AUTH__ALGORITHMS", "RS256")]).await.unwrap();
@@ -37,7 +37,7 @@ async fn a_token_must_pass_every_check() {
         json!({"nbf": u32::MAX}),
         json!({"padding": "x".repeat(9000)}),
     ];
-    // The first part is {"alg":"none"}.
+    // Build an unsigned token. Its header is the Base64 encoding of {"alg":"none"}.
     let unsigned = format!("eyJhbGciOiJub25lIn0.{}.", valid.split('.').nth(1).unwrap());
     let forged = [Issuer::new("one").token(json!({})), unsigned, String::new()];
     for token in missing.into_iter().chain(wrong).map(|claims| issuer.token(claims)).chain(forged) {
@@ -54,7 +54,7 @@ async fn a_token_must_pass_every_check() {
 }
 
 #[tokio::test]
-async fn keys_at_a_url_rotate_and_outlast_an_outage() {
+async fn guard_follows_key_rotation_at_a_url_and_keeps_its_keys_if_a_reload_fails() {
     let (old, new) = (Issuer::new("old"), Issuer::new("new"));
     let (published, current) = tokio::sync::watch::channel(String::new());
     let publish =
@@ -79,7 +79,7 @@ async fn keys_at_a_url_rotate_and_outlast_an_outage() {
 }
 
 #[tokio::test]
-async fn a_bad_setting_is_named() {
+async fn guard_rejects_an_invalid_setting_with_an_error_that_names_it() {
     let (issuer, other) = (Issuer::new("one"), Issuer::new("other"));
     for (name, value) in [
         ("AUTH__JWKS", ""),

@@ -18,7 +18,8 @@ use crate::{Error, KafkaOptions, client_log::LogContext, dead_letter::EXTRA_BYTE
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Apache Kafka's default of one week. A longer broker default would keep records beyond the inbox's retention.
+/// The `segment.ms` of new topics: one week, which is Apache Kafka's default. It is set explicitly, because a broker
+/// with a longer default could still deliver a record after the inbox has pruned its event id.
 const SEGMENT_MS: &str = "604800000";
 
 /// The configuration of a topic to create.
@@ -59,7 +60,7 @@ pub enum Created {
 }
 
 /// Creates the missing topics, and returns one result per spec. The embedded broker cannot create topics on request, so
-/// it must already have them.
+/// it must have been started with all of them.
 ///
 /// # Errors
 /// Returns an error if the broker is unreachable or refuses the request, or if a topic exists with a different
@@ -83,8 +84,8 @@ pub async fn create(
         }
         let existed = before.contains_key(&spec.name);
         if !existed {
-            // A new topic is listed before its partitions have leaders. Wait for them, or the first records would be
-            // refused.
+            // The metadata lists a new topic before its partitions have leaders. Fetching the offsets waits for the
+            // leaders, so that the first records sent to the topic are not refused.
             offset_ranges(options, &spec.name, partitions, timeout).await?;
         }
         found.push(if existed { Created::Existed } else { Created::New });
@@ -214,7 +215,8 @@ pub async fn broker_count(options: &KafkaOptions, timeout: Duration) -> Result<u
     Ok(metadata(options, None, timeout).await?.brokers().len())
 }
 
-/// Whether the ACLs hide `topic` from this login. The list of all topics omits such a topic without an error.
+/// Whether the Kafka ACLs deny this client access to `topic`. [`topics`] cannot show that, because the broker silently
+/// omits denied topics from the list of all topics.
 ///
 /// # Errors
 /// Returns the same errors as [`topics`].
@@ -243,7 +245,7 @@ pub async fn delete_records(
     delete.await.map_err(Error::kafka("failed to delete records"))
 }
 
-/// Explains why [`topics`] does not list `topic`.
+/// Returns the error for a `topic` that [`topics`] does not list: either an ACL denies it, or it does not exist.
 async fn unlisted_topic_error(options: &KafkaOptions, topic: &str, timeout: Duration) -> Error {
     match is_denied(options, topic, timeout).await {
         Ok(true) => Error::Configuration {
@@ -263,7 +265,8 @@ async fn metadata(
     tokio::task::spawn_blocking(move || {
         let client = metadata_client(&options)?;
         client.fetch_metadata(topic.as_deref(), timeout).map_err(|_| {
-            // The request only times out. The cause is among the client's events, and each poll takes one of them.
+            // A failed SASL login or TLS handshake makes the request time out, just as an unreachable broker does. Look
+            // for the real cause in the client's event queue. Each poll returns at most one event.
             let mut errors = (0..1000).filter_map(|_| client.poll(Duration::ZERO)?.err());
             errors
                 .find_map(|error| Error::refused_connection(&error))

@@ -2,8 +2,9 @@
 
 use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext, error::KafkaError};
 
-/// Warnings that are not logged. Brew needs `enable.gapless.guarantee`. `kafka.client` applies to producers and
-/// consumers alike, so each client ignores some of its properties.
+/// Fragments of the librdkafka warnings that are expected and therefore not logged. The first appears because Brew
+/// needs the experimental `enable.gapless.guarantee`. The second appears because the `kafka.client` properties are
+/// passed to both producers and consumers, and each ignores the properties meant for the other.
 const EXPECTED: [&str; 2] =
     ["enable.gapless.guarantee is experimental", "property and will be ignored by this"];
 
@@ -25,8 +26,8 @@ pub(crate) fn line(level: RDKafkaLogLevel, facility: &str, message: &str) {
     }
 }
 
-/// Logs a client-level error. The debug level is enough, because librdkafka logs the error too and a waiting caller
-/// gets its own error.
+/// Logs an error that concerns the whole client, such as a lost connection. The debug level is enough, because
+/// librdkafka also writes a log line for it, and any request that it affects returns an error to its caller.
 pub(crate) fn error(error: &KafkaError, reason: &str) {
     tracing::debug!(target: "librdkafka", %error, "{reason}");
 }

@@ -1,7 +1,8 @@
-//! Released items that the rest of this crate does not use: the shop's [`Delivery`], and old names.
+//! Public items that are kept for compatibility with earlier releases: the shop's [`Delivery`] type, and deprecated
+//! aliases of renamed items. The rest of this crate does not use them.
 //!
-//! This is the only module that names a type of the shop. `Delivery` is not deprecated, because released functions of
-//! the shop's services have it in their signatures.
+//! This is the only module of the crate that depends on the shop's event types. `Delivery` is not deprecated, because
+//! public functions of the shop's services have it in their signatures.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -37,7 +38,7 @@ impl Delivery {
     /// Decodes a record's headers and payload.
     ///
     /// # Errors
-    /// Returns an error if the record is not a valid event of the shop. A retry cannot succeed.
+    /// Returns an error if the record is not a valid event of the shop. Decoding it again would fail in the same way.
     pub fn decode(record: &Received) -> Result<Self, DecodeError> {
         let envelope = Envelope::from_headers(record.header_pairs())?;
         let event = Self::event_of(&envelope, record)?;
@@ -57,7 +58,7 @@ impl Delivery {
 }
 
 impl Tally {
-    /// Calls [`Self::count`] for each event of an applied batch. `new` has one entry per event.
+    /// Calls [`Self::count`] for each event of an applied batch. `new` yields the `new` argument of each call.
     pub fn applied(&self, batch: &[Arc<Delivery>], new: impl IntoIterator<Item = Option<bool>>, print: bool) {
         for (delivery, new) in batch.iter().zip(new) {
             self.count(&delivery.envelope, &delivery.place, new, print);

@@ -39,7 +39,8 @@ pub struct ConsumerOptions {
     pub batch_max_records: usize,
     /// The longest wait for more records after the first record of a batch. A consumer under light load does not wait.
     pub batch_wait_ms: u64,
-    /// Whether a dead letter blocks the later records of its aggregate. If false, those records are still applied.
+    /// Whether a dead letter blocks its aggregate, so that the aggregate's later records are dead-lettered too. If
+    /// false, the later records are still applied.
     pub dead_letter_aggregates_wait: bool,
 }
 
@@ -74,7 +75,7 @@ impl Add for Consumption {
 pub struct HeldBack {
     /// The record's index in the batch.
     pub position: usize,
-    /// The reason for the record's own dead letter. It names the blocking record.
+    /// The reason to write into this record's dead letter. It names the earlier record that blocks the aggregate.
     pub reason: String,
 }
 
@@ -115,8 +116,8 @@ impl Consumer {
     ) -> Result<Self, Error> {
         let members = match mode {
             ConsumeMode::Forever => options.members.get(),
-            // With several members, the last one would have to wait for a rebalance to receive the partitions of the
-            // members that had already stopped.
+            // Use one member. With several, the last one running would have to wait for a rebalance to receive the
+            // partitions of the members that had already stopped.
             ConsumeMode::UntilIdle => 1,
         };
         let member = |_| {
@@ -139,10 +140,10 @@ impl Consumer {
     ///   batch is retried with backoff. The member keeps its partitions meanwhile.
     /// * After [bad data](ApplyError::Data), the batch is split until the bad record is isolated and dead-lettered.
     ///
-    /// With `dead_letter_aggregates_wait`, `on_dead_letter` is called for each record that was invalid, and must store
-    /// durably that its aggregate is blocked. It completes before `apply` receives a later record of that aggregate.
-    /// `apply` must then store the blocked records in its transaction and return them as [`HeldBack`]. They are
-    /// dead-lettered too.
+    /// If `dead_letter_aggregates_wait` is set, `on_dead_letter` is called for each record that `decode` or `apply`
+    /// rejected. It must store durably that the record's aggregate is blocked. It completes before `apply` receives a
+    /// later record of that aggregate. Instead of applying such later records, `apply` must store in its transaction
+    /// that they are blocked, and return them as [`HeldBack`]. The consumer then dead-letters them too.
     ///
     /// # Errors
     /// Returns an error if a member gets a fatal librdkafka error. The other members have stopped by then. A record's
@@ -164,7 +165,8 @@ impl Consumer {
         let on_dead_letter = self.aggregates_wait.then_some(&on_dead_letter);
         let (mode, shutdown) = (self.mode, shutdown.child_token());
         let run = async |Member { mut source, mut writer }: Member| {
-            // Stop all members when one stops. Otherwise its partitions would go unread until the group noticed.
+            // Stop all members when one stops. Otherwise the stopped member's partitions would go unread until the
+            // group rebalanced.
             let _stop_all_members = shutdown.clone().drop_guard();
             let mut total = Consumption::default();
             loop {
@@ -179,7 +181,8 @@ impl Consumer {
                         total.dead_letters += dead_letters;
                         source.settle(&records);
                     }
-                    // Only shutdown ends the retries of a dead letter. Its offset stays uncommitted.
+                    // Both results mean shutdown, because a failed dead-letter write is retried until then. The batch's
+                    // offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
                     Err(error) => return Err(error),
                 }

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use crate::{Ack, Error, Headers, KafkaOptions, Producer, Received, Record, processing::count_retry};
 
-/// The space for the dead-letter headers on a record of maximum size. Dead-letter topics add it to their size limit.
+/// The extra bytes that dead-letter topics add to their size limit, so that a record of maximum size still fits with
+/// the dead-letter headers.
 pub(crate) const EXTRA_BYTES: usize = 64 * 1024;
 
 static DEAD_LETTERS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_DEAD));
@@ -33,7 +34,7 @@ impl DeadLetters {
     /// Creates the writer. It connects when it writes the first dead letter.
     #[must_use]
     pub fn new(options: &KafkaOptions, consumer: &str) -> Self {
-        // Create the series at zero, so that the first dead letter shows as an increase.
+        // Initialise the counter to zero, so that Prometheus sees the first dead letter as an increase.
         DEAD_LETTERS.add(0, &[KeyValue::new("group", consumer.to_owned())]);
         let mut options = options.clone();
         options.max_message_bytes += EXTRA_BYTES;
@@ -46,8 +47,8 @@ impl DeadLetters {
     /// position and the consumer. An aggregate's dead letters are written in the given order.
     ///
     /// # Errors
-    /// Returns [`Error::DeadLetter`] if any remain in `letters`. The caller must write those before it commits the
-    /// offset of any of the records.
+    /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must write the remaining ones
+    /// before it commits the offset of any record that it passed in.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
         let total = letters.len();
         let failure = self.try_write(letters).await;
@@ -59,8 +60,8 @@ impl DeadLetters {
         Err(Error::DeadLetter(place))
     }
 
-    /// Sends the dead letters once and removes the acknowledged ones from `unwritten`. Returns the reason for a
-    /// failure.
+    /// Makes one attempt to send the dead letters, and removes the acknowledged ones from `unwritten`. Returns a
+    /// description of the failure, or `None` on success.
     async fn try_write(&mut self, unwritten: &mut Vec<(&Received, String)>) -> Option<String> {
         if unwritten.is_empty() {
             return None;

@@ -1,7 +1,7 @@
 //! An in-process broker for machines without Kafka, based on librdkafka's mock cluster.
 //!
-//! It speaks the Kafka protocol and keeps up to 5 MiB per partition in memory. It cannot test durability or
-//! idempotence.
+//! It speaks the Kafka protocol and keeps up to 5 MiB per partition in memory. It is not suitable for testing
+//! durability or producer idempotence.
 
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use crate::{Error, KafkaOptions, client_log::LogContext};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An offset for each partition of some topics. A partition that is not listed is at 0.
+/// An offset for each partition of one or more topics. A partition without an entry counts as offset 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offsets(BTreeMap<String, BTreeMap<i32, i64>>);
 
@@ -31,13 +31,13 @@ impl Offsets {
         })
     }
 
-    /// Whether no partition is behind `target`.
+    /// Whether every partition in `target` has an offset in `self` that is at least as high.
     #[must_use]
     pub fn has_reached(&self, target: &Self) -> bool {
         target.iter().all(|(topic, partition, offset)| self.get(topic, partition) >= offset)
     }
 
-    /// Replaces each offset with `combine(offset, the same partition's offset in other)`.
+    /// Returns a copy in which each offset is `combine(offset in self, offset of the same partition in other)`.
     #[must_use]
     pub fn zip(&self, other: &Self, combine: impl Fn(i64, i64) -> i64) -> Self {
         self.iter()
@@ -85,14 +85,15 @@ impl<'a> FromIterator<(&'a str, i32, i64)> for Offsets {
 pub struct Committed {
     /// The next offset to read in each partition.
     pub offsets: Offsets,
-    /// The metadata that was committed with the first partition's offset.
+    /// The metadata string that was committed with the first partition's offset.
     pub metadata: String,
 }
 
 /// A client for one group's offsets. Topics that do not exist are left out of every result.
 pub struct Group {
     client: Arc<BaseConsumer<LogContext>>,
-    /// Dropping this closes the client off the runtime's threads. It must stay the last field.
+    /// Dropping this sender makes a background task close the client on a blocking thread. It must stay the last field,
+    /// so that `client` is dropped first and the task holds the last reference.
     _alive: tokio::sync::oneshot::Sender<()>,
 }
 
@@ -106,9 +107,9 @@ impl Group {
         config
             .set("group.id", group)
             .set("enable.auto.commit", "false")
-            // A commit waits this long for the group coordinator.
+            // This setting also limits how long a commit waits for the group coordinator.
             .set("session.timeout.ms", TIMEOUT.as_millis().to_string())
-            // End offsets include open transactions.
+            // Make the end offsets include the records of open transactions.
             .set("isolation.level", "read_uncommitted");
         let client = Arc::new(
             config.create_with_context(LogContext).map_err(Error::kafka("create an offsets client"))?,
@@ -122,7 +123,7 @@ impl Group {
         Ok(Self { client, _alive: alive })
     }
 
-    /// The oldest offsets that Kafka still has.
+    /// Returns the oldest offset that Kafka still retains in each partition of `topics`.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
@@ -130,7 +131,7 @@ impl Group {
         self.list_offsets(topics, Offset::Beginning).await
     }
 
-    /// The offsets that the next records will get.
+    /// Returns the end offset of each partition of `topics`, which is the offset that its next record will get.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
@@ -138,7 +139,8 @@ impl Group {
         self.list_offsets(topics, Offset::End).await
     }
 
-    /// The first offsets at or after a Unix time in milliseconds, or `i64::MAX` where all records are older.
+    /// Returns each partition's first offset whose timestamp is at or after `unix_ms`, a Unix time in milliseconds. The
+    /// offset is `i64::MAX` if all records of the partition are older.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
@@ -208,7 +210,7 @@ impl Group {
     ) -> Result<T, Error> {
         let (client, topics) = (Arc::clone(&self.client), topics.to_owned());
         tokio::task::spawn_blocking(move || {
-            // Connection errors pile up in the client's queue unless it is polled.
+            // Drain the client's event queue, in which connection errors would otherwise pile up.
             while client.poll(Duration::from_millis(1)).is_some() {}
             let partitions = partitions(&client, &topics)?;
             if partitions.count() == 0 {

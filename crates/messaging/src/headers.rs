@@ -5,13 +5,13 @@ use rdkafka::message::{Header, OwnedHeaders};
 /// The number of headers that the relay usually sends. The list grows if there are more.
 const INITIAL_CAPACITY: usize = 8;
 
-/// A record's headers, in order. Each is copied only once, when it is added, because a batch has tens of thousands of
-/// headers.
+/// A record's headers, in order. Each header is copied straight into librdkafka's list when it is added. That avoids a
+/// second copy, which matters because a batch can have tens of thousands of headers.
 #[derive(Debug, Clone, Default)]
 pub struct Headers {
     list: Option<OwnedHeaders>,
     bytes: usize,
-    /// With the tombstone header, an empty value is sent as null.
+    /// Whether the tombstone header is present. If so, an empty record value is sent as null.
     pub(crate) is_tombstone: bool,
 }
 

@@ -1,6 +1,7 @@
 //! Brew's Kafka clients. This is the only crate that depends on librdkafka, and it never uses Postgres.
 //!
-//! * [`Producer`] sends batches. An acknowledged record is stored, and no record overtakes a failed one with its key.
+//! * [`Producer`] sends batches. It guarantees that an acknowledged record is stored, and that no record is written
+//!   after an earlier record with the same key has failed.
 //! * [`Consumer`] runs the consume loop of a group. It commits an offset only after the record is applied or
 //!   dead-lettered.
 //! * [`DeadLetters`] writes dead letters, [`dead_letters`] lists them and [`redrive()`] returns them to their topics.
@@ -58,7 +59,7 @@ pub enum Error {
         /// The error that librdkafka returned.
         source: KafkaError,
     },
-    /// The broker did not answer a metadata request in time.
+    /// No broker answered a metadata request in time. The string lists the bootstrap brokers.
     #[error("no broker is reachable at {0} or at its advertised addresses")]
     BrokerAway(String),
     /// A topic was not read to its end in time.
@@ -102,7 +103,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error to report if `event` shows that a broker was reached and refused the connection.
+    /// Converts a librdkafka error event into an error if it reports a failed SASL login or TLS handshake. Returns
+    /// `None` for any other event.
     pub(crate) fn refused_connection(event: &KafkaError) -> Option<Self> {
         let code = event.rdkafka_error_code()?;
         let context = match code {

@@ -24,8 +24,8 @@ pub struct KafkaOptions {
     pub client: BTreeMap<String, SecretString>,
 }
 
-/// The properties that cannot be overridden, with their aliases. Ordering, acks, offsets and size limits depend on
-/// them.
+/// The librdkafka properties that `kafka.client` cannot override, including their aliases. Brew's ordering, acks,
+/// offset handling and size limits depend on them.
 const FIXED: &str = "
     acks request.required.acks enable.idempotence enable.gapless.guarantee max.in.flight
     max.in.flight.requests.per.connection retries message.send.max.retries message.timeout.ms delivery.timeout.ms
@@ -35,7 +35,8 @@ const FIXED: &str = "
     offset.store.method auto.offset.reset isolation.level enable.partition.eof statistics.interval.ms
     test.mock.num.brokers";
 
-/// The librdkafka name of a `kafka.client` key, or `None` if it is fixed. An alias becomes the name that Brew sets.
+/// Translates a `kafka.client` key into its librdkafka property name. Returns `None` if the property is in [`FIXED`].
+/// An alias is translated to the name that Brew itself uses, so that it replaces Brew's default.
 fn property(key: &str) -> Option<String> {
     let name = key.replace('_', ".");
     match name.trim_start_matches("topic.") {
@@ -62,7 +63,8 @@ fn checked_properties<'de, D: Deserializer<'de>>(
     Ok(settings)
 }
 
-/// Turns a list of brokers into librdkafka's form. Commas, semicolons and spaces all separate.
+/// Converts a list of brokers into the comma-separated form that librdkafka expects. The entries of `text` may be
+/// separated by commas, semicolons or whitespace.
 ///
 /// # Errors
 /// Returns an error if the list is empty, or if an entry is not `host` or `host:port`.
@@ -72,7 +74,7 @@ pub fn parse_brokers(text: &str) -> Result<String, &'static str> {
     let mut brokers = Vec::new();
     for entry in text.split([',', ';', ' ', '\t', '\r', '\n']).filter(|entry| !entry.is_empty()) {
         let entry = entry.trim_start_matches("kafka://").trim_start_matches("tcp://").trim_end_matches('/');
-        // librdkafka checks a listener prefix against `security.protocol`.
+        // Keep a protocol prefix such as `ssl://`, because librdkafka checks it against `security.protocol`.
         let (listener, address) = entry.split_once("://").unwrap_or(("plaintext", entry));
         let (host, port) =
             address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "9092"));
@@ -111,7 +113,8 @@ impl KafkaOptions {
             .set("bootstrap.servers", parse_brokers(&self.brokers).as_ref().unwrap_or(&self.brokers))
             .set("client.id", client_id)
             .set("allow.auto.create.topics", "false")
-            // Otherwise librdkafka records every request in histograms, in case a broker requests client metrics.
+            // Disable client metrics. Otherwise librdkafka records every request in histograms, in case a broker asks
+            // for them.
             .set("enable.metrics.push", "false")
             .set("socket.keepalive.enable", "true")
             .set("socket.nagle.disable", "true")
@@ -129,7 +132,8 @@ impl KafkaOptions {
         config
     }
 
-    /// The producer's configuration. `docs/design/producer.md` explains how it prevents false acks and reordering.
+    /// Builds the producer's configuration. `docs/design/producer.md` explains how these settings prevent reordering,
+    /// and acks for records that were never stored.
     pub(crate) fn producer(&self, client_id: &str) -> ClientConfig {
         let mut config = self.client(client_id);
         let fixed: BTreeMap<&str, String> = BTreeMap::from([
@@ -161,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unambiguous_broker_lists_are_accepted() {
+    fn parse_brokers_normalises_valid_lists_and_rejects_malformed_ones() {
         for text in ["a:1 b", "a:1;b", "kafka://a:1, kafka://b/\n"] {
             assert_eq!(parse_brokers(text).as_deref(), Ok("a:1,b"));
         }
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn client_properties_are_applied_unless_fixed_or_invalid() {
+    fn kafka_client_settings_are_applied_but_reserved_or_invalid_ones_are_rejected() {
         let checked = |key: &str, value: &str| -> Result<_, value::Error> {
             checked_properties(BTreeMap::from([(key, value)]).into_deserializer())
         };

@@ -1,7 +1,7 @@
 //! Maps a key to its partition with murmur2, like Kafka's Java client and librdkafka's `murmur2_random`.
 
-/// Returns the partition of `key` in a topic with `partitions` partitions. The result matches librdkafka's, and the
-/// producer verifies that with every ack.
+/// Returns the partition of `key` in a topic with `partitions` partitions. librdkafka chooses the same partition, which
+/// the producer verifies with every ack.
 ///
 /// The algorithm is MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and
 /// `toPositive`.

@@ -1,4 +1,5 @@
-//! Telemetry and the timeout for applying a batch. Each event gets a span in its own trace.
+//! Records metrics and spans while a batch is applied, and limits how long that may take. Each event gets a span in the
+//! trace that the event belongs to.
 
 use std::{
     sync::LazyLock,
@@ -19,9 +20,9 @@ static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catal
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
 static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::CONSUMER_BATCH));
 
-/// The time limit for applying one batch. The database driver's sockets have no keepalive, so it would wait
-/// indefinitely for a server that has vanished. The limit is well below `max.poll.interval.ms` (five minutes), after
-/// which the group reassigns the partitions.
+/// The time limit for applying one batch. Without it, the database driver would wait indefinitely for a server that has
+/// become unreachable, because its sockets have no TCP keepalive. The limit is well below `max.poll.interval.ms` (five
+/// minutes), after which the group reassigns the partitions.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One attempt to apply a batch.
@@ -32,8 +33,8 @@ pub struct Processing {
 }
 
 impl Processing {
-    /// Starts a span for each event, if spans are exported. Each envelope's trace context is replaced with its span's,
-    /// so that the work caused by the event becomes a child of that span.
+    /// Starts timing an attempt, and starts a span for each event if spans are exported. Each envelope's trace context
+    /// is replaced with that of the new span, so that the work caused by the event becomes a child of that span.
     #[must_use]
     pub fn of<'a>(group: &'static str, events: impl Iterator<Item = (&'a mut Envelope, &'a Place)>) -> Self {
         let spans = if spans::enabled() {
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn hanging_batch_times_out_as_unavailable() {
+    async fn batch_that_never_finishes_times_out_with_an_unavailable_error() {
         let hanging = std::future::pending::<Result<Vec<()>, ApplyError>>();
         let applied = Processing::of("tester", std::iter::empty()).run(hanging, |()| Some(true)).await;
         assert!(matches!(applied, Err(ApplyError::Unavailable(_))), "{applied:?}");

@@ -1,4 +1,5 @@
-//! A producer whose acknowledged records are stored, and in which no record overtakes a failed record with its key.
+//! A Kafka producer with two guarantees: an acknowledged record is stored, and no record is written after an earlier
+//! record with the same key has failed.
 //!
 //! librdkafka guarantees neither by default. A broker accepts any first sequence number from a new producer, so a later
 //! request can succeed after the first one failed, and librdkafka then reports both as written. Brew prevents this with
@@ -8,7 +9,7 @@
 //!    therefore sent in **phases**, each of which waits for its acks.
 //! 2. Only one batch is in flight at a time.
 //! 3. The caller's deadline replaces librdkafka's message timeout.
-//! 4. After any failure, the caller [retires](Producer::retire) the producer and creates a new one.
+//! 4. After any failure, the caller closes the producer with [`Producer::retire`] and creates a new one.
 //!
 //! `docs/design/producer.md` has the details.
 
@@ -40,12 +41,12 @@ pub use partition_backoff::Avoided;
 use partition_backoff::{AckTimeout, Backoff, SLOWDOWN_FACTOR};
 use topics::{TopicPartition, Topics};
 
-/// How often delivery reports are polled. Tokio rounds this up to 1 ms. A polling thread would cost a fifth more CPU at
-/// low load.
+/// How often the sending task polls for delivery reports. Tokio rounds this up to 1 ms. A dedicated polling thread
+/// would use about 20% more CPU at low load.
 const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The maximum number of phases per batch. A batch needs at most two, unless a partition is unresponsive or the records
-/// are sent one by one.
+/// The maximum number of phases (rounds of sending records and waiting for their acks) per batch. A batch needs at most
+/// two, unless a partition is unresponsive or the records are sent one by one.
 const MAX_PHASES: usize = 32;
 
 /// How long requests in flight may take to finish after an error.
@@ -76,10 +77,11 @@ impl Record<'_> {
 pub struct SendOutcome {
     /// One entry per record, in batch order. An entry is `Some` only if the broker has certainly stored the record.
     pub acks: Vec<Option<Ack>>,
-    /// The index and the reason of each record that was refused individually. Later records with the same key were held
-    /// back.
+    /// The index and the reason of each record that was refused individually. Later records with the same key were not
+    /// sent, and are not listed here.
     pub refused: Vec<(usize, RefusedReason)>,
-    /// If this is set, the producer must be retired. Records without an ack may or may not have been written.
+    /// A failure of the producer as a whole. If it is set, the caller must close the producer with
+    /// [`Producer::retire`], and records without an ack may or may not have been written.
     pub failure: Option<ProducerFailure>,
 }
 
@@ -134,7 +136,7 @@ impl Producer {
         })
     }
 
-    /// Returns the producer if `ready` is `Ok`. Otherwise retires it and returns the error.
+    /// Returns the producer if `ready` is `Ok`. Otherwise closes it and returns the error.
     async fn retire_on_error(self, ready: Result<(), Error>) -> Result<Self, Error> {
         match ready {
             Ok(()) => Ok(self),
@@ -181,15 +183,16 @@ impl Producer {
 
     /// Sends `records` and waits for their acks, the first error or `deadline`.
     ///
-    /// Records with the same key are written in the given order. If one fails, its successors are not written. A
-    /// partition that accepts no writes does not block the other partitions.
+    /// Records with the same key are written in the given order. If one fails, the later records with its key are not
+    /// written. A partition that accepts no writes does not block the other partitions.
     ///
-    /// This method is not cancellation safe. If it is cancelled, the producer must be retired.
+    /// This method is not cancellation safe. If it is cancelled, close the producer with [`Self::retire`].
     pub async fn send(&mut self, records: Vec<Record<'_>>, deadline: Instant) -> SendOutcome {
         self.send_except(BTreeMap::new(), records, deadline).await
     }
 
-    /// Like [`send`](Self::send), but skips the positions in `faults` and later records with their keys.
+    /// Like [`send`](Self::send), but treats the records whose indexes are in `faults` as refused. Neither they nor
+    /// later records with the same keys are sent.
     pub async fn send_except(
         &mut self,
         mut faults: BTreeMap<usize, RefusedReason>,
@@ -228,8 +231,9 @@ impl Producer {
         outcome
     }
 
-    /// Waits for all delivery reports, the first error or `deadline`. With `ack_timeout`, it also stops waiting for
-    /// unresponsive partitions, at the latest after three quarters of the time until `deadline`.
+    /// Waits for all delivery reports, the first error or `deadline`. If `ack_timeout` is given, it returns `Ok` early
+    /// once the partitions that have not responded count as unresponsive. That timeout is capped at three quarters of
+    /// the time until `deadline`.
     async fn wait_for_acks(
         &mut self,
         deadline: Instant,
@@ -277,8 +281,8 @@ impl Producer {
         }
     }
 
-    /// Polls the client's events. [`send`](Self::send) does this itself, but connection events pile up in an idle
-    /// producer.
+    /// Handles the events that librdkafka has queued. [`send`](Self::send) does this itself. Call it regularly on an
+    /// idle producer, in which connection events would otherwise pile up.
     pub fn poll_events(&self) {
         loop {
             let before = self.acks.event_count();
@@ -332,9 +336,10 @@ impl Producer {
         Ok(())
     }
 
-    /// Marks the partitions that acknowledged a record as warm, and checks for two failures that show only after a
-    /// phase. One is a fatal error that no delivery report carried. The other is an ack from an unexpected partition,
-    /// which means that a first record may not have been alone in its partition.
+    /// Records which partitions have acknowledged a record, and returns the failure of the phase that just ended, if
+    /// any. Besides `failure`, it checks for two more. One is a fatal error that no delivery report carried. The other
+    /// is an ack from an unexpected partition, which means that a partition's first record may not have been sent
+    /// alone.
     fn check_phase(
         &mut self,
         targets: &[Option<TopicPartition>],
@@ -342,7 +347,7 @@ impl Producer {
         mut failure: Option<ProducerFailure>,
     ) -> Option<ProducerFailure> {
         if let Some((code, reason)) = self.client.client().fatal_error()
-            // A rejected record also causes a fatal error, but the rejection is the more specific failure.
+            // Do not replace a rejection with the fatal error that it causes, because the rejection is more specific.
             && !matches!(failure, Some(ProducerFailure::BadRecord(_) | ProducerFailure::Unauthorized(_)))
         {
             failure = Some(ProducerFailure::Fatal(format!("{code:?}: {reason}")));
@@ -362,7 +367,7 @@ impl Producer {
 }
 
 /// Closes the client once its producer is retired or dropped, even in the middle of a batch. Closing blocks, so it runs
-/// off the runtime's threads.
+/// on a blocking thread.
 async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, dropped: oneshot::Receiver<()>) {
     // No value is ever sent. The wait ends when the sender is dropped.
     let _dropped = dropped.await;

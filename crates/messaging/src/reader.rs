@@ -109,10 +109,12 @@ pub struct RangeReader {
 
 impl RangeReader {
     const BATCH: usize = 200;
-    /// Longer than a crashed publisher's Kafka transaction stays open.
+    /// How long to wait for the next record. It exceeds the time for which a crashed publisher's open Kafka transaction
+    /// can block the reader.
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Starts reading. Needs a tokio runtime.
+    /// Starts reading `topic` in the background, from the offsets `from` up to but excluding `to`. Needs a tokio
+    /// runtime.
     #[must_use]
     pub fn new(options: &KafkaOptions, topic: &str, from: &Offsets, to: &Offsets) -> Self {
         let (sender, records) = mpsc::channel(Self::BATCH);
@@ -140,8 +142,8 @@ impl RangeReader {
     }
 }
 
-/// Calls `visit` for the records in `ranges` until it breaks. `ranges` has one entry per partition. `visit` runs on a
-/// thread where it may block.
+/// Calls `visit` for the records in `ranges` until it returns `ControlFlow::Break`. `ranges` has one offset range per
+/// partition. `visit` runs on a thread where it may block.
 async fn fold_ranges<T: Send + 'static>(
     options: &KafkaOptions,
     topic: &str,
@@ -195,9 +197,10 @@ fn assigned_consumer(
     let mut config = options.client("brew-reader");
     config.set("group.id", "brew-reader").set("enable.auto.commit", "false");
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
-    // Retention may delete the first offsets before they are read.
+    // If retention deletes the start offset before it is read, continue at the oldest remaining record.
     config.set("auto.offset.reset", "earliest");
-    // Services read with this too, and the default queue of 64 MB would not fit their memory.
+    // Keep the prefetch queue small. The services also use this reader, and the default of 64 MB would exceed their
+    // memory limits.
     config
         .set("queued.max.messages.kbytes", "2048")
         .set("fetch.message.max.bytes", "131072")
@@ -214,7 +217,8 @@ fn assigned_consumer(
     Ok(consumer)
 }
 
-/// Reads all partitions together. Reading them one by one would cost `fetch.wait.max.ms` for each partition.
+/// Calls `visit` for each record in `ranges`, which has one offset range per partition. All partitions are read
+/// together, because reading them one by one would cost `fetch.wait.max.ms` for each partition.
 fn read_ranges(
     options: &KafkaOptions,
     topic: &str,
@@ -253,7 +257,8 @@ fn read_ranges(
                 last_error = Some(error.clone());
                 fail_if_fatal(error)?;
             }
-            // Transaction markers take up offsets but are not delivered, so check the consumer's position too.
+            // No record arrived. Use the consumer's position to find the finished partitions, because a range can end
+            // with transaction markers, which take up offsets but are never delivered.
             None => {
                 let positions =
                     consumer.position().map_err(Error::kafka("failed to get consumer positions"))?;
@@ -277,7 +282,8 @@ fn read_ranges(
     Ok(())
 }
 
-/// Ignores errors that librdkafka recovers from by itself, such as an unreachable broker or a leaderless partition.
+/// Returns `error` only if it is fatal. librdkafka recovers from the others by itself, such as an unreachable broker or
+/// a leaderless partition.
 fn fail_if_fatal(error: KafkaError) -> Result<(), Error> {
     match error {
         KafkaError::MessageConsumptionFatal(_) => Err(Error::Kafka { context: READ_FAILED, source: error }),

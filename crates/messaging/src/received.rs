@@ -12,11 +12,11 @@ pub struct Received {
     pub partition: i32,
     /// The record's offset in its partition.
     pub offset: i64,
-    /// The record's key. A null key is empty.
+    /// The record's key. A null key is represented as empty.
     pub key: Vec<u8>,
-    /// The record's value. A null value is empty.
+    /// The record's value. A null value is represented as empty.
     pub payload: Vec<u8>,
-    /// The record's headers, in order. A null header value is empty.
+    /// The record's headers, in order. A null header value is represented as empty.
     pub headers: Vec<(String, Vec<u8>)>,
 }
 

@@ -12,7 +12,7 @@ use crate::{
     Error, Headers, KafkaOptions, Producer, Received, Record, SendOutcome, read_all, received::first_place,
 };
 
-/// Room for the framing that the client adds to a record.
+/// The bytes to add to the size limit for the protocol overhead that librdkafka adds to a record.
 const FRAMING_BYTES: usize = 2048;
 
 /// The headers that a dead letter appends to the original record's headers, in order.
@@ -72,11 +72,12 @@ impl DeadLetter {
     }
 }
 
-/// Reads the open dead letters of `topic`, ordered by the original position of their records.
+/// Reads the dead letters in `topic` that have not been redriven or discarded, ordered by the original position of
+/// their records.
 ///
 /// If a record has several dead letters, only the latest counts. The earlier ones are duplicates, or were redriven
-/// before the record failed again. `settled` lists the dead letters that were already redriven or discarded, each as
-/// its position in `topic` and its [`origin`](DeadLetter::origin).
+/// before the record failed again. `settled` lists the dead letters that were already redriven or discarded. Each entry
+/// is a pair of the dead letter's position in `topic` and its [`origin`](DeadLetter::origin).
 ///
 /// # Errors
 /// Returns the errors of [`read_all`].
@@ -100,8 +101,8 @@ pub async fn dead_letters(
 
 /// Sends the failed records of `letters` to their original topics, and waits up to `timeout` for the acks.
 ///
-/// An aggregate's records are written in the given order. If one fails, its successors are not written. Repeating a
-/// redrive after a crash creates duplicates, which the consumer's inbox skips.
+/// An aggregate's records are written in the given order. If one fails, the aggregate's later records are not written.
+/// Repeating a redrive after a crash creates duplicates, which the consumer's inbox skips.
 ///
 /// # Errors
 /// Returns an error if the producer cannot connect. All other failures are reported in the outcome.
@@ -112,7 +113,7 @@ pub async fn redrive(
 ) -> Result<SendOutcome, Error> {
     let mut options = options.clone();
     let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
-    // The topic has accepted these records before, so only the broker's own size limit applies.
+    // Raise the producer's size limit to fit the largest record, because the topic has accepted these records before.
     let largest = records.iter().map(Record::bytes).max().unwrap_or_default();
     options.max_message_bytes = options.max_message_bytes.max(largest) + FRAMING_BYTES;
     let deadline = Instant::now() + timeout;

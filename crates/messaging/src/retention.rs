@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// record of its segment has expired.
 ///
 /// # Errors
-/// Returns an error if the broker does not respond within `timeout`, refuses the request or does not have a topic.
+/// Returns an error if the broker does not respond within `timeout` or refuses the request, or if one of the topics
+/// does not exist.
 pub async fn retentions(
     options: &KafkaOptions,
     topics: &[String],
@@ -32,7 +33,7 @@ pub async fn is_compacted(options: &KafkaOptions, topic: &str, timeout: Duration
     Ok(found.into_values().any(|compacted| compacted))
 }
 
-/// Applies `read` to the configuration of each topic.
+/// Fetches the configuration of each topic, and returns the value that `read` extracts from it, by topic name.
 async fn describe<T>(
     options: &KafkaOptions,
     topics: &[String],
@@ -44,7 +45,7 @@ async fn describe<T>(
     let admin_options = AdminOptions::new().request_timeout(Some(timeout));
     let admin = admin_client(options)?;
     let found = admin.describe_configs(&resources, &admin_options).await;
-    // Dropping a client blocks the thread.
+    // Drop the client on a blocking thread, because closing it blocks.
     tokio::task::spawn_blocking(move || drop(admin)).await?;
     let found = found.map_err(Error::kafka("failed to fetch topic configurations"))?;
     let mut values = BTreeMap::new();
@@ -90,5 +91,5 @@ pub fn retention_fetcher(options: &KafkaOptions, topics: &[String]) -> impl Fn()
     }
 }
 
-/// A running request from [`retention_fetcher`].
+/// The future that each call of a [`retention_fetcher`] function returns.
 pub type RetentionFuture = Pin<Box<dyn Future<Output = Result<BTreeMap<String, Option<u64>>, Error>> + Send>>;

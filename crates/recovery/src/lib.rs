@@ -10,7 +10,8 @@ use database::Migration;
 use messaging::{ApplyError, ConsumerOptions, KafkaOptions};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
 
-/// A service that consumes some topics and publishes to one through its outbox.
+/// A shop service as this crate sees it: a database, the topics that it consumes, and the one topic to which its outbox
+/// publishes.
 #[derive(Clone)]
 pub struct Service {
     name: &'static str,
@@ -21,7 +22,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Describes a service. `name` is the consumer's name in the inbox.
+    /// Creates the description of a service. `name` is the consumer's name in the inbox.
     #[must_use]
     pub fn new(
         name: &'static str,
@@ -54,7 +55,7 @@ pub enum Error {
     /// A Kafka request failed.
     #[error(transparent)]
     Kafka(#[from] messaging::Error),
-    /// The inbox failed.
+    /// An operation on the inbox failed.
     #[error(transparent)]
     Inbox(#[from] inbox::Error),
     /// The service could not apply an event.
@@ -63,15 +64,17 @@ pub enum Error {
     /// The stored checkpoint is invalid.
     #[error("invalid restore_check.checkpoint")]
     Checkpoint(#[from] serde_json::Error),
-    /// Another replica has finished the check, or the database has changed again.
+    /// The check is no longer needed: another replica has finished it, or the database was restarted or restored again
+    /// while it ran.
     #[error("the restore check was superseded")]
     Superseded,
-    /// The checkpoint is newer than the other tables, so it cannot be trusted.
+    /// A dump with an older schema was restored over the database and left the `restore_check` table in place. The
+    /// checkpoint in that table is newer than the restored data, so it cannot be trusted.
     #[error(
         "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
     )]
     PartialRestore,
-    /// A stage of the pipeline is not catching up.
+    /// A progress probe timed out. The string names the outbox, consumer or other service that did not catch up.
     #[error("still waiting for {0}")]
     Stalled(&'static str),
 }
@@ -86,7 +89,7 @@ pub fn migrations() -> Vec<Migration> {
     )]
 }
 
-/// Runs one statement, with a timeout for a server that has vanished.
+/// Runs one statement with a client-side timeout, so that it cannot hang if the server becomes unreachable.
 async fn query<const N: usize>(
     db: &impl ConnectionTrait,
     sql: &str,

@@ -1,11 +1,12 @@
 //! Checks that events are flowing through the whole shop.
 //!
-//! order-service cannot distinguish an unresponsive payment provider from a stalled consumer or outbox in another
-//! service. Each service that replies to order events therefore [`report`]s once a second how far it has consumed the
-//! orders topic and published its replies.
+//! By itself, order-service cannot distinguish an unresponsive payment provider from a stalled consumer or outbox in
+//! another service. Each service that replies to order events therefore runs [`report`]. Once a second, it reports the
+//! offsets up to which the service has consumed the orders topic and published its replies.
 //!
-//! A report is an offset commit in the memberless group `brew.answered.<service>`, so it needs no topic and no consumer
-//! ever sees it. Random commit metadata distinguishes a new report from an old one, so no clocks are compared.
+//! A report is an offset commit in the consumer group `brew.answered.<service>`, which has no members. Reports
+//! therefore need no topic of their own, and no consumer ever sees them. Each commit carries a random id as its
+//! metadata, so that a reader can recognise a new report without comparing clocks.
 
 use std::time::Duration;
 
@@ -19,9 +20,10 @@ use crate::{Error, Service, restore::Fence};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a probe waits for one stage.
+/// How long a probe waits for each stage: the service's own outbox, each other service, and its own consumer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A consumer that seems behind is checked for unread records on every tenth poll.
+/// While the committed offsets are behind the end offsets, one poll in this many reads the topics to check whether any
+/// records really remain.
 const READ_EVERY: u64 = 10;
 
 fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
@@ -62,7 +64,7 @@ where
     Ok(())
 }
 
-/// Checks that a service's events reach its peers, and that their replies are applied.
+/// Checks that a service's events reach its peers (the services that reply to them), and that the replies are applied.
 pub struct Probe {
     stages: Stages,
     peers: Vec<(&'static str, Group)>,
@@ -81,7 +83,8 @@ impl Probe {
         Ok(Self { stages: Stages::new(service)?, peers })
     }
 
-    /// Waits until all events appended so far have reached every peer, and the peers' replies so far have been applied.
+    /// Waits until every peer has consumed all events that this service has appended so far, and this service has
+    /// applied the replies that the peers have published so far.
     ///
     /// # Errors
     /// Returns an error if Postgres or Kafka is unreachable, if the restore check is pending, or if a stage takes more
@@ -110,16 +113,18 @@ impl Probe {
     }
 }
 
-/// Gives up after [`STAGE_TIMEOUT`], so that the next round starts from fresh offsets.
+/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. Giving up lets the next probe start with
+/// fresh target offsets.
 async fn wait_for<T>(stage: &'static str, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     tokio::time::timeout(STAGE_TIMEOUT, wait).await.map_err(|_| Error::Stalled(stage))?
 }
 
-/// The two queues of one service: its consumer group and its outbox.
+/// The two places where events can queue up in one service: its consumer group and its outbox.
 struct Stages {
     service: Service,
     group: Group,
-    /// The result of the last [`Self::await_consumer`].
+    /// The offsets that the last [`Self::await_consumer`] call returned. The consumer has processed all records below
+    /// them.
     consumed: Offsets,
 }
 
@@ -159,7 +164,8 @@ impl Stages {
         Ok(false)
     }
 
-    /// Waits until all rows that are in the outbox now have been published or parked.
+    /// Waits until all rows that are in the outbox now have been published or parked. Then fails if the database has
+    /// not passed the restore check.
     async fn await_outbox(&self) -> Result<(), Error> {
         let (db, started) = (&self.service.db, Instant::now());
         while database::with_timeout(outbox::has_pending_older_than(db, started.elapsed())).await? {

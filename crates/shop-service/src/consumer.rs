@@ -12,13 +12,13 @@ use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr};
 
 use crate::service::Service;
 
-/// A service's reaction to the shop's events.
+/// The service-specific part of the consumer, which applies the shop's events to the service's database.
 pub trait Apply: Send + Sync + 'static {
     /// The consumer's name in the inbox and in its dead letter topics.
     const NAME: &'static str;
 
-    /// Whether the service can do its main job while the consumer waits. If so, an unreachable broker or a pending
-    /// restore check does not fail its readiness.
+    /// Whether the service can do its main job before its consumer has started. If so, it reports ready even while the
+    /// broker is unreachable or the restore check is pending.
     const READY_WITHOUT_KAFKA: bool = false;
 
     /// Whether to skip an event without recording it in the inbox.
@@ -26,14 +26,16 @@ pub trait Apply: Send + Sync + 'static {
         false
     }
 
-    /// Applies new events in `tx`. Returns the number of rows that it stored for another task to process.
+    /// Applies new events in `tx`. Returns the number of rows that it stored for another task to process, such as
+    /// outbox rows for the publisher.
     fn apply(
         &self,
         tx: &DatabaseTransaction,
         batch: Batch<'_, Event>,
     ) -> impl Future<Output = Result<usize, Failure>> + Send;
 
-    /// Called after the commit, with the result of [`Self::apply`]. `outcomes` includes the duplicates.
+    /// Called after the transaction commits. `stored_rows` is the result of [`Self::apply`]. `outcomes` covers the
+    /// batch's events, including those skipped as duplicates.
     fn committed(&self, stored_rows: usize, outcomes: &[Outcome<'_>]);
 
     /// Called when the consumer has stopped without an error.
@@ -42,13 +44,13 @@ pub trait Apply: Send + Sync + 'static {
 
 /// The topics that a service consumes, and how it consumes them.
 pub struct Subscription {
-    /// The brokers.
+    /// The Kafka connection settings.
     pub kafka: KafkaOptions,
     /// The group, the topics and the batch size.
     pub consumer: ConsumerOptions,
     /// How long the inbox retains applied events.
     pub inbox: inbox::Options,
-    /// Whether to stop the service at the end of the topics.
+    /// Whether the service runs until shutdown, or stops once it has read its topics to the end.
     pub mode: ConsumeMode,
 }
 
@@ -56,7 +58,8 @@ impl Service {
     /// Starts the consumer and the task that prunes its inbox.
     ///
     /// # Errors
-    /// Returns an error if the inbox would forget events that the topics can still deliver.
+    /// Returns an error if the inbox retention is too short, so that the inbox would prune the ids of events that the
+    /// topics can still deliver.
     pub async fn consume<A: Apply>(
         &mut self,
         Subscription { kafka, consumer, inbox, mode }: Subscription,

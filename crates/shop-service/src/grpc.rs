@@ -15,7 +15,7 @@ use tonic::{
     server::NamedService,
 };
 
-/// Serves `api` until `shutdown`, then finishes the calls that are in progress.
+/// Serves `api` until `shutdown`, then finishes the requests that are in progress.
 ///
 /// # Errors
 /// Returns an error if the TLS certificate is invalid or the server fails.

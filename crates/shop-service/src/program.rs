@@ -36,7 +36,7 @@ enum Command {
     Healthcheck,
 }
 
-/// The settings that the commands need.
+/// A service's executable, described by the settings that its subcommands need.
 pub struct Program {
     /// The service's name in logs, traces and metrics.
     pub name: &'static str,
@@ -54,7 +54,7 @@ impl Program {
     /// Sets up telemetry and signal handling, runs the command in `args`, and flushes the spans.
     ///
     /// # Errors
-    /// Returns the error of the set-up or of the command.
+    /// Returns an error if the set-up or the command fails.
     pub async fn run(
         self,
         args: Args,

@@ -11,17 +11,18 @@ use tokio_util::sync::CancellationToken;
 pub struct Service {
     /// The connection pool.
     pub db: DatabaseConnection,
-    /// The supervisor. The first task that fails stops the others.
+    /// The supervisor that runs the service's tasks. If one task fails, it stops the others.
     pub tasks: Supervisor,
     /// Wakes the publishers. Call it after a commit that appended events.
     pub new_events: Wake,
-    /// Stops the tasks. It is cancelled at shutdown, and when the consumer has finished.
+    /// The token that stops the service's tasks. It is cancelled at shutdown, and when the consumer has finished.
     pub stop: CancellationToken,
     pub(crate) health: Health,
 }
 
 impl Service {
-    /// Opens the pool, then starts the admin port, the database's readiness check and the publishers' notifications.
+    /// Opens the connection pool and starts the common tasks. They serve the admin port, check that the database is
+    /// reachable and, if `outbox.notify` is set, notify the publishers of new events.
     ///
     /// # Errors
     /// Returns an error if the database settings are invalid.
@@ -45,7 +46,7 @@ impl Service {
         Ok(Self { db, tasks, new_events, stop, health })
     }
 
-    /// Waits until all tasks have ended, then closes the pool.
+    /// Marks start-up as complete, waits until all tasks have ended, and then closes the connection pool.
     ///
     /// # Errors
     /// Returns the first failure of a task, or an error if the tasks did not stop within `drain_grace_ms`.

@@ -66,7 +66,7 @@ where
             }
         }
     }
-    // A stack of the parts that are still to be applied.
+    // A stack of the slices of the batch that are still to be applied. A failed slice may be split in two.
     let mut parts: Vec<&[Item<'_, T>]> = vec![&items];
     let mut delays = backoff();
     while let Some(part) = parts.pop() {
@@ -80,7 +80,8 @@ where
                 dead_letters += io.write_blocked(part, held).await?;
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
-                // A batch that timed out may be too large for a slow handler.
+                // If the attempt timed out, retry it in two halves, because it may be too large for a slow handler.
+                // Otherwise retry it whole.
                 let (first, rest) =
                     part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
                 parts.extend([rest, first]);
@@ -110,10 +111,11 @@ where
 
 impl BatchIo<'_> {
     /// Dead-letters `record`, then retries `on_dead_letter` until it succeeds. No later record of the aggregate may be
-    /// applied before that. Returns true if shutdown interrupted the retries.
+    /// applied until it has succeeded. Returns true if shutdown interrupted the retries.
     ///
-    /// The dead letter is written first, because a duplicate is harmless, whereas a blocked aggregate needs its dead
-    /// letter to exist.
+    /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
+    /// causes only a harmless duplicate. In the opposite order, it could leave a blocked aggregate without a dead
+    /// letter for an operator to redrive.
     async fn dead_letter<G, H>(
         &mut self,
         record: &Received,

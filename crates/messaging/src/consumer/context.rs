@@ -1,4 +1,5 @@
-//! A group member's librdkafka callbacks, which report lag, detect stalled partitions and resume revoked ones.
+//! The librdkafka callbacks of a consumer group member. They report its lag, detect assigned partitions that are not
+//! being fetched, and unpause partitions when they are revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,8 +22,8 @@ use crate::client_log;
 
 static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
 
-/// The lag of each member in this process, by group and topic. The gauge reports the sum, because Prometheus scrapes a
-/// process and not a member.
+/// The lag of each consumer group member in this process, by group and topic. The gauge reports the sum over the
+/// members, because the process exports only one series per group and topic.
 static MEMBER_LAGS: Mutex<BTreeMap<(String, String), BTreeMap<usize, i64>>> = Mutex::new(BTreeMap::new());
 static NEXT_MEMBER_ID: AtomicUsize = AtomicUsize::new(0);
 
@@ -39,9 +40,9 @@ pub(super) struct MemberContext {
 /// The assigned partitions that librdkafka is not fetching.
 #[derive(Default)]
 struct Unfetched {
-    /// Not fetched according to the latest statistics. This is normal for a newly assigned partition.
+    /// The partitions that the latest statistics report shows as not fetched. That is normal just after an assignment.
     latest: Partitions,
-    /// Not fetched according to both of the last two statistics.
+    /// The partitions that both of the last two statistics reports show as not fetched.
     stalled: Partitions,
 }
 
@@ -104,7 +105,8 @@ impl ClientContext for MemberContext {
 
 impl ConsumerContext for MemberContext {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        // librdkafka keeps a revoked partition paused, so it would not be fetched if it were assigned here again.
+        // Resume the partitions before they are revoked. librdkafka remembers that a partition is paused, and would not
+        // fetch it if it were later assigned to this member again.
         if let Rebalance::Revoke(partitions) = rebalance
             && let Err(error) = consumer.resume(partitions)
         {
@@ -123,12 +125,13 @@ fn unfetched_partitions(statistics: &Statistics) -> Partitions {
     statistics.topics.iter().flat_map(in_topic).collect()
 }
 
-/// The number of unsettled records per topic. Only this member's partitions count, so the sum over all members is the
-/// group's lag.
+/// The number of records per topic that have yet to be applied or dead-lettered. Only this member's partitions count,
+/// so the sum over all members is the group's lag.
 fn lag_by_topic(statistics: &Statistics) -> BTreeMap<&str, i64> {
     let lag = |topic: &rdkafka::statistics::Topic| {
         let assigned = topic.partitions.values().filter(|partition| partition.fetch_state == "active");
-        // Use this member's stored offset, or the group's committed offset if none is stored yet. -1 means unknown.
+        // Measure the lag from this member's stored offset, or from the group's committed offset if none is stored yet.
+        // librdkafka reports an unknown lag as -1.
         assigned
             .map(|partition| match (partition.consumer_lag_stored, partition.consumer_lag) {
                 (-1, -1) => 0,
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn assigned_partition_is_stalled_after_two_reports_without_fetching() {
+    fn assigned_partition_is_stalled_if_two_statistics_reports_show_it_is_not_fetched() {
         let context = MemberContext::new("g");
         let assigned = |state| rdkafka::statistics::Partition { desired: true, ..partition(state, -1, -1) };
         let states =
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_is_summed_over_the_members_of_a_process() {
+    fn consumer_lag_is_summed_over_the_live_group_members_of_a_process() {
         let (first, other) = (MemberContext::new("together"), MemberContext::new("together"));
         assert_eq!(first.update_lag("orders", 7), 7);
         assert_eq!(other.update_lag("orders", 0), 7);
@@ -184,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_of_active_partitions_prefers_stored_to_committed_offsets() {
+    fn lag_counts_only_fetched_partitions_and_prefers_stored_to_committed_offsets() {
         let partitions = [
             partition("active", 3, 9),
             partition("active", -1, 5),

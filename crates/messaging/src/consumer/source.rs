@@ -22,8 +22,9 @@ use super::{ConsumeMode, ConsumerOptions, context::MemberContext};
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A batch waits this long for each record by which recent batches exceeded [`QUIET_BATCH`]. A quiet consumer therefore
-/// does not wait, and a busy one spreads the cost of a transaction over more records.
+/// Scales the wait for more records with the load. The wait is this duration times the number of records by which the
+/// average recent batch exceeded [`QUIET_BATCH`], up to `batch_wait_ms`. A lightly loaded consumer therefore does not
+/// wait, and a busy one spreads the cost of a transaction over more records.
 const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
 const QUIET_BATCH: f32 = 2.0;
 
@@ -46,24 +47,27 @@ impl Source {
         let mut config = kafka.client(name);
         config
             .set("group.id", &options.group)
-            // Store only the offsets of settled records, and let librdkafka commit the stored offsets. It retries a
-            // failed commit, and also commits before a partition is revoked and at close. A manual commit would be lost
-            // if it failed during a rebalance, and could rewind a partition that another member now owns.
+            // Store an offset only after its record is applied or dead-lettered, and let librdkafka commit the stored
+            // offsets. librdkafka retries a failed commit, and also commits before a partition is revoked and at close.
+            // A manual commit would be lost if it failed during a rebalance, and could rewind a partition that another
+            // member now owns.
             .set("enable.auto.offset.store", "false")
             .set("enable.auto.commit", "true")
-            // Commits and heartbeats share a connection. If commits come faster than a busy cluster replicates them,
-            // the heartbeats wait until the session expires.
+            // Commit only once a second, because commits and heartbeats share a connection. If commits came faster than
+            // a busy cluster replicates them, the heartbeats would queue behind them until the session expired.
             .set("auto.commit.interval.ms", "1000")
             .set("auto.offset.reset", "earliest")
             .set("partition.assignment.strategy", "cooperative-sticky")
-            // A killed member blocks its partitions for this long. The default is 45 s.
+            // The partitions of a killed member go unread for this long before they are reassigned. The default is 45
+            // s.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "3000")
             .set("isolation.level", "read_committed")
             .set("check.crcs", "true")
-            // These limits bound memory, because a fetch is many times larger once it is decompressed. They are checked
-            // before a fetch, so a larger record still arrives. The short backoff resumes fetching soon after the queue
-            // was full. Otherwise a queue this small would run empty.
+            // Keep the prefetch queue and the fetch size small to limit memory, because fetched data is many times
+            // larger once it is decompressed. The limits are checked before a fetch, so a record that exceeds them
+            // still arrives. The short backoff resumes fetching soon after the queue was full. Otherwise a queue this
+            // small would run empty.
             .set("queued.max.messages.kbytes", "1024")
             .set("fetch.message.max.bytes", "32768")
             .set("fetch.queue.backoff.ms", "5")
@@ -114,7 +118,7 @@ impl Source {
                 records.push(record);
                 continue;
             }
-            // Even a timer of zero can take a millisecond.
+            // If there is no time to wait, poll once without a timer. Even a zero timeout can take a millisecond.
             let next = match wait {
                 Duration::ZERO => self.receive().now_or_never(),
                 _ => tokio::time::timeout_at(until, self.receive()).await.ok(),
@@ -143,7 +147,7 @@ impl Source {
                 record = self.receive() => {
                     let record = record?;
                     self.buffered.extend(record);
-                    // Partitions that were assigned just now are not paused yet.
+                    // The record may come from a partition that was assigned during the wait. Pause it too.
                     self.set_paused(true);
                 }
             }
@@ -152,8 +156,9 @@ impl Source {
         Ok(stopped)
     }
 
-    /// Stores the offsets of settled `records` for librdkafka to commit, except for partitions that another member now
-    /// owns. A failed commit is harmless, because the inbox skips the redelivered records.
+    /// Stores the offsets of `records`, which have been applied or dead-lettered, for librdkafka to commit. Skips
+    /// partitions that another member now owns. A failed commit is harmless, because the inbox skips the redelivered
+    /// records.
     pub(super) fn settle(&mut self, records: &[Received]) {
         let mut next: BTreeMap<(&str, i32), i64> = BTreeMap::new();
         for record in records {
@@ -198,9 +203,9 @@ impl Source {
         }
     }
 
-    /// Assigns again the partitions that this member owns but does not fetch. librdkafka requests a partition's
-    /// committed offset only once. If the group coordinator moves during that request, the partition is never fetched
-    /// (librdkafka issue 5586).
+    /// Unassigns and reassigns the partitions that this member owns but does not fetch, which restarts their fetching.
+    /// This works around librdkafka issue 5586: librdkafka requests a partition's committed offset only once, and never
+    /// fetches the partition if the group coordinator moves during that request.
     fn reassign_stalled_partitions(&self) {
         let stalled = self.inner.context().take_stalled();
         if stalled.is_empty() {

@@ -25,8 +25,9 @@ pub struct Ack {
 }
 
 impl Ack {
-    /// Accepts a successful delivery report only if it has an offset. The broker returns the offset of every record
-    /// that it has stored. Without one, librdkafka has only inferred success from a duplicate sequence number.
+    /// Builds an ack from a successful delivery report, or fails if the report has no offset. The broker returns the
+    /// offset of every record that it has stored. A report without an offset means that librdkafka only inferred
+    /// success from a duplicate sequence number.
     pub(super) fn from_report(partition: i32, offset: i64) -> Result<Self, ProducerFailure> {
         if offset < 0 {
             return Err(ProducerFailure::Transient("acknowledged without an offset".to_owned()));
@@ -36,7 +37,7 @@ impl Ack {
     }
 }
 
-/// The delivery state of the current batch. A producer sends one batch at a time and is retired after an error, so a
+/// The delivery state of the current batch. A producer sends one batch at a time and is closed after an error, so a
 /// late report is never counted for the next batch.
 #[derive(Clone, Default)]
 pub(super) struct Acks(Arc<Mutex<Batch>>);
@@ -85,7 +86,8 @@ impl Acks {
         self.batch().failed.clone()
     }
 
-    /// Stops waiting for a record's report. A late ack still counts. Returns false if the record was already abandoned.
+    /// Stops waiting for a record's delivery report. If its ack arrives later in the batch, it is still recorded.
+    /// Returns false if this was already called for the record.
     pub(super) fn abandon(&self, position: usize) -> bool {
         let mut batch = self.batch();
         let new = batch.abandoned.insert(position);
@@ -131,7 +133,7 @@ impl ClientContext for Acks {
 impl ProducerContext<NoCustomPartitioner> for Acks {
     type DeliveryOpaque = usize;
 
-    /// Runs on the thread that polls the client.
+    /// Records one delivery report. librdkafka calls this on the thread that polls the client.
     fn delivery(&self, result: &DeliveryResult<'_>, position: usize) {
         let mut batch = self.batch();
         batch.event_count += 1;

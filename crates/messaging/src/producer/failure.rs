@@ -1,6 +1,6 @@
 //! Classifies librdkafka's errors as refusals of one record or failures of the producer.
 //!
-//! `docs/design/producer.md` lists the relay's response to each.
+//! `docs/design/producer.md` lists how the relay responds to each kind of error.
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
@@ -32,7 +32,7 @@ pub enum RefusedReason {
     QueueFull,
 }
 
-/// A failure after which the producer must be retired.
+/// A failure of the producer as a whole. The caller must close the producer and create a new one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerFailure {
     /// Some acks did not arrive before the deadline. Their records may or may not have been written.
@@ -41,7 +41,7 @@ pub enum ProducerFailure {
     /// One partition did not respond while others did. Its records were refused, and the other records were sent.
     #[error("a partition is not responding")]
     Silent,
-    /// A temporary or unrecognised error. It is never attributed to a record.
+    /// A temporary or unrecognised error. No record is treated as invalid because of it.
     #[error("transient error: {0}")]
     Transient(String),
     /// The broker rejected a request because one of its records is too large or invalid.

@@ -10,28 +10,31 @@ use tokio::time::Instant;
 
 use super::{Producer, TopicPartition};
 
-/// How long to wait for a partition's first ack if other partitions have responded. The timeout doubles with each
-/// backoff, so that a partition that is merely slow can recover.
+/// How long to wait for a partition's first ack if other partitions have responded. The timeout doubles each time the
+/// partition is skipped, so that a partition that is merely slow can recover.
 const INITIAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// An unresponsive partition must also have taken this many times as long as the others. A busy machine or broker makes
-/// all partitions slow.
+/// A partition counts as unresponsive only after it has also taken this many times as long as the other partitions.
+/// That keeps a busy machine or broker, which slows all partitions, from causing a backoff.
 pub(super) const SLOWDOWN_FACTOR: u32 = 5;
 
-/// A backoff lasts this many times the ack timeout that was spent on the partition.
+/// An unresponsive partition is skipped for this many times its ack timeout.
 const BACKOFF_FACTOR: u32 = 10;
 
-/// Extends an expired backoff if the partition has no leader. It is also the timeout of that metadata request.
+/// How long an expired backoff is extended if the partition has no leader. It is also the timeout of the metadata
+/// request that checks for a leader.
 const LEADERLESS_BACKOFF: Duration = Duration::from_secs(2);
 
-/// The partitions that a producer is skipping. Pass them to [`Producer::avoid`] of its replacement.
+/// The partitions that a producer is skipping. When the producer is replaced, pass them to [`Producer::avoid`] on the
+/// new one.
 #[derive(Debug, Clone, Default)]
 pub struct Avoided {
     backoffs: Vec<Backoff>,
 }
 
-/// A partition that accepted no writes. The entry outlives `until`, so that the next ack timeout can be longer.
+/// A partition that accepted no writes and is skipped until `until`. The entry is kept after that time, so that the
+/// next attempt can double `ack_timeout`.
 #[derive(Debug, Clone)]
 pub(super) struct Backoff {
     topic: String,
@@ -41,16 +44,17 @@ pub(super) struct Backoff {
     ack_timeout: Duration,
 }
 
-/// How long a phase waits for the first ack of each of its partitions.
+/// How long the producer waits for acks after it has sent the first record to each of several partitions.
 #[derive(Clone, Copy)]
 pub(super) struct AckTimeout {
     pub(super) duration: Duration,
-    /// Every partition of the phase has been backed off before, so the timeout applies even if none responds.
+    /// Whether all of these partitions have been skipped before. If so, the timeout applies even if none of them
+    /// responds. Otherwise it applies only once at least one has responded.
     pub(super) all_backed_off: bool,
 }
 
 impl Producer {
-    /// The partitions that have recently refused writes.
+    /// Returns the partitions that have recently accepted no writes, to pass to [`Self::avoid`] on a new producer.
     #[must_use]
     pub fn avoided(&self) -> Avoided {
         Avoided { backoffs: self.backoffs.clone() }
@@ -61,8 +65,9 @@ impl Producer {
         self.backoffs = avoided.backoffs;
     }
 
-    /// Extends the expired backoffs of partitions that have no leader, if any of `targets` has an expired backoff.
-    /// Sending to such a partition would delay the whole batch by the ack timeout.
+    /// Keeps skipping the partitions whose backoff has expired but that have no leader, because sending to one would
+    /// delay the whole batch by the ack timeout. The leaders are fetched only if one of `targets` has an expired
+    /// backoff.
     pub(super) async fn extend_leaderless_backoff(&mut self, targets: &[Option<TopicPartition>]) {
         let now = Instant::now();
         let has_expired = |target: &TopicPartition| {
@@ -98,7 +103,7 @@ impl Producer {
         active.map(|backoff| ((backoff.topic.as_str(), backoff.partition), backoff.reason)).collect()
     }
 
-    /// The timeout for a phase that sends to `targets`. It is the longest timeout of any of those partitions.
+    /// Returns how long to wait for the first acks from `targets`, which is the longest ack timeout of any of them.
     pub(super) fn ack_timeout(&self, targets: impl Iterator<Item = TopicPartition>) -> AckTimeout {
         let (mut duration, mut all_backed_off) = (INITIAL_ACK_TIMEOUT, true);
         for target in targets {
@@ -110,7 +115,7 @@ impl Producer {
         AckTimeout { duration, all_backed_off }
     }
 
-    /// Starts a backoff for `target`, or a longer one if it has been backed off before.
+    /// Starts skipping the partition `target`. If it has been skipped before, the duration doubles, up to a limit.
     pub(super) fn back_off(&mut self, target: TopicPartition, reason: &'static str) {
         let index = self.backoff_index(target);
         let ack_timeout =

@@ -1,4 +1,5 @@
-//! Splits a batch into phases, and attributes a phase's failures to records and partitions.
+//! Splits a batch into phases, which are groups of records that are sent and acknowledged before the next group. Also
+//! determines which records or partitions caused a phase's failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +16,16 @@ const OVERHEAD_BYTES: usize = 1024;
 pub(super) struct Phase {
     /// The records' indexes in the batch.
     pub(super) positions: Vec<usize>,
-    /// Whether each record is the only one for its partition, and therefore the only one in its request.
+    /// Whether each record is the only one that this phase sends to its partition, so that it has its own request.
     pub(super) alone: bool,
-    /// The records of the whole batch that cannot be sent.
+    /// The index and the reason of each record that cannot be sent. This covers the whole batch, not only this phase.
     pub(super) refused: Vec<(usize, RefusedReason)>,
 }
 
 impl Producer {
     /// Chooses the records to send next. A partition is **cold** if this producer has had no recent ack from it, and
     /// **warm** otherwise. The first record of each cold partition is sent alone. All other records follow once no
-    /// partition is cold. A refused record holds back later records with its key, on every topic.
+    /// partition is cold. After a record is refused, no later record with its key is sent, even to another topic.
     pub(super) fn next_phase(
         &self,
         records: &[Record<'_>],
@@ -61,13 +62,14 @@ impl Producer {
         if !first.is_empty() {
             return Phase { positions: first, alone: true, refused };
         }
-        // Enqueue partition by partition, or librdkafka would start with a small request to each. The sort keeps a
-        // key's order, because it is stable and a key has one partition per topic.
+        // Sort the records by partition. Otherwise librdkafka would start with a small request to each partition.
+        // Records with the same key stay in order, because the sort is stable and a key has one partition per topic.
         rest.sort_by_key(|position| targets.get(*position));
         Phase { positions: rest, alone: false, refused }
     }
 
-    /// Backs off from the partitions that did not acknowledge their first record, and clears the backoff of the others.
+    /// Starts skipping the partitions that did not acknowledge their first record, and clears the backoff of those that
+    /// did. Returns [`ProducerFailure::Silent`] if it started to skip any.
     pub(super) fn back_off_unresponsive(
         &mut self,
         sent: &[usize],
@@ -88,8 +90,9 @@ impl Producer {
         failure
     }
 
-    /// Adds rejected records to `faults`, and backs off from partitions that denied authorization. One bad record fails
-    /// its whole request, so a record is identified as bad only if it is the only failure in its partition.
+    /// Adds the records that the broker rejected to `faults`, and starts skipping the partitions that this client is
+    /// not authorized to write. One bad record fails its whole request, so a record is identified as bad only if it is
+    /// the only failure in its partition.
     pub(super) fn attribute_failures(
         &mut self,
         targets: &[Option<TopicPartition>],

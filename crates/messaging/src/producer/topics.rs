@@ -7,11 +7,11 @@ use tokio::time::Instant;
 use super::Ack;
 use crate::partition_of;
 
-/// A partition with no ack for this long is cold again. The broker forgets an idle producer after
-/// `producer.id.expiration.ms`, which is one day by default.
+/// If a partition has sent no ack for this long, its next record is sent alone again, as if it were the first. The
+/// reason is that the broker forgets an idle producer after `producer.id.expiration.ms`, which is one day by default.
 const WARM_FOR: Duration = Duration::from_secs(3600);
 
-/// A partition of a topic. It is valid only for the [`Topics`] that returned it.
+/// A partition of a topic. `topic` is an index, so the value is valid only for the [`Topics`] that returned it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TopicPartition {
     topic: usize,
@@ -33,7 +33,7 @@ pub(super) struct Topics {
 
 #[derive(Default)]
 struct Topic {
-    /// Zero if the topic does not exist.
+    /// The partition count, or zero if the topic does not exist.
     partitions: usize,
     /// The time of the last ack, indexed by partition.
     last_acks: Vec<Option<Instant>>,

@@ -1,4 +1,5 @@
-//! Kafka transactions, which make a batch visible atomically and fence the previous producer with the same id.
+//! Kafka transactions, which make a batch visible atomically. Starting a transactional producer also fences the
+//! previous producer with the same transactional id, so that the broker rejects its writes.
 
 use std::time::Duration;
 
@@ -9,9 +10,10 @@ use crate::{Error, KafkaOptions};
 use super::{ACK_POLL_INTERVAL, Acks, Producer};
 
 impl Producer {
-    /// Like [`connect`](Self::connect), but creates a transactional producer. It fences the previous producer with
-    /// `transactional_id`, whose open transaction is committed or aborted by the time this returns. The broker aborts
-    /// any transaction that stays open for longer than `transaction_timeout`.
+    /// Like [`connect`](Self::connect), but creates a transactional producer. From then on, the broker rejects writes
+    /// from the previous producer with the same `transactional_id`. That producer's open transaction is committed or
+    /// aborted by the time this returns. The broker aborts any transaction that stays open for longer than
+    /// `transaction_timeout`.
     ///
     /// # Errors
     /// Returns an error if the broker is unreachable, refuses the request or does not finish the previous transaction
@@ -27,7 +29,8 @@ impl Producer {
         config
             .set("transactional.id", transactional_id)
             .set("transaction.timeout.ms", &transaction_ms)
-            // librdkafka requires this not to exceed the transaction timeout. A batch's own deadline is shorter.
+            // librdkafka requires the message timeout not to exceed the transaction timeout. The deadline that the
+            // caller passes to `send` is shorter, so it expires first.
             .set("message.timeout.ms", &transaction_ms);
         let mut producer = Self::create(options, &config)?;
         let initialized = producer
@@ -44,7 +47,7 @@ impl Producer {
     /// Begins a transaction. Its records become visible only when it is [committed](Self::commit).
     ///
     /// # Errors
-    /// Returns an error if the transaction cannot be started. The producer must then be retired.
+    /// Returns an error if the transaction cannot be started. The caller must then call [`Self::retire`].
     pub async fn begin(&self) -> Result<(), Error> {
         self.blocking("failed to begin a transaction", |client| client.begin_transaction()).await
     }
@@ -52,8 +55,9 @@ impl Producer {
     /// Commits the transaction.
     ///
     /// # Errors
-    /// Returns an error if the commit fails or times out. The producer must then be retired. The transaction may still
-    /// have committed, which the next producer with the same transactional id can find out.
+    /// Returns an error if the commit fails or times out. The caller must then call [`Self::retire`]. The transaction
+    /// may still have committed. Its outcome is final once the next producer with the same transactional id has
+    /// connected.
     pub async fn commit(&self, timeout: Duration) -> Result<(), Error> {
         self.blocking("failed to commit a transaction", move |client| client.commit_transaction(timeout))
             .await
@@ -62,13 +66,13 @@ impl Producer {
     /// Aborts the transaction, so that its records never become visible.
     ///
     /// # Errors
-    /// Returns an error if the abort fails or times out. The producer must then be retired.
+    /// Returns an error if the abort fails or times out. The caller must then call [`Self::retire`].
     pub async fn abort(&self, timeout: Duration) -> Result<(), Error> {
         self.blocking("failed to abort a transaction", move |client| client.abort_transaction(timeout)).await
     }
 
-    /// Runs a blocking librdkafka call on another thread. Polls meanwhile, because some calls return only after all
-    /// delivery reports have been handled.
+    /// Runs a blocking librdkafka call on another thread. Polls the client's events meanwhile, because some calls
+    /// return only after all delivery reports have been handled.
     async fn blocking(
         &self,
         context: &'static str,

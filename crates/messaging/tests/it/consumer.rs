@@ -73,7 +73,7 @@ async fn consume(
 }
 
 #[tokio::test]
-async fn applied_records_are_not_redelivered() {
+async fn restarted_consumer_does_not_receive_records_that_it_already_applied() {
     let topic = topic_with(&["a", "b", "c"]).await;
     let (seen, totals) = consume(&topic, |_| Ok(())).await;
     assert_eq!(seen, ["a", "b", "c"]);
@@ -84,7 +84,7 @@ async fn applied_records_are_not_redelivered() {
 
 /// These records exceed the consumer's fetch size and fill its prefetch queue.
 #[tokio::test]
-async fn records_near_the_topic_size_limit_are_applied() {
+async fn consumer_applies_records_that_are_close_to_the_topic_size_limit() {
     let large: Vec<String> = ["b", "c", "d"].map(|fill| fill.repeat(950_000)).into();
     let payloads = ["a", &large[0], &large[1], &large[2], "e"];
     let (seen, totals) = consume(&topic_with(&payloads).await, |_| Ok(())).await;
@@ -93,7 +93,7 @@ async fn records_near_the_topic_size_limit_are_applied() {
 }
 
 #[tokio::test]
-async fn bad_records_become_dead_letters_and_the_others_are_applied_in_order() {
+async fn consumer_dead_letters_bad_records_and_applies_the_others_in_order() {
     let topic = topic_with(&["a", "unreadable-1", "b", "bad-2", "c", "bad-3", "d"]).await;
     let refuse = |batch: &[Arc<String>]| {
         let bad = batch.iter().find(|text| text.starts_with("bad"));
@@ -128,7 +128,7 @@ async fn bad_records_become_dead_letters_and_the_others_are_applied_in_order() {
 }
 
 #[tokio::test]
-async fn transient_errors_are_retried_without_losing_records() {
+async fn consumer_retries_a_batch_after_transient_errors_and_loses_no_record() {
     let topic = topic_with(&["a", "b", "c"]).await;
     let attempts = Mutex::new(0);
     let fail_twice = |_: &[Arc<String>]| {
@@ -146,7 +146,7 @@ async fn transient_errors_are_retried_without_losing_records() {
 }
 
 #[tokio::test]
-async fn shutdown_during_an_outage_commits_no_offset() {
+async fn consumer_stopped_during_a_database_outage_commits_no_offset() {
     let topic = topic_with(&["a"]).await;
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
@@ -161,9 +161,10 @@ async fn shutdown_during_an_outage_commits_no_offset() {
     assert_eq!(seen, ["a"]);
 }
 
-/// The records after a bad record are dead-lettered too. `on_dead_letter` must succeed before `apply` receives them.
+/// With `dead_letter_aggregates_wait`, the records after a bad record are dead-lettered too. `on_dead_letter` must
+/// succeed before `apply` receives those later records.
 #[tokio::test]
-async fn dead_letter_is_recorded_before_later_records_of_its_aggregate_are_applied() {
+async fn consumer_records_a_dead_letter_before_it_handles_later_records_of_the_aggregate() {
     let topic = topic_with(&["a", "bad", "b", "unreadable", "c"]).await;
     let (recorded, applied, attempts) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
     let apply = |batch: Vec<Arc<String>>| {

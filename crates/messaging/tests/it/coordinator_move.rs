@@ -1,4 +1,4 @@
-//! The group coordinator moves while a member fetches its committed offsets.
+//! Tests a consumer whose group coordinator moves to another broker while the consumer fetches its committed offsets.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -11,9 +11,10 @@ use crate::{
     false_ack::mock_cluster,
 };
 
-/// librdkafka does not retry that request. By itself it would never fetch the partitions, although they stay assigned.
+/// librdkafka does not retry an `OffsetFetch` request that fails with `NOT_COORDINATOR`. Without Brew's workaround, the
+/// partitions would stay assigned but never be fetched.
 #[tokio::test]
-async fn partition_is_consumed_after_its_offset_fetch_failed() {
+async fn consumer_reads_a_partition_even_if_fetching_its_committed_offset_fails_once() {
     let (cluster, kafka) = mock_cluster("t");
     let record = Record { topic: "t", key: b"k", payload: b"a", headers: Headers::default() };
     testkit::send(&kafka, vec![record]).await;

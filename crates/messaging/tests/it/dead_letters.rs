@@ -9,7 +9,8 @@ use tokio::time::Instant;
 const NAME: &str = "tester";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Awkward headers: invalid UTF-8, a repeated name, an empty value and a name that dead letters use themselves.
+/// Headers that are easy to corrupt: invalid UTF-8, a repeated name, an empty value, and a name that Brew also adds to
+/// dead letters.
 const HEADERS: [(&str, &[u8]); 6] = [
     (header::EVENT_ID, b"\xff\x00\xfe"),
     ("twice", b"1"),
@@ -47,9 +48,9 @@ async fn redrive_all(letters: &[DeadLetter]) {
 }
 
 #[tokio::test]
-async fn a_redriven_record_is_the_original_byte_for_byte() {
+async fn redrive_preserves_the_key_payload_and_headers_of_the_original_record() {
     let topic = testkit::topic(&testkit::kafka(), Some(NAME)).await;
-    // A record near the size limit must still fit with the added header.
+    // A record near the size limit must still fit after the redrive adds its `redriven-from` header.
     let large = vec![b'x'; 1_000_000 - 1024 - 400];
     send(&topic, &[(b"\xff\x00key", b"\x00\xffpayload"), (b"order-1", &large)]).await;
     let originals = testkit::read(&topic).await;
@@ -70,17 +71,17 @@ async fn a_redriven_record_is_the_original_byte_for_byte() {
 }
 
 #[tokio::test]
-async fn record_that_is_dead_lettered_again_keeps_its_original_position() {
+async fn redriven_record_that_is_dead_lettered_again_keeps_its_original_position() {
     let topic = testkit::topic(&testkit::kafka(), Some(NAME)).await;
     send(&topic, &[(b"order-1", b"a"), (b"order-1", b"b")]).await;
     let originals = testkit::read(&topic).await;
     write_dead_letters(&originals).await;
-    // A consumer that dies before its offset commit writes them again.
+    // Write the dead letters twice, as a consumer does if it crashes before it commits its offsets.
     write_dead_letters(&originals).await;
     let first = open_dead_letters(&topic, &BTreeSet::new()).await;
     assert_eq!(first.len(), 2);
     redrive_all(&first).await;
-    // The second record fails again before the first. The list must still be in the original order.
+    // Dead-letter both redriven records again, in reverse order. They must still be listed in their original order.
     let redriven = testkit::read(&topic).await.split_off(2);
     write_dead_letters(&[redriven[1].clone(), redriven[0].clone()]).await;
 
@@ -98,7 +99,8 @@ async fn record_that_is_dead_lettered_again_keeps_its_original_position() {
         [&redriven[0].headers, &redriven[1].headers]
     );
 
-    // Settled dead letters are not listed, and neither are older dead letters for the same records.
+    // Dead letters that were redriven or discarded are not listed, and neither are older dead letters for the same
+    // records.
     let settled = second.iter().map(|letter| (letter.received.place(), letter.origin.clone())).collect();
     assert_eq!(open_dead_letters(&topic, &settled).await, []);
 }
@@ -124,7 +126,7 @@ async fn record_without_a_key_can_be_dead_lettered_and_redriven() {
 }
 
 #[tokio::test]
-async fn a_dead_letter_above_the_default_size_limit_is_redriven() {
+async fn redrive_succeeds_for_a_dead_letter_above_the_default_size_limit() {
     let large = messaging::KafkaOptions { max_message_bytes: 3_000_000, ..testkit::kafka() };
     let topic = testkit::topic(&large, Some("large")).await;
     let payload = vec![b'x'; 2_000_000];

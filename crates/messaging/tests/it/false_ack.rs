@@ -1,5 +1,6 @@
-//! False acks: librdkafka reports success for records that the broker never stored (`docs/design/producer.md`). The
-//! mock cluster reproduces this every time with a plain idempotent producer, and never with Brew's.
+//! Tests for false acks, in which librdkafka reports success for records that the broker never stored (see
+//! `docs/design/producer.md`). The mock cluster reproduces this every time with a plain idempotent producer, and never
+//! with Brew's producer.
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ fn records(payloads: &[String]) -> Vec<Record<'_>> {
     payloads.iter().map(|payload| record(payload.as_bytes())).collect()
 }
 
-/// The control case. Without Brew's settings and its first-record rule, this scenario does lose records.
+/// The control case for the tests below. It shows that records are lost without Brew's producer settings and its rule
+/// that the first record for a partition is sent alone.
 #[tokio::test]
 async fn plain_idempotent_producer_acks_lost_records() {
     let mut lost = 0;
@@ -71,7 +73,7 @@ async fn plain_idempotent_producer_acks_lost_records() {
 }
 
 #[tokio::test]
-async fn producer_acks_only_stored_records_and_keeps_their_order() {
+async fn producer_acks_only_stored_records_and_keeps_their_order_if_the_first_request_fails() {
     for round in 0..20 {
         let (cluster, options) = mock_cluster(TOPIC);
         let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
@@ -88,10 +90,10 @@ async fn producer_acks_only_stored_records_and_keeps_their_order() {
     }
 }
 
-/// A broker can report a duplicate for a request that it never stored, after a leader change that lost the last writes
-/// or because of a bug.
+/// A broker can report a duplicate sequence number for a request that it never stored. That happens after a leader
+/// change that lost the last writes, or because of a broker bug.
 #[tokio::test]
-async fn success_without_an_offset_is_not_an_ack() {
+async fn producer_does_not_count_a_delivery_report_without_an_offset_as_an_ack() {
     let (cluster, options) = mock_cluster(TOPIC);
     let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
     refuse_once(&cluster, DUPLICATE_SEQUENCE);

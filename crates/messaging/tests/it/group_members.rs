@@ -1,4 +1,4 @@
-//! Several members of one group, both as separate consumers and within one consumer.
+//! Tests consumer groups with several members, which run either as separate `Consumer`s or inside one `Consumer`.
 
 use std::{
     collections::BTreeMap,
@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 const OVERLAP_WAIT: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PARTITIONS: i32 = 6;
-/// The number of keys, and of records per round. It is large enough to reach every partition.
+/// The number of distinct keys. Each `produce` call sends one record per key, which is enough to reach every partition.
 const KEYS: i64 = 120;
-/// Two members must have applied batches concurrently within this many rounds.
+/// The concurrency test fails if two members have not applied batches at the same time after this many `produce` calls.
 const MAX_ROUNDS: i64 = 50;
 
 fn options(topic: &str) -> ConsumerOptions {
@@ -118,7 +118,7 @@ impl Group {
 /// A joining member takes over some partitions at their committed offsets. A leaving member must not commit offsets for
 /// partitions that it no longer owns, because the new owner has advanced them.
 #[tokio::test]
-async fn leaving_member_does_not_rewind_the_offsets_of_another() {
+async fn member_that_leaves_the_group_does_not_rewind_the_offsets_of_another_member() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     let group = Group::of(&topic);
     let (first_state, second_state) = (Arc::<MemberState>::default(), Arc::<MemberState>::default());
@@ -174,8 +174,8 @@ async fn partitions_revoked_while_paused_are_consumed_when_reassigned() {
     first.await.unwrap();
 }
 
-/// Runs a consumer with two members, and returns each key's offsets in the order applied. Each batch first awaits
-/// `before_batch`.
+/// Runs a consumer with two members, and returns each key's offsets in the order in which they were applied.
+/// `before_batch` is awaited before each batch is applied.
 async fn consume(
     topic: &str,
     mode: ConsumeMode,
@@ -205,11 +205,12 @@ async fn consume(
 type Seen = BTreeMap<String, Vec<i64>>;
 
 #[tokio::test]
-async fn members_apply_concurrently_and_keep_each_key_in_order() {
+async fn two_group_members_apply_batches_concurrently_and_keep_each_key_in_order() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     let (applying, overlap, shutdown) = (AtomicUsize::new(0), Notify::new(), CancellationToken::new());
     let have_overlapped = AtomicBool::new(false);
-    // Wait only briefly for the other member. A member must keep polling, or it never hands over any partitions.
+    // Wait only briefly for the other member to start a batch. A member that stopped polling Kafka would never hand
+    // over any partitions to the other one.
     let before_batch = async || {
         if applying.fetch_add(1, Relaxed) == 1 {
             have_overlapped.store(true, Relaxed);
@@ -234,7 +235,7 @@ async fn members_apply_concurrently_and_keep_each_key_in_order() {
     let (seen, ()) = tokio::join!(consuming, stopping);
     assert_eq!(seen.len() as i64, KEYS);
     for (key, offsets) in seen {
-        // A rebalance can redeliver records, so only first occurrences must be in order.
+        // A rebalance can redeliver records, so check the order only of each offset's first delivery.
         let mut first: Vec<i64> = Vec::new();
         for offset in offsets {
             if !first.contains(&offset) {
@@ -246,7 +247,7 @@ async fn members_apply_concurrently_and_keep_each_key_in_order() {
 }
 
 #[tokio::test]
-async fn until_idle_consumer_with_several_members_stops_at_the_end() {
+async fn until_idle_consumer_configured_with_two_members_reads_all_records_and_stops() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     produce(&topic).await;
     let seen = consume(&topic, ConsumeMode::UntilIdle, async || {}, CancellationToken::new()).await;

@@ -29,8 +29,8 @@ fn batch(keys: &[String]) -> Vec<Record<'_>> {
     (0..10).flat_map(each).collect()
 }
 
-/// Asserts that all records for other partitions are acknowledged, and that the first record of each key in
-/// [`LEADERLESS`] is refused.
+/// Asserts that, for each key in the partition [`LEADERLESS`], the first record is refused and none is acknowledged.
+/// All records for the other partitions must be acknowledged.
 fn assert_only_leaderless_is_refused(keys: &[String], outcome: &SendOutcome) {
     let is_leaderless =
         |position: usize| partition_of(keys[position % keys.len()].as_bytes(), PARTITIONS) == LEADERLESS;
@@ -44,7 +44,7 @@ fn assert_only_leaderless_is_refused(keys: &[String], outcome: &SendOutcome) {
 }
 
 #[tokio::test]
-async fn leaderless_partition_does_not_block_other_partitions() {
+async fn producer_skips_a_leaderless_partition_and_still_sends_to_the_others() {
     let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), PARTITIONS)]).unwrap();
     let options = KafkaOptions::new(broker.brokers());
     broker.set_leader(TOPIC, LEADERLESS, false).unwrap();
@@ -70,10 +70,10 @@ async fn leaderless_partition_does_not_block_other_partitions() {
     fresh.retire().await;
 }
 
-/// An authorization failure retires the producer. Its replacement inherits the backoff and sends nothing to that
-/// partition.
+/// After an authorization failure, the producer must be replaced. The new producer takes over the list of skipped
+/// partitions, and sends nothing to the partition that denied the write.
 #[tokio::test]
-async fn unauthorized_partition_is_skipped_by_the_next_producer() {
+async fn replacement_producer_skips_a_partition_that_denied_authorization() {
     let (cluster, options) = mock_cluster(TOPIC);
     let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
     cluster.request_errors(RDKafkaApiKey::Produce, &[error]);

@@ -1,4 +1,4 @@
-//! The outcome of a batch when a record is invalid or the broker fails.
+//! Tests what the producer reports for a batch when a record is invalid or the broker fails.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn stored_first_bytes(topic: &str, key: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn refused_record_holds_back_only_its_own_key() {
+async fn producer_that_refuses_a_record_skips_only_later_records_with_the_same_key() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
@@ -47,11 +47,11 @@ async fn refused_record_holds_back_only_its_own_key() {
 /// The broker rejects a request in the middle of a batch. Every acknowledged record must be stored, and no later record
 /// of the partition may overtake the failed one.
 #[tokio::test]
-async fn no_record_overtakes_a_record_rejected_by_the_broker() {
+async fn producer_writes_no_later_record_of_a_key_after_the_broker_rejects_one() {
     let options = testkit::kafka();
     let small = KafkaOptions { max_message_bytes: 5_000, partitions: 1, ..options.clone() };
     let topic = testkit::topic(&small, None).await;
-    // Use pseudo-random bytes, because a compressible payload would fit the limit.
+    // Use pseudo-random bytes, because compression would shrink a repetitive payload below the topic's size limit.
     let mut noise = 1_u32;
     let large: Vec<u8> = std::iter::once(b'X')
         .chain(std::iter::repeat_with(|| {
@@ -100,7 +100,7 @@ async fn no_record_overtakes_a_record_rejected_by_the_broker() {
 }
 
 #[tokio::test]
-async fn key_order_holds_across_batches_of_different_sizes() {
+async fn producer_keeps_each_key_in_order_across_batches_of_different_sizes() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
@@ -126,14 +126,14 @@ async fn key_order_holds_across_batches_of_different_sizes() {
 }
 
 #[tokio::test]
-async fn connect_fails_if_the_broker_is_unreachable() {
+async fn producer_fails_to_connect_if_the_broker_is_unreachable() {
     let options = KafkaOptions { brokers: "127.0.0.1:1".to_owned(), ..testkit::kafka() };
     let failed = Producer::connect(&options, "test", Duration::from_millis(300)).await;
     assert!(matches!(failed, Err(messaging::Error::BrokerAway(_))));
 }
 
 #[tokio::test]
-async fn missed_deadline_fails_the_producer_and_refuses_no_record() {
+async fn missed_send_deadline_is_reported_as_a_producer_failure_and_not_as_a_refused_record() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     let options = KafkaOptions::new(broker.brokers());
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();

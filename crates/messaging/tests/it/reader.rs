@@ -27,7 +27,7 @@ async fn write(topic: &str, numbers: std::ops::Range<u32>) {
 }
 
 #[tokio::test]
-async fn follow_receives_only_new_records_and_end_offsets_count_all() {
+async fn follow_receives_only_new_records_while_end_offsets_and_fold_count_all_records() {
     let topic = topic(&kafka(), None).await;
     let ends = Ends::of(&kafka(), &topic, TIMEOUT).await.unwrap();
     assert_eq!(ends.sum().await.unwrap(), 0);
@@ -53,7 +53,7 @@ async fn follow_receives_only_new_records_and_end_offsets_count_all() {
 }
 
 #[tokio::test]
-async fn read_from_returns_a_partition_in_chunks() {
+async fn read_from_returns_all_records_of_a_partition_in_chunks_limited_by_size() {
     let topic = topic(&kafka(), None).await;
     write(&topic, 0..100).await;
     let all = read_all(&kafka(), &topic, TIMEOUT).await.unwrap();
@@ -62,7 +62,7 @@ async fn read_from_returns_a_partition_in_chunks() {
     let (mut read, mut more) = (Vec::new(), true);
     while more {
         let from = read.last().map_or(0, |last| last + 1);
-        // Each payload has two bytes, so five records reach the limit of nine.
+        // Each payload has two bytes, so the fifth record takes a chunk past the limit of nine bytes.
         let chunk = read_from(&kafka(), &topic, (3, from), 9, TIMEOUT).await.unwrap();
         assert_eq!(chunk.records.len(), if chunk.more { 5 } else { expected.len() % 5 });
         (more, read) =
@@ -73,7 +73,7 @@ async fn read_from_returns_a_partition_in_chunks() {
 
 /// A reader gets an error when its connection is lost, and must continue once the broker is back.
 #[tokio::test]
-async fn readers_survive_a_broker_outage() {
+async fn follow_and_read_all_continue_after_a_broker_outage() {
     let (cluster, kafka) = mock_cluster("t");
     let write = async || {
         let mut producer = Producer::connect(&kafka, "test", TIMEOUT).await.unwrap();
@@ -120,15 +120,15 @@ async fn end_offset_request_is_retried_while_a_partition_has_no_leader() {
 }
 
 #[tokio::test]
-async fn end_offsets_of_a_missing_topic_are_an_error() {
+async fn end_offsets_client_returns_an_error_if_the_topic_does_not_exist() {
     let error = Ends::of(&kafka(), "test.nowhere", TIMEOUT).await.err().unwrap();
     assert!(matches!(error, Error::NoTopic(_)));
 }
 
-/// A transaction is committed before its markers reach all partitions. A reader that stopped at the first open
-/// transaction would miss committed records after it.
+/// Kafka reports a transaction as committed before its commit markers reach all partitions, so it can still look open
+/// to a reader. A reader that stopped at the first open transaction would miss the committed records after it.
 #[tokio::test]
-async fn readers_wait_for_open_transactions() {
+async fn topic_readers_wait_for_an_open_transaction_and_return_only_committed_records() {
     let topic = topic(&kafka(), None).await;
     let timeouts = (TIMEOUT, TIMEOUT);
     let mut open = Producer::connect_transactional(&kafka(), "test", &topic, timeouts).await.unwrap();
@@ -145,7 +145,7 @@ async fn readers_wait_for_open_transactions() {
         let (kafka, topic) = (kafka(), topic.clone());
         async move { fold(&kafka, &topic, TIMEOUT, (), move |(), _| read.send_modify(|read| *read += 1)).await }
     });
-    // No record is read from the partition with the open transaction.
+    // While the transaction is open, the reader receives only the records of the other partitions.
     let partition = |key: &str| partition_of(key.as_bytes(), 6);
     let others = (0..30).filter(|key: &u32| partition(&key.to_string()) != partition("open")).count();
     count.wait_for(|read| *read == others).await.unwrap();
@@ -164,7 +164,7 @@ async fn readers_wait_for_open_transactions() {
 }
 
 #[tokio::test]
-async fn partition_with_only_aborted_records_is_read_to_its_end() {
+async fn read_all_finishes_with_no_records_if_a_partition_has_only_aborted_records() {
     let topic = topic(&kafka(), None).await;
     let aborted = Producer::connect_transactional(&kafka(), "test", &topic, (TIMEOUT, TIMEOUT)).await;
     let mut aborted = aborted.unwrap();
@@ -178,7 +178,7 @@ async fn partition_with_only_aborted_records_is_read_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_new_topic_does_not_inherit_segment_ms_from_the_broker() {
+async fn created_topic_sets_segment_ms_to_one_week_instead_of_using_the_broker_default() {
     use rdkafka::admin::{AdminClient, AdminOptions, ConfigSource, ResourceSpecifier};
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use messaging::{Error, KafkaOptions, admin};
 
 #[tokio::test]
-async fn sasl_requires_valid_credentials_and_never_prints_the_password() {
+async fn sasl_login_succeeds_only_with_valid_credentials_and_never_prints_the_password() {
     let broker = testkit::Broker::start().await;
     let (_second, guarded) = broker.guarded().await;
     let anonymous = KafkaOptions::new(guarded);

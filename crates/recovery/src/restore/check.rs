@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{Error, Service};
 
-/// A record's position and outbox id. The position alone repeats in a topic that was created again.
+/// Identifies a record by its position and its outbox id. The position alone is ambiguous, because offsets are reused
+/// if a topic is deleted and created again.
 type RecordId = (Place, Option<i64>);
 
 pub(super) struct Check<'a, R> {
@@ -21,7 +22,7 @@ pub(super) struct Check<'a, R> {
     pub(super) group: &'a Group,
     pub(super) rebuild: &'a R,
     pub(super) state: &'a State,
-    /// If false, the replay stops at the committed offsets.
+    /// Whether to replay the input topics to their end. If false, the replay stops at the group's committed offsets.
     pub(super) replay_to_end: bool,
 }
 
@@ -57,7 +58,8 @@ impl<R: Rebuild> Check<'_, R> {
         store::begin_step(&self.service.db, &self.state.incarnation).await
     }
 
-    /// The offsets from which the database may disagree with Kafka.
+    /// Returns the offsets at which the check starts reading, because the database may lack the effect of any record
+    /// from there on. If Kafka has already deleted some of those records, it records that for an operator.
     async fn first_unchecked(
         &self,
         topics: &[String],
@@ -69,7 +71,7 @@ impl<R: Rebuild> Check<'_, R> {
             (None, Some(since)) => return Ok(self.group.at_time(topics, since).await?),
             (None, None) => return Ok(starts.clone()),
         };
-        // A checkpoint beyond the end belongs to a topic that was deleted and created again.
+        // If a checkpoint offset is beyond the partition's end, the topic was deleted and created again. Start at 0.
         let checkpoint = checkpoint.zip(ends, |offset, end| if offset > end { 0 } else { offset });
         let expired: Vec<_> = starts
             .iter()
@@ -141,7 +143,8 @@ impl<R: Rebuild> Check<'_, R> {
         committed: &Offsets,
     ) -> Result<(), Error> {
         let tx = self.begin_step().await?;
-        // Only an operator may redrive a dead letter, even if its record could be applied now.
+        // Skip the records that were dead-lettered, even if they could be applied now. Only an operator may redrive
+        // them.
         let is_dead = |record: &Received| dead_letters.contains(&(record.place(), record.outbox_id()));
         for record in &records {
             if is_dead(record) {
@@ -156,7 +159,8 @@ impl<R: Rebuild> Check<'_, R> {
                     continue;
                 };
                 self.block_aggregate(&tx, record).await?;
-                // The consumer group dead-letters the records that it has yet to read.
+                // Report the record only if the consumer group is already past it. Otherwise the consumer will still
+                // read the record and dead-letter it.
                 if record.offset < committed.get(&record.topic, record.partition) {
                     let finding = format!("cannot replay the record: {}", reason.escape_debug());
                     record_finding(&tx, &record.place().to_string(), &finding).await?;
@@ -200,7 +204,8 @@ impl<R: Rebuild> Check<'_, R> {
             }
             Err(error) => return Err(error.into()),
         }
-        // The group will not read these again, so an operator needs their dead letters to unblock the aggregate.
+        // Dead-letter the blocked records that the consumer group is already past. The consumer will not read them
+        // again, and an operator needs their dead letters to unblock the aggregate.
         DeadLetters::new(&self.service.kafka, self.service.name).write(&mut blocked).await?;
         if consumed_before {
             store::note_data_lost(tx).await?;

@@ -1,17 +1,20 @@
 //! Detects that a service's database has lost committed transactions, and rebuilds it from Kafka.
 //!
-//! * An **incarnation** is one run of one copy of the database. A database cannot distinguish a restore from a restart,
-//!   so every new incarnation is checked.
-//! * A transaction that acts on stored state begins at the [`Fence`], and fails until the current incarnation has
-//!   passed the check. That covers services that stay up through a failover.
-//! * The **checkpoint** is a set of Kafka offsets, stored in the database, below which the database reflects every
-//!   record. A backup contains the checkpoint of its own time.
+//! * An **incarnation** identifies one copy of the database during one run of the Postgres server. It changes with
+//!   every restart, failover or restore. A restore cannot be distinguished from a restart, so every new incarnation is
+//!   checked.
+//! * A transaction that acts on stored state is started with [`Fence::begin`], which fails until the current
+//!   incarnation has passed the check. This also protects a service that keeps running through a failover.
+//! * The **checkpoint** is a set of Kafka offsets that is stored in the database. The database contains the effect of
+//!   every record below those offsets. Restoring a backup also restores the checkpoint from when it was taken.
 //!
 //! The check reads Kafka from the checkpoint in two passes:
 //!
-//! 1. It **adopts** the events on the service's own topic that the outbox does not have. Other services have acted on
-//!    those decisions, so they are restored as they were and never made again.
-//! 2. It **replays** the service's input through the inbox. That repeats only the decisions that never reached Kafka.
+//! 1. It **adopts** the events that are on the service's output topic but missing from its outbox: it writes the
+//!    decisions that they announced back into the database. Other services have acted on those decisions, so they are
+//!    restored as they were and never made again.
+//! 2. It **replays** the service's input topics through the inbox. The service then makes only those decisions again
+//!    whose events never reached Kafka.
 //!
 //! Both passes are idempotent. A check can be interrupted, and several replicas can run it at once.
 
@@ -31,30 +34,35 @@ use tokio_util::sync::CancellationToken;
 use crate::{Error, Service};
 pub use store::{Fence, is_fenced, record_finding};
 
-/// How often the incarnation is read, and a failed check is retried.
+/// How often the monitor checks whether the database was restarted or restored, and retries a failed restore check.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The service-specific steps of the restore check.
 pub trait Rebuild: Send + Sync {
-    /// The service's error type. [`ApplyError::Data`] becomes a finding, and other errors are retried.
+    /// The service's error type. An [`ApplyError::Data`] is recorded for an operator with [`record_finding`]. After any
+    /// other error, the check is retried.
     type Error: Into<ApplyError> + Send;
 
-    /// Describes the changes that cannot be rebuilt from Kafka. It is recorded as a finding if data was lost.
+    /// A description of the service's data that cannot be rebuilt from Kafka. If the check finds that data was lost, it
+    /// records this text for an operator with [`record_finding`].
     const UNRECOVERABLE: &str;
 
-    /// Whether an input event can have effects outside the database, which leave no trace in Kafka.
+    /// Whether applying an input event can have effects that neither the database nor Kafka shows after a restore, such
+    /// as a call to the payment provider. If so, the check always replays the input topics to their end.
     const HAS_OUTSIDE_EFFECTS: bool = false;
 
-    /// Stores the decision that one of the service's own events announced, without appending an event. Returns false if
-    /// the tables reflect it already, as they do when its outbox row was only pruned.
+    /// Writes back the state change announced by `lost`, an event that this service published but whose outbox row is
+    /// missing. It must not append an event. Returns false if the tables already contain the change, as they do when
+    /// the outbox row was merely pruned.
     fn adopt(
         &self,
         tx: &DatabaseTransaction,
         lost: &Delivery,
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Runs between the two passes. `data_lost` is true if an event was adopted.
+    /// Runs after all [`Self::adopt`] calls and before the first [`Self::replay`] call. `data_lost` is true if `adopt`
+    /// restored at least one event.
     fn after_adoption(
         &self,
         tx: &DatabaseTransaction,
@@ -69,7 +77,8 @@ pub trait Rebuild: Send + Sync {
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
-/// Runs the check for every new incarnation, and advances the checkpoint in between.
+/// Runs the restore check after every restart or restore of the database. Between checks, it advances the checkpoint,
+/// which holds the Kafka offsets at which the next check starts reading.
 #[derive(Clone)]
 pub struct Monitor {
     service: Service,
@@ -84,9 +93,10 @@ impl Monitor {
         Self { service, mode, has_passed: watch::Sender::new(false) }
     }
 
-    /// Waits until this process has seen the check pass once, so that its first transactions do not fail at the fence.
+    /// Waits until this process has seen the restore check pass once. Call it at start-up, so that the first
+    /// transactions are not refused by [`Fence::begin`].
     pub async fn passed(&self) {
-        // `self` holds the sender, so the channel stays open.
+        // The wait cannot fail, because `self` holds the sender and so keeps the channel open.
         let _open = self.has_passed.subscribe().wait_for(|passed| *passed).await.is_ok();
     }
 
@@ -125,9 +135,10 @@ impl Monitor {
         metrics::gauge(&catalogue::RESTORE_CHECK).record(f64::from(!state.passed), &label);
         metrics::gauge(&catalogue::RESTORE_FINDINGS).record(state.open_findings as f64, &label);
         if !state.passed {
-            // A running consumer can be ahead of its committed offsets, and an operator can reset them. The replay
-            // therefore goes to the end of the topics. Only the lab and a new database leave unread records to the
-            // consumer group.
+            // Normally replay the input topics to their end and not only to the committed offsets. A running consumer
+            // can be ahead of its committed offsets, and an operator can reset them. There are two exceptions, which
+            // leave the unread records to the consumer group: a new database, and `ConsumeMode::UntilIdle`, which the
+            // lab tutorial uses. Neither applies to a service with effects outside its database.
             let is_new =
                 state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
             let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
@@ -137,10 +148,11 @@ impl Monitor {
 
         if state.passed && Instant::now() >= *checkpoint_due {
             *checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
-            // The transactions behind these offsets have committed, so any backup that contains the checkpoint
-            // contains them too.
+            // The group's committed offsets are safe to store as the checkpoint. The records below them were applied in
+            // transactions that have committed, so any backup that contains the checkpoint contains their effects too.
             let consumed = group.committed(&service.consumer.topics).await?.offsets;
-            // Retention can pass a committed offset, because consumers do not commit transaction markers.
+            // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past
+            // trailing transaction markers, so retention can overtake a committed offset although no record was missed.
             let consumed = consumed.zip(&group.starts(&service.consumer.topics).await?, i64::max);
             let published = group.ends(service.output()).await?;
             let checkpoint = consumed.iter().chain(published.iter()).collect();

@@ -11,9 +11,9 @@ use crate::{Error, query};
 
 const FENCED: &str = "the database has restarted or been restored, and has not been compared with Kafka yet";
 
-/// The row of `restore_check`.
+/// The state of the restore check, mostly from the single row of the `restore_check` table.
 pub(super) struct State {
-    /// The current incarnation.
+    /// The result of `database_incarnation()`, which changes with every restart, failover or restore.
     pub(super) incarnation: String,
     pub(super) passed: bool,
     pub(super) checkpoint: Option<Offsets>,
@@ -27,12 +27,13 @@ pub(super) struct State {
 pub enum Fence {
     /// The check must have passed. Use this in a process that runs a [`Monitor`](super::Monitor).
     Required,
-    /// A database on which no check was ever started counts as passed. Use this in a program that may run no monitor.
+    /// Like `Required`, but also accepts a database on which no check was ever started. Use this in a program that may
+    /// run without a [`Monitor`](super::Monitor).
     Optional,
 }
 
 impl Fence {
-    /// Begins a transaction, if the current incarnation has passed the check.
+    /// Begins a transaction, provided that the database has passed the restore check since its last restart or restore.
     ///
     /// # Errors
     /// Returns a retryable error that [`is_fenced`] recognises if the check has not passed. Also returns an error if a
@@ -54,7 +55,7 @@ impl Fence {
     }
 }
 
-/// Whether `error` came from a [`Fence`].
+/// Whether `error` means that [`Fence::begin`] refused a transaction because the restore check has not passed.
 #[must_use]
 pub fn is_fenced(error: &DbErr) -> bool {
     matches!(error, DbErr::Custom(message) if message == FENCED)
@@ -71,7 +72,7 @@ pub async fn record_finding(tx: &DatabaseTransaction, subject: &str, finding: &s
     query(tx, sql, [subject.into(), finding.into()]).await.map(drop)
 }
 
-/// Reads the state, and creates it at the first start.
+/// Reads the state of the restore check. Inserts the `restore_check` row if this is the service's first start.
 pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<State, Error> {
     let select = "
         select database_incarnation() as incarnation, restore_check_passed() as passed, checkpoint,
@@ -79,8 +80,8 @@ pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<Stat
                (select count(*) from restore_findings where acknowledged_at is null) as open_findings,
                exists (select from seaql_migrations where version like 'recovery%') as migrated
           from restore_check";
-    // A database from a release without checkpoints is checked from its last activity. The extra hour allows for
-    // consumer lag and clock skew.
+    // A database from an older release has no checkpoint, so its first check reads the topics from the time of the last
+    // inbox entry. It starts an hour earlier to allow for consumer lag and clock skew.
     let create = "
         insert into restore_check (read_since)
         select max(processed_at) - interval '1 hour' from processed_outbox_ids where consumer = $1
@@ -115,7 +116,9 @@ pub(super) async fn save_checkpoint(
     Ok(())
 }
 
-/// Begins one step of the check of `incarnation`. The row lock lets one replica take a step at a time.
+/// Begins the transaction for one step of the restore check. It locks the `restore_check` row, so that only one replica
+/// runs a step at a time. Returns [`Error::Superseded`] if `incarnation` has already passed the check, or if the
+/// database has been restarted or restored again.
 pub(super) async fn begin_step(
     db: &DatabaseConnection,
     incarnation: &str,
@@ -126,7 +129,7 @@ pub(super) async fn begin_step(
     if query(&tx, sql, [incarnation.into()]).await?.is_empty() { Err(Error::Superseded) } else { Ok(tx) }
 }
 
-/// Marks the current incarnation as checked, which lets transactions pass the fence.
+/// Records that the database has passed the restore check, so that [`Fence::begin`] allows transactions again.
 pub(super) async fn pass(tx: &DatabaseTransaction, checkpoint: &Offsets) -> Result<(), Error> {
     let sql = "
         update restore_check
@@ -143,7 +146,8 @@ pub(super) async fn data_lost(tx: &DatabaseTransaction) -> Result<bool, DbErr> {
     Ok(!query(tx, "select 1 from restore_check where data_lost", []).await?.is_empty())
 }
 
-/// The events that came from this outbox and are no longer in it.
+/// Returns the ids of those `events` that this outbox published but no longer contains. Events that an earlier check
+/// has already restored are left out.
 pub(super) async fn missing_from_outbox(
     tx: &DatabaseTransaction,
     events: &[Delivery],
@@ -161,12 +165,14 @@ pub(super) async fn missing_from_outbox(
     rows.iter().map(|row| row.try_get("", "event_id")).collect()
 }
 
-/// Records an adopted event, and makes sure that later events of its aggregate get higher outbox ids.
+/// Records in `recovered_events` that a lost event was restored from Kafka. Also advances the outbox id sequence, so
+/// that later events of its aggregate get higher outbox ids.
 pub(super) async fn record_adopted(
     tx: &DatabaseTransaction,
     Delivery { envelope, place, .. }: &Delivery,
 ) -> Result<(), DbErr> {
-    // The margin keeps setval ahead of writers that draw ids between the comparison and the call.
+    // Add a margin of 10,000, so that `setval` does not move the sequence backwards if writers take ids between the
+    // `last_value` comparison and the `setval` call.
     let sql = "
         with recorded as (
             insert into recovered_events (outbox_id, event_id, source, aggregate_id, topic, event_type)
