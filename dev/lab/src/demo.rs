@@ -1,4 +1,5 @@
-//! `brewctl demo`: runs a publisher crash and the order saga, and prints each step with its result and meaning.
+//! `brewctl demo`: crashes a publisher, then runs orders through the whole shop. It prints each step with its result
+//! and what that result proves.
 
 mod saga;
 mod stack;

@@ -1,4 +1,5 @@
-//! Commands that start, load, break and benchmark the shop: local servers, the lab steps, the demos, storm and bench.
+//! The `brewctl` commands that start the shop, put load on it, inject faults into it and benchmark it. They include
+//! `local`, `load`, `storm`, `bench`, the demos and the steps of the lab tutorial.
 //!
 //! Each public module has the arguments of its command and a `run` function. Only `brewctl` uses this crate.
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]

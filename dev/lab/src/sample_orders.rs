@@ -7,7 +7,7 @@ use proto::order::v1::{OrderLine, PlaceOrderRequest};
 pub(crate) const MENU: [&str; 7] =
     ["espresso", "americano", "cappuccino", "flat-white", "latte", "mocha", "croissant"];
 
-/// Builds a request with a new idempotency key. Each of `lines` is a SKU and a quantity.
+/// Builds a `PlaceOrder` request with a new idempotency key. Each entry of `lines` is a SKU and a quantity.
 pub(crate) fn order_request(customer: &str, lines: &[(&str, i32)], token: &str) -> PlaceOrderRequest {
     PlaceOrderRequest {
         customer: customer.to_owned(),

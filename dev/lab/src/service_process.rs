@@ -1,4 +1,5 @@
-//! Runs a service as a child process. The lab uses the deployed binaries, from the directory of the running program.
+//! Runs a service as a child process. The lab commands run the same binaries as a deployment does, and look for them in
+//! the directory of the running `brewctl`.
 
 use std::process::Stdio;
 
@@ -16,7 +17,7 @@ pub(crate) fn service_command(name: &str) -> anyhow::Result<Command> {
     let mut command = Command::new(program);
     command.stdin(Stdio::null()).kill_on_drop(true).env("BREW__ADMIN__ADDRESS", "127.0.0.1:0");
     if std::env::var_os("RUST_LOG").is_none() {
-        // librdkafka's warnings about a broker that has just started would bury the lab's output.
+        // Log only errors, because librdkafka's warnings about a broker that has just started would flood the output.
         command.env("RUST_LOG", "error");
     }
     Ok(command)
@@ -60,7 +61,7 @@ impl ServiceProcess {
         Ok(self.child.kill().await?)
     }
 
-    /// Sends SIGTERM and waits. Fails unless the process exits successfully.
+    /// Sends SIGTERM and waits for the process to exit. Fails unless it exits successfully.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         if self.child.id().is_some() {
             self.signal(Signal::SIGTERM)?;
@@ -70,7 +71,7 @@ impl ServiceProcess {
         Ok(())
     }
 
-    /// Like [`Self::stop`]. Returns the peak resident memory of the process, in megabytes.
+    /// Stops the process like [`Self::stop`], and returns its peak resident memory in megabytes.
     pub(crate) async fn stop_with_peak_mb(self) -> anyhow::Result<f64> {
         let peak_mb = crate::resources::peak_resident_mb(self.pid()?)?;
         self.stop().await?;

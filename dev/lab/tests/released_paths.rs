@@ -1,7 +1,8 @@
-//! The items that moved to `cli-common` keep their released paths and signatures in `lab`.
+//! Checks that the items that moved from `lab` to `cli-common` can still be used through their released paths in `lab`,
+//! with the same signatures.
 //!
-//! cargo-semver-checks cannot follow a re-export into another crate, so `dev/compat/semver.sh` leaves these items to
-//! this test. Most of the check is that the file compiles.
+//! cargo-semver-checks cannot follow a re-export into another crate, so `dev/compat/semver.sh` skips these items and
+//! relies on this test. A changed path or signature makes this file fail to compile.
 
 use std::process::ExitCode;
 
@@ -12,7 +13,7 @@ fn is_shareable_args<T: clap::Args + Send + Sync + Unpin>() {}
 
 #[tokio::test]
 #[expect(deprecated, reason = "checks the released names")]
-async fn moved_items_keep_their_released_paths() {
+async fn items_moved_to_cli_common_are_still_usable_through_their_old_paths_in_lab() {
     is_shareable_args::<Login>();
     is_shareable_args::<local::Profile>();
     is_shareable_args::<selftest::Args>();

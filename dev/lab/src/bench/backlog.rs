@@ -1,5 +1,5 @@
-//! Measures whether the drain rate depends on the size of the backlog. It can also hold a snapshot open, which prevents
-//! Postgres from removing dead rows and dead index entries.
+//! Measures whether the drain rate depends on the size of the backlog. With `--held-snapshot`, a transaction keeps a
+//! snapshot open during the drain, which prevents Postgres from removing dead rows and dead index entries.
 
 use messaging::Ends;
 use serde::Serialize;
@@ -16,7 +16,7 @@ use super::{
     services::{create_outbox, start_publisher},
 };
 
-/// Writing a large backlog in small transactions would take too long.
+/// The backlog is written in transactions of this many rows, because small transactions would take too long.
 const ROWS_PER_TRANSACTION: usize = 1000;
 
 /// The result of draining one large backlog.
@@ -63,7 +63,7 @@ pub(crate) async fn measure(
     Ok(Checked::new(check, BacklogDrain { held_snapshot, span, tenths, resident_mb, samples }))
 }
 
-/// Returns the drain rate in each tenth of the events.
+/// Splits the drained events into ten equal parts, and returns the events per second in each part.
 fn tenths(samples: &[Sample]) -> Vec<f64> {
     let all = samples.last().map_or(0, |last| last.events);
     let at = |tenth: i64| samples.iter().find(|sample| sample.events >= all * tenth / 10);
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tenths_reveal_a_slowing_drain() {
+    fn rates_per_tenth_are_equal_for_a_steady_drain_and_fall_for_a_slowing_one() {
         let sample = |seconds: f64, events| Sample { seconds, events };
         let steady: Vec<_> = (0..=20).map(|at| sample(f64::from(at), i64::from(at) * 50)).collect();
         assert_eq!(tenths(&steady), [50.0; 10]);

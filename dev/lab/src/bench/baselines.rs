@@ -1,5 +1,5 @@
-//! Baselines: the throughput of Postgres alone and of Kafka alone on this machine. Each baseline omits work that a
-//! relay must do.
+//! Baselines: the throughput of Postgres alone and of Kafka alone on this machine. A relay has to do the work of both
+//! baselines, while each of them uses only one server.
 
 use std::time::Instant;
 
@@ -38,18 +38,19 @@ const FETCH: &str = "
 
 const MARK: &str = "update outbox set published_at = now() where id = any ($1::bigint[])";
 
-/// Rows per transaction.
+/// The number of rows that the Postgres baseline fetches and marks in one transaction.
 const BATCH: i64 = 1000;
 
 /// The maximum number of records that wait for their acks at once.
 const SEND_BATCH: usize = 10_000;
 
-/// The produce baseline sends this multiple of `--events`, because it would otherwise finish too quickly to measure.
+/// The Kafka baseline sends `--events` records this many times per round, because a single pass would finish too
+/// quickly to measure.
 const PRODUCE_FACTOR: u64 = 3;
 
 const WARMUPS: u64 = 6;
 
-/// Runs the transactions of a naive poller, without Kafka: one loop that fetches and marks rows.
+/// The Postgres baseline: a naive poller that fetches and marks rows in one loop, and sends nothing to Kafka.
 pub(crate) struct FetchAndMark<'e> {
     env: &'e Environment,
     client: Client,
@@ -100,7 +101,7 @@ impl<'e> FetchAndMark<'e> {
     }
 }
 
-/// Sends records through the relay's producer, without Postgres.
+/// The Kafka baseline: sends records through the relay's producer, without reading them from Postgres.
 pub(crate) struct Produce<'e> {
     env: &'e Environment,
     meter_client: Client,
@@ -143,7 +144,7 @@ impl<'e> Produce<'e> {
     }
 }
 
-/// The owned contents of a Kafka record.
+/// A Kafka record that owns its key, payload and headers, unlike the borrowing [`Record`].
 pub(crate) struct OwnedRecord {
     pub(crate) key: String,
     pub(crate) payload: String,

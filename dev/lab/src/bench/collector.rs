@@ -1,4 +1,4 @@
-//! An OTLP collector that counts the spans of a measured service and discards them.
+//! An OpenTelemetry (OTLP) collector that counts the spans of the service under test and discards them.
 
 use std::sync::{
     Arc,
@@ -32,7 +32,7 @@ impl TraceService for Count {
 
 /// A running collector.
 pub(crate) struct Collector {
-    /// The value for `OTEL_EXPORTER_OTLP_ENDPOINT`.
+    /// The collector's URL, which a service takes in `OTEL_EXPORTER_OTLP_ENDPOINT`.
     pub(crate) url: String,
     count: Count,
     stop: CancellationToken,

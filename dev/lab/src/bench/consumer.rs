@@ -1,5 +1,5 @@
-//! Measures how many events inventory-service applies per second. The inbox row, the reservation, the stock change and
-//! the reply event share one transaction.
+//! Measures how many events inventory-service applies per second. For each event, the service writes the inbox row, the
+//! reservation, the stock change and the reply event in one transaction.
 
 use std::time::Instant;
 
@@ -25,7 +25,8 @@ use super::{
     services::migrate,
 };
 
-/// Divides `--events`. A consumer needs fewer events than a publisher to show its rate.
+/// Each round sends `--events` divided by this number, because a consumer needs fewer events than a publisher to show
+/// its rate.
 const EVENTS_DIVISOR: u64 = 4;
 
 /// The results of all rounds.
@@ -35,7 +36,8 @@ pub(crate) struct Consumed {
     pub(crate) resident_mb: f64,
 }
 
-/// In each round, fills the topic with one-line orders while the consumer is suspended, then resumes the consumer.
+/// Measures the throughput of inventory-service. Each round suspends the service, fills its topic with orders of one
+/// item each, then resumes the service and times how long it takes to apply them.
 pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Checked<Consumed>> {
     let client = env.create_database(Part::Consumer).await?;
     let url = env.url(Part::Consumer)?;
@@ -50,7 +52,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
             ("BREW__KAFKA__BROKERS", kafka.brokers),
             ("BREW__CONSUMER__TOPICS", topic.clone()),
             ("BREW__CONSUMER__GROUP", topic.clone()),
-            // With the shop's topic, the restore check would adopt the shop's reservations.
+            // Give the service a reply topic of its own. With the shop's topic, its restore check would copy the shop's
+            // reservations from Kafka into the benchmark's database.
             ("BREW__TOPICS__INVENTORY", format!("{topic}-replies")),
         ],
     )?;
@@ -100,8 +103,9 @@ async fn wait_until_applied(
 ) -> anyhow::Result<f64> {
     let (began, mut progress_at, mut last) = (Instant::now(), Instant::now(), 0);
     let events = i64::try_from(events)?;
-    // Each event causes one reply, and the outbox's sequence is cheap to read. The sequence runs up to one batch ahead
-    // of the commits, so the inbox is counted at the end.
+    // Track progress through the outbox's id sequence, which is cheap to read and advances once per event, because each
+    // event causes one reply. The sequence runs up to one batch ahead of the commits, so count the inbox rows once the
+    // sequence has reached `events`.
     let replies = "select case when is_called then last_value else 0 end from outbox_id_seq";
     let applied = "select count(*) from processed_outbox_ids";
     while last < events && progress_at.elapsed() < STALL_TIMEOUT {
@@ -118,7 +122,7 @@ async fn wait_until_applied(
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// Checks that each event was applied once, reserved one unit and caused one reply.
+/// Checks that each event was applied once, reserved one unit of stock and caused one reply event.
 async fn check(client: &Client, events: u64) -> anyhow::Result<Check> {
     let sql = "
         select (select count(*) from processed_outbox_ids) as applied,

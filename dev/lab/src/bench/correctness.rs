@@ -11,9 +11,9 @@ use super::order_rule::OrderRule;
 pub(crate) struct Check {
     pub(crate) events: u64,
     pub(crate) lost: u64,
-    /// Extra copies of events. A benchmark injects no faults, so any duplicate is an error.
+    /// The number of extra copies of events. A benchmark injects no faults, so any duplicate is an error.
     pub(crate) duplicates: u64,
-    /// Events that first appeared after a later event of their aggregate.
+    /// The number of events that first appeared after a later event of their aggregate.
     pub(crate) out_of_order: u64,
     /// Descriptions of any other violations.
     pub(crate) other: Vec<String>,
@@ -46,8 +46,8 @@ impl<T> Checked<T> {
     }
 }
 
-/// Checks that a topic contains the outbox ids 1 to `events` exactly once, in order per aggregate. Each partition's
-/// records must be added in offset order.
+/// Checks that a topic contains the outbox ids 1 to `events` exactly once, in order per aggregate. Pass each
+/// partition's records to [`Self::add`] in offset order.
 #[derive(Default)]
 pub(crate) struct TopicChecker {
     /// Whether each outbox id has appeared. Id 1 is at index 0.
@@ -123,13 +123,13 @@ mod tests {
     const GOOD: [(&str, &str, i32); 4] = [("1", "a", 0), ("3", "b", 1), ("2", "a", 0), ("4", "b", 1)];
 
     #[test]
-    fn complete_ordered_topic_passes() {
+    fn topic_checker_passes_a_topic_with_every_event_once_and_in_order() {
         assert_eq!(check_records(&GOOD), Check { events: 4, ..Check::default() });
         assert!(check_records(&GOOD).passed());
     }
 
     #[test]
-    fn each_kind_of_violation_is_counted() {
+    fn topic_checker_counts_lost_duplicate_reordered_unknown_and_wrong_partition_records() {
         let with = |more: (&'static str, &'static str, i32)| {
             check_records(&GOOD.into_iter().chain([more]).collect::<Vec<_>>())
         };
@@ -147,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn key_must_match_aggregate_id_header() {
+    fn topic_checker_reports_a_record_whose_key_differs_from_its_aggregate_id_header() {
         let mut checker = TopicChecker::new(1);
         checker.add(&Received { key: b"b".to_vec(), ..record("1", "a", 0) });
         assert_eq!(checker.finish().other, ["1 whose aggregate-id header differs from the key"]);
     }
 
     #[test]
-    fn failed_check_omits_results() {
+    fn benchmark_results_are_omitted_if_the_correctness_check_fails() {
         assert_eq!(Checked::new(check_records(&GOOD), 7).figures, Some(7));
         assert_eq!(Checked::new(check_records(&GOOD[..3]), 7).figures, None);
     }

@@ -25,11 +25,12 @@ use super::{
 const ROWS_PER_TRANSACTION: usize = 10;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The minimum time between two points of the plot.
+/// The minimum time between two samples of a drain's progress. Each sample becomes a point of the plot.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// If a drain makes no progress for this time, the missing events count as lost.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The wait for the last batch to be marked, which happens after its records reach Kafka.
+/// How long the measurement continues after the last record has reached Kafka, so that it includes the marking of the
+/// last batch.
 const LAST_MARKS_WAIT: Duration = Duration::from_millis(100);
 
 /// The number of events that had reached Kafka `seconds` after the drain started.
@@ -52,7 +53,7 @@ pub(crate) struct Round {
 #[derive(Debug, Serialize)]
 pub(crate) struct Drained {
     pub(crate) rounds: Vec<Round>,
-    /// The publisher's peak resident memory.
+    /// The publisher's peak resident memory, in megabytes.
     pub(crate) resident_mb: f64,
 }
 
@@ -87,7 +88,8 @@ impl<'e> Drain<'e> {
         Ok(drain)
     }
 
-    /// Also suspends the walsender, which would otherwise decode the start of the backlog before the round begins.
+    /// Suspends the publisher with SIGSTOP. In CDC mode it also suspends Postgres' walsender process, which would
+    /// otherwise decode the start of the backlog before the round begins.
     async fn suspend(&self) -> anyhow::Result<()> {
         self.publisher.signal(Signal::SIGSTOP)?;
         self.signal_walsender(Signal::SIGSTOP).await
@@ -110,8 +112,8 @@ impl<'e> Drain<'e> {
         }
     }
 
-    /// Writes a backlog while the publisher is suspended, then measures until all of it is in Kafka. Returns whether
-    /// every row was published.
+    /// Runs one round: writes a backlog while the publisher is suspended, resumes the publisher, and measures until the
+    /// whole backlog is in Kafka. Returns whether every row was published.
     pub(crate) async fn round(&mut self, args: &Args) -> anyhow::Result<bool> {
         let before = wal_position(&self.client).await?;
         fill(self.env, self.part, &self.topic, args.events, ROWS_PER_TRANSACTION).await?;
@@ -139,7 +141,7 @@ impl<'e> Drain<'e> {
         Ok(count_pending(&self.client).await? == 0)
     }
 
-    /// Stops the publisher and checks its topic.
+    /// Stops the publisher and checks that its topic contains every event exactly once.
     pub(crate) async fn close(self) -> anyhow::Result<(Check, Drained)> {
         self.resume().await?;
         let resident_mb = self.publisher.stop_with_peak_mb().await?;
@@ -148,8 +150,9 @@ impl<'e> Drain<'e> {
     }
 }
 
-/// The publisher settings for the part's mode. The long timeouts keep a suspended publisher from losing its
-/// exactly-once lane or its replication connection.
+/// Returns the publisher settings that select CDC or exactly-once delivery if `part` measures one of them. These
+/// include long timeouts, which keep a suspended publisher from losing its exactly-once lanes or its replication
+/// connection.
 fn mode_settings(part: Part) -> Vec<(&'static str, String)> {
     let mode = match part {
         Part::Cdc => ("BREW__SOURCES__BENCH__MODE", "cdc".to_owned()),
@@ -178,14 +181,16 @@ pub(crate) async fn warm_up(
     vacuum_and_checkpoint(client).await
 }
 
-/// Flushes the tables and the WAL to disk, so that this work does not fall into a measurement.
+/// Vacuums and analyzes the tables and forces a checkpoint, so that Postgres does not do this work during a
+/// measurement.
 pub(crate) async fn vacuum_and_checkpoint(client: &Client) -> anyhow::Result<()> {
     client.batch_execute("vacuum analyze").await?;
     client.batch_execute("checkpoint").await?;
     Ok(())
 }
 
-/// Polls the topic until `until` is reached or the topic stops growing. Returns samples of its growth since `start`.
+/// Polls the topic until the condition `until` holds or the topic has not grown for [`STALL_TIMEOUT`]. Returns samples
+/// of how many records the topic has gained since `start`.
 pub(crate) async fn watch_drain(
     ends: &Ends,
     until: Until<'_>,
@@ -222,13 +227,15 @@ pub(crate) async fn watch_drain(
 
 /// The condition that ends a drain.
 pub(crate) enum Until<'c> {
-    /// The topic has this number of records.
+    /// The drain ends when the topic holds this many records in total.
     Records(u64),
-    /// No row is pending. Exactly-once delivery needs this condition, because transaction markers also use offsets.
+    /// The drain ends when no outbox row is pending. With exactly-once delivery, the topic's end offsets cannot be used
+    /// to count events, because Kafka's transaction markers also use offsets.
     Marks(&'c Client),
 }
 
-/// The state at the start of a drain. Read it before the publisher resumes, because the samples omit earlier records.
+/// The counts at the start of a drain. Read them before the publisher resumes, because the samples count only the
+/// records that reach Kafka after this reading.
 #[derive(Clone, Copy)]
 pub(crate) struct DrainStart {
     /// The number of records already in the topic.
@@ -257,7 +264,8 @@ impl Until<'_> {
             Self::Marks(client) => {
                 let sql = "select exists (select from outbox where published_at is null)";
                 let pending: bool = client.query_one(sql, &[]).await?.try_get(0)?;
-                // Read the offsets after the marks. An earlier read could miss the last batch.
+                // Read the end offsets only after the check for pending rows. If they were read first, they could miss
+                // the last batch.
                 Ok((ends.sum().await?, !pending))
             }
         }

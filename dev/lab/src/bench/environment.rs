@@ -24,7 +24,8 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const RETENTION_MS: i64 = 24 * 3600 * 1000;
 
-/// The parts of a benchmark run. Each part has its own database and topic.
+/// Identifies one measured scenario of a benchmark run, such as draining a backlog in CDC mode. Each such part has its
+/// own database and topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Part {
@@ -52,12 +53,12 @@ impl Part {
     }
 }
 
-/// Describes the machine and the servers in the report.
+/// The description of the machine and the servers that appears in the benchmark report.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Setup {
     /// The number of cores and the CPU model.
     machine: String,
-    /// `release` or `debug`. The results of a debug build are not meaningful.
+    /// The build profile, `release` or `debug`. The results of a debug build are not meaningful.
     build: &'static str,
     /// One line per server, with its address and how it was started.
     servers: Vec<String>,
@@ -85,10 +86,10 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Starts Postgres and Kafka, unless the environment names existing servers.
+    /// Starts Postgres and Kafka, unless `DATABASE_URL` or `KAFKA_BROKERS` names an existing server to use instead.
     pub(crate) async fn start() -> anyhow::Result<Self> {
         let profile = Profile { measured: true, ..Profile::named("bench") };
-        // An interrupted run may have left servers behind.
+        // Remove any servers that an interrupted run has left behind.
         local::discard(&profile).await?;
         let state = local::up(&profile).await?;
         let mut run = Uuid::new_v4().simple().to_string();
@@ -96,7 +97,8 @@ impl Environment {
         Ok(Self { profile, state, run })
     }
 
-    /// Stops the servers that this run started. On other servers, deletes this run's databases and topics.
+    /// Stops the servers that this run started. On servers that it did not start, it deletes only the databases and
+    /// topics that it created.
     pub(crate) async fn clean_up(self) -> anyhow::Result<()> {
         if self.state.postgres_pid().is_none() {
             let admin = operations::connect(self.state.postgres_url()?).await?;
@@ -137,12 +139,14 @@ impl Environment {
         let admin = operations::connect(self.state.postgres_url()?).await?;
         admin.batch_execute(&format!("create database {}", self.name(part, '_'))).await?;
         let client = self.connect(part).await?;
-        // The extension is optional. Without it, full-page images in the WAL are not reported separately.
+        // Ignore an error, because `pg_walinspect` is optional. Without it, the report does not show how much of the
+        // WAL is full-page images.
         let _extra = client.batch_execute("create extension if not exists pg_walinspect").await;
         Ok(client)
     }
 
-    /// The name of the part's outbox. Exactly-once delivery also uses it in transactional ids.
+    /// Returns the name of the outbox for `part`. With exactly-once delivery, this name is also part of the Kafka
+    /// transactional ids.
     pub(crate) fn outbox(&self, part: Part) -> String {
         self.name(part, '-').replace('_', "-")
     }

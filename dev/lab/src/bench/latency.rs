@@ -29,20 +29,21 @@ use super::{
     services::{create_outbox, start_publisher},
 };
 
-/// Transactions per second.
+/// The number of transactions that the writer starts per second. Each appends one event.
 pub(crate) const RATE: u64 = 1000;
 
-/// Each connection writes to its own set of aggregates.
+/// The number of connections that write events. Each connection writes to its own set of aggregates.
 const CONNECTIONS: u64 = 16;
 const AGGREGATES: u64 = 625 * CONNECTIONS;
 
-/// Events published before the load starts, so that the publisher is warm and the table is not empty.
+/// The number of events published before the load starts, so that the publisher is warm and the outbox is not empty.
 const WARMUP_EVENTS: u64 = 10_000;
 
-/// The unmeasured start of the load. It is capped at the measured duration.
+/// Transactions scheduled in this first stretch of the load are left out of the latencies. If `--latency` is shorter
+/// than this, the warm-up is shortened to the same length.
 const WARMUP: Duration = Duration::from_secs(3);
 
-/// The maximum wait for the last events to arrive.
+/// How long to wait at most, after the load has ended, for the last events to be read from Kafka.
 const GRACE: Duration = Duration::from_secs(20);
 
 /// Quantiles of a duration, in milliseconds.
@@ -61,22 +62,23 @@ impl Quantiles {
     }
 }
 
-/// The result of one run.
+/// The result of one latency run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Latency {
-    /// Whether the writer sent wake-ups.
+    /// Whether the writer woke the publisher with `NOTIFY` after its commits.
     pub(crate) notify: bool,
     pub(crate) per_second: u64,
     pub(crate) commit_to_readable: Quantiles,
-    /// Includes the transaction and the writer's delay.
+    /// The time from a transaction's scheduled start until its event is readable in Kafka. It includes the
+    /// transaction's duration and any delay in starting it.
     pub(crate) scheduled_to_readable: Quantiles,
-    /// How late transactions started. High values mean that the machine was too busy, which also inflates the tails of
-    /// the other latencies.
+    /// How long after their scheduled time the transactions started. High values mean that the machine was too busy,
+    /// which also inflates the high percentiles of the other latencies.
     pub(crate) writer_late: Quantiles,
-    /// Covers the whole load, including the warm-up.
+    /// The duration and resource use of the whole load, including the warm-up.
     pub(crate) span: Measurement,
     pub(crate) resident_mb: f64,
-    /// Pairs of quantile and commit-to-readable milliseconds, for the plot.
+    /// The points of the latency plot. Each is a quantile and its commit-to-readable latency in milliseconds.
     pub(crate) curve: Vec<(f64, f64)>,
 }
 
@@ -90,7 +92,8 @@ struct Written {
 
 type Seen = Arc<Mutex<BTreeMap<i64, Instant>>>;
 
-/// The writer sends wake-ups with `NOTIFY` only in [`Part::Notified`].
+/// Writes [`RATE`] events per second, and measures how long each takes to become readable in Kafka. The writer wakes
+/// the publisher with `NOTIFY` only if `part` is [`Part::Notified`].
 pub(crate) async fn measure(env: &Environment, args: &Args, part: Part) -> anyhow::Result<Checked<Latency>> {
     let notify = part == Part::Notified;
     let client = create_outbox(env, part).await?;
@@ -151,11 +154,12 @@ fn record_first_reads(seen: &Seen) -> impl FnMut(Received) + Send + 'static {
     }
 }
 
-/// Opens all connections of the pool now, so that the first transactions do not wait for theirs.
+/// Creates the writer's pool and opens all its connections at once, so that the first transactions do not have to wait
+/// for a connection to open.
 async fn connect(url: &str) -> anyhow::Result<DatabaseConnection> {
     let mut options = ConnectOptions::new(url);
     options.max_connections(u32::try_from(CONNECTIONS)? + 1).sqlx_logging(false);
-    // The test would add a round trip to each transaction.
+    // Do not ping a connection before each use, because that would add a round trip to each transaction.
     options.test_before_acquire(false);
     let db = Database::connect(options).await?;
     let open = try_join_all((0..=CONNECTIONS).map(|_| db.begin())).await?;
@@ -243,7 +247,7 @@ fn histograms(
     let first = written.iter().map(|tx| tx.due).min();
     for tx in written.iter().filter(|tx| first.is_some_and(|first| tx.due >= first + warmup)) {
         times.late.record(us(tx.due, tx.began)?)?;
-        // An event that never arrived fails the correctness check, which discards these results.
+        // Skip an event that never arrived. It makes the correctness check fail, so these results are discarded anyway.
         let Some(at) = seen.get(&tx.id) else { continue };
         times.readable.record(us(tx.committed, *at)?)?;
         times.scheduled.record(us(tx.due, *at)?)?;
@@ -251,7 +255,8 @@ fn histograms(
     Ok(times)
 }
 
-/// Samples quantiles up to p99.97 on a logarithmic scale, with ten steps per factor of ten.
+/// Returns the points of the latency plot: quantiles up to p99.97, each with its latency in milliseconds. The quantiles
+/// are spaced logarithmically, with ten steps from p90 to p99, ten more to p99.9, and so on.
 fn curve(us: &Histogram<u64>) -> Vec<(f64, f64)> {
     let quantiles = (0..=35).map(|step| 1.0 - 10_f64.powf(-f64::from(step) / 10.0));
     quantiles.map(|quantile| (quantile, us.value_at_quantile(quantile) as f64 / 1000.0)).collect()

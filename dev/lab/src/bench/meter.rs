@@ -8,7 +8,7 @@ use tokio_postgres::Client;
 use super::environment::Environment;
 use crate::resources::{cpu_s, family_cpu_s, machine_cpu_s};
 
-/// A round counts as disturbed if other processes used more than this number of cores.
+/// A round counts as disturbed if processes unrelated to the benchmark used more than this many CPU cores on average.
 const QUIET_CORES: f64 = 0.3;
 
 /// The duration and resource use of one round.
@@ -16,12 +16,14 @@ const QUIET_CORES: f64 = 0.3;
 pub(crate) struct Measurement {
     pub(crate) events: u64,
     pub(crate) seconds: f64,
-    /// CPU time of the measured service, or of this process if the round has no service.
+    /// CPU seconds of the measured service. In a baseline round, which has no service, those of the benchmark process.
     pub(crate) client_cpu_s: f64,
-    /// A server's CPU time is `None` unless the benchmark started its process.
+    /// CPU seconds of Postgres. This field and `kafka_cpu_s` are `None` unless the benchmark started the server as a
+    /// local process.
     pub(crate) postgres_cpu_s: Option<f64>,
     pub(crate) kafka_cpu_s: Option<f64>,
-    /// Cores used by unrelated processes. `None` if the CPU time of Postgres or Kafka is unknown.
+    /// The average number of cores that unrelated processes used. `None` if the CPU time of Postgres or Kafka is
+    /// unknown.
     pub(crate) other_cores: Option<f64>,
     pub(crate) wal_bytes: i64,
     /// The part of `wal_bytes` that is full-page images. Postgres writes one when a page first changes after a
@@ -43,7 +45,7 @@ impl Measurement {
     }
 }
 
-/// Cumulative CPU seconds of each process and of the whole machine.
+/// The CPU seconds used so far by the measured service, Postgres, Kafka, this process and the whole machine.
 #[derive(Clone, Copy)]
 struct Reading {
     service: f64,
@@ -76,7 +78,8 @@ pub(crate) struct Meter<'e> {
 }
 
 impl<'e> Meter<'e> {
-    /// Starts measuring the process with the id `service`. `db` can be any connection to the Postgres server.
+    /// Starts a measurement. `service` is the process id of the service to measure, if there is one. `db` can be any
+    /// connection to the Postgres server.
     pub(crate) async fn start(
         env: &'e Environment,
         service: Option<i32>,
@@ -121,7 +124,8 @@ pub(crate) async fn wal_position(db: &Client) -> anyhow::Result<i64> {
 
 /// Returns the bytes of full-page images between two WAL positions, or `None` if Postgres cannot report them.
 async fn wal_images(from: i64, to: i64, db: &Client) -> Option<i64> {
-    // `pg_walinspect` reads only flushed WAL. A synchronous commit that writes a record forces the flush.
+    // Flush the WAL first, because `pg_walinspect` reads only flushed WAL. A synchronous commit that writes a WAL
+    // record forces the flush.
     let flush = "
         begin;
         set local synchronous_commit = on;
@@ -134,7 +138,8 @@ async fn wal_images(from: i64, to: i64, db: &Client) -> Option<i64> {
     db.query_one(sql, &[&from, &to]).await.ok()?.try_get(0).ok()
 }
 
-/// Waits up to `limit` for one second in which other processes are nearly idle.
+/// Waits until processes unrelated to the benchmark have used less than [`QUIET_CORES`] cores for one second. Gives up
+/// without an error after `limit`.
 pub(crate) async fn wait_for_quiet(env: &Environment, limit: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {

@@ -36,7 +36,7 @@ use drain::Drain;
 use environment::{Environment, Part};
 use report::{Rates, Results};
 
-/// Number of events that warm up a publisher.
+/// The number of events that a publisher sends as a warm-up before it is measured.
 const WARMUP: u64 = 50_000;
 
 /// The benchmarks that `--only` can select.
@@ -52,7 +52,7 @@ enum Measure {
     Consumer,
     /// Cost of the outbox row in the transaction that places an order.
     PlaceOrder,
-    /// Throughput of one and of four publishers, each with its link from Postgres capped at 0.5 MB/s.
+    /// Throughput of one publisher and of four, when each can receive at most 0.5 MB/s from Postgres.
     Replicas,
     /// Completed orders per second, and time from placement to completion.
     Shop,
@@ -95,7 +95,8 @@ pub struct Args {
     out: PathBuf,
 }
 
-/// Exits with 1 if a benchmark fails its correctness check. The results of that benchmark are omitted.
+/// Runs the selected benchmarks, prints their results and writes `bench.json` and `bench.svg`. Exits with 1 if a
+/// benchmark fails its correctness check, and omits the results of that benchmark.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let env = Environment::start().await?;
@@ -141,8 +142,8 @@ async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Results> {
         figures.traced = traced::measure(env, args).await?;
     }
     if args.wants(Measure::Latency) {
-        // Without this warm-up, the first run is 50 % slower, because the broker's JVM has not yet compiled the code
-        // that handles small requests.
+        // Run the latency benchmark once and discard the result. Without this warm-up, the first measured run is 50 %
+        // slower, because the broker's JVM has not yet compiled the code that handles small requests.
         note("latency warm-up ...");
         latency::measure(env, args, Part::Unmeasured).await?;
         note("latency with NOTIFY ...");
@@ -173,7 +174,8 @@ async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Results> {
     Ok(figures)
 }
 
-/// Measures each publish mode and both baselines. Their rounds alternate, so that other load affects them equally.
+/// Measures the throughput of polling, CDC, exactly-once delivery and both baselines. Their rounds alternate, so that
+/// other load on the machine affects them equally.
 async fn rates(env: &Environment, args: &Args, mut produce: Produce<'_>) -> anyhow::Result<Rates> {
     let mut fetch_and_mark = FetchAndMark::open(env).await?;
     let mut drains = Vec::new();

@@ -1,10 +1,11 @@
 //! Measures the cost of the outbox row in the transaction that places an order.
 //!
-//! The benchmark calls order-service's `place_order` use case directly, one order at a time. Through gRPC, the cost
-//! would be hidden by overhead that both variants share.
+//! The benchmark compares two variants, with and without the outbox row. It calls order-service's `place_order` use
+//! case directly, one order at a time, because the overhead of gRPC would hide the difference.
 //!
-//! The use case always appends its event, so the variant without the row is derived from it. A trigger discards the
-//! row, which keeps it out of the WAL and the commit. The duration of the append statement is then subtracted.
+//! The use case always appends its event, so the variant without the row has to be simulated. A trigger discards the
+//! row, which keeps it out of the WAL and the commit. The duration of the outbox insert is then subtracted from the
+//! measured time.
 
 use std::time::{Duration, Instant};
 
@@ -30,10 +31,11 @@ use super::{
     services::migrate,
 };
 
-/// The two variants alternate after this number of orders, so that other load affects them equally.
+/// The variants with and without the outbox row alternate after this many orders, so that other load on the machine
+/// affects them equally.
 const ORDERS_PER_ROUND: u64 = 20;
 
-/// The limits for the number of orders per variant.
+/// The minimum and maximum number of orders per variant. Within this range, the number is `--events` divided by 100.
 const ORDERS: std::ops::RangeInclusive<u64> = 100..=2000;
 
 /// The topic whose rows [`DISCARD_TRIGGER`] discards.
@@ -44,7 +46,7 @@ const DISCARD_TRIGGER: &str = "
     create trigger discard_row before insert on outbox
        for each row when (new.topic = 'discarded') execute function discard_row()";
 
-/// The duration and the WAL bytes per order of one variant.
+/// The duration and the WAL bytes per order, measured either with or without the outbox row.
 #[derive(Debug, Serialize)]
 pub(crate) struct Variant {
     pub(crate) times: Quantiles,
@@ -71,7 +73,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Co
     let url = env.url(Part::PlaceOrder)?;
     migrate("order-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
     client.batch_execute(DISCARD_TRIGGER).await?;
-    // The pool checks a connection after each use. With a second connection, the next order does not wait for that.
+    // Use two connections. The pool checks a connection after each use, and the next order can use the other connection
+    // instead of waiting for that check.
     let options = database::Options { url: url.into(), max_connections: 2, acquire_timeout_ms: 10_000 };
     let mut db = database::connect_for_lookups(&options).await?;
     let (sender, last_append) = watch::channel(None);
@@ -112,7 +115,7 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Co
     Ok(cost)
 }
 
-/// The measurements of one variant so far.
+/// The measurements collected so far, either with or without the outbox row.
 struct Totals {
     duration_us: Histogram<u64>,
     wal_bytes: i64,
@@ -129,7 +132,7 @@ impl Totals {
     }
 }
 
-/// Places an order with two lines, and returns how long the use case took.
+/// Places an order for two items, and returns how long the `place_order` use case took.
 async fn place(db: &DatabaseConnection, topic: &str) -> anyhow::Result<Duration> {
     let lines = ["latte", "mocha"].map(|sku| RequestedLine { sku: Sku(sku.to_owned()), quantity: 1 });
     let (customer, key) = ("a customer of the bench".to_owned(), uuid::Uuid::new_v4().to_string());

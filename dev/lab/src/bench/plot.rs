@@ -11,7 +11,7 @@ use super::{
 
 const SIZE: (u32, u32) = (900, 900);
 
-/// Writes both plots to one SVG file.
+/// Draws the drain rate plot and the latency plot into one SVG file.
 pub(crate) fn draw(figures: &Results, file: &Path) -> anyhow::Result<()> {
     let root = SVGBackend::new(file, SIZE).into_drawing_area();
     root.fill(&WHITE)?;
@@ -55,7 +55,7 @@ fn drains(figures: &Results, area: &Area<'_>) -> anyhow::Result<()> {
     legend(&mut chart, &lines)
 }
 
-/// Returns the rate between each pair of samples, placed at the later sample's time.
+/// Returns the events per second between each two consecutive samples, paired with the time of the later sample.
 fn rate_over_time(samples: &[Sample]) -> Vec<(f64, f64)> {
     samples
         .windows(2)

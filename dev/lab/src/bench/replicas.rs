@@ -1,5 +1,5 @@
-//! Measures whether replicas add capacity. One machine cannot give each replica its own cores, so each gets its own
-//! slow link from Postgres instead.
+//! Measures whether more publisher replicas drain a backlog faster. One machine cannot give each replica its own cores.
+//! Instead, each replica reads from Postgres through its own bandwidth-limited proxy, which simulates a slow link.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,9 +26,10 @@ use super::{
 };
 
 const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
-/// A link may catch up by this much time, which compensates for the timer's resolution.
+/// A link that has fallen behind its rate may make up for this much lost time in a burst. This compensates for sleeps
+/// that last longer than requested because of the timer's resolution.
 const BURST: Duration = Duration::from_millis(10);
-/// The wait for each replica to see the other replicas' announcements.
+/// How long to wait before a drain, so that each replica has registered itself in Postgres and has seen the others.
 const SETTLE: Duration = Duration::from_millis(1500);
 
 /// Drain rates in events per second.
@@ -72,7 +73,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
     ))
 }
 
-/// Starts a proxy whose connections share one capped link, and returns `url` through it.
+/// Starts a TCP proxy to the Postgres server at `url`, and returns a URL that connects through the proxy. All of the
+/// proxy's connections together receive at most [`LINK_BYTES_PER_SECOND`] from Postgres.
 async fn capped_link(url: &str, links: &mut JoinSet<()>) -> anyhow::Result<String> {
     let mut url = Url::parse(url).context("the database URL")?;
     let server =
@@ -89,7 +91,8 @@ async fn capped_link(url: &str, links: &mut JoinSet<()>) -> anyhow::Result<Strin
     Ok(url.into())
 }
 
-/// `free_at` is when the link will have carried everything sent so far.
+/// Forwards one connection to `server`, and delays the replies to enforce the bandwidth limit. `free_at` is shared by
+/// the proxy's connections, and is the time at which the simulated link will have delivered all replies so far.
 async fn forward(mut client: TcpStream, server: String, free_at: Arc<Mutex<Instant>>) -> std::io::Result<()> {
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;

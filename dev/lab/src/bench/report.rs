@@ -1,4 +1,4 @@
-//! Formats the benchmark results as tables or JSON. Correctness is printed before the measurements.
+//! Formats the benchmark results as tables or JSON. The correctness checks are printed before the measurements.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ const NOT_MEASURED: &str = "n/a";
 /// The throughput of the publish modes and of the baselines.
 #[derive(Serialize)]
 pub(crate) struct Rates {
-    /// The polling mode.
+    /// The result of the polling mode.
     pub(crate) drain: Checked<Drained>,
     pub(crate) cdc: Checked<Drained>,
     pub(crate) exactly_once: Checked<Drained>,
@@ -58,7 +58,7 @@ impl Rates {
 }
 
 impl Results {
-    /// The medians of the polling mode.
+    /// Returns the median figures of the polling mode's rounds.
     fn polling(&self) -> Option<Summary> {
         Summary::of_drain(&self.rates.as_ref()?.drain)
     }
@@ -259,8 +259,8 @@ fn row(name: &str, summary: &Summary, baseline: Option<&Summary>, resident_mb: O
     ]
 }
 
-/// Medians over the undisturbed rounds, or over all rounds if every round was disturbed. CPU time is in seconds per
-/// million events, and WAL is in bytes per event.
+/// The median figures of a benchmark's rounds. Rounds that other processes disturbed by using the CPU are left out,
+/// unless every round was disturbed. CPU time is in seconds per million events, and WAL is in bytes per event.
 #[derive(Serialize)]
 struct Summary {
     per_second: f64,
@@ -275,7 +275,7 @@ struct Summary {
 }
 
 impl Summary {
-    /// Returns `None` if the drain failed its correctness check.
+    /// Summarizes the rounds of a drain. Returns `None` if the drain failed its correctness check.
     fn of_drain(drained: &Checked<Drained>) -> Option<Self> {
         let rounds: Vec<Measurement> =
             drained.figures.as_ref()?.rounds.iter().map(|round| round.span.clone()).collect();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_ignores_disturbed_rounds_unless_all_are_disturbed() {
+    fn summary_ignores_rounds_run_on_a_busy_machine_unless_there_are_no_others() {
         let summary = Summary::of(&[span(1.0, 0.0), span(10.0, 1.5), span(2.0, 0.1)]);
         assert_eq!((summary.per_second, summary.disturbed), (1000.0, true));
         assert_eq!((summary.client_cpu_s, summary.postgres_cpu_s), (100.0, None));

@@ -11,7 +11,7 @@ pub(crate) const EVENT_TYPE: &str = "bench.event";
 /// Size of a payload as JSON text, in bytes.
 const PAYLOAD_BYTES: usize = 300;
 
-/// Each writer has its own aggregates, so an aggregate's ids follow commit order.
+/// The number of concurrent writers. Each has its own aggregates, so an aggregate's outbox ids follow commit order.
 const WRITERS: u64 = 4;
 
 /// The maximum number of statements that one writer has in flight.
@@ -44,18 +44,19 @@ pub(crate) fn payload(number: u64, aggregate: &str) -> String {
     text + r#""}"#
 }
 
-/// Returns a new W3C trace context. Every event of a real service has one.
+/// Returns a `traceparent` header value with a new trace id. Benchmark events carry this header because every event of
+/// a real service does.
 pub(crate) fn traceparent(sampled: bool) -> String {
     let id = Uuid::new_v4().simple().to_string();
     format!("00-{id}-{}-0{}", &id[..16], u8::from(sampled))
 }
 
-/// Returns n if the part samples one trace in n.
+/// Returns how many traces there are per sampled trace: 10 for [`Part::TracedTenth`], and otherwise 1.
 fn sampling_interval(part: Part) -> u64 {
     if part == Part::TracedTenth { 10 } else { 1 }
 }
 
-/// Inserts `events` events for `topic` into the part's outbox, in transactions of `rows` rows each.
+/// Inserts `events` events for `topic` into the outbox of `part`, in transactions of `rows` rows each.
 pub(crate) async fn fill(
     env: &Environment,
     part: Part,
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payload_is_json_with_fixed_size_and_event_number() {
+    fn generated_payload_is_json_of_a_fixed_size_and_contains_the_event_number() {
         for number in [0, 7, 9_999_999] {
             let text = payload(number, "bench-9999");
             assert_eq!(text.len(), PAYLOAD_BYTES);

@@ -18,7 +18,7 @@ use crate::{
 const LOW_RATE: u32 = 20;
 const FIRST_GUESS: u32 = 500;
 const SLOW_PROVIDER_MS: u16 = 300;
-/// The overload lasts this many times as long as the other runs.
+/// The overload run lasts this many times as long as the other runs.
 const OVERLOAD_LENGTH: u32 = 6;
 
 #[derive(Serialize)]
@@ -64,7 +64,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Op
     let capacity =
         |run: &Run| anyhow::Ok(run.completion.context("no order was completed")?.per_second as u32);
 
-    // Doubling the rate until the shop falls behind also warms it up.
+    // Find the shop's capacity by doubling the order rate until the shop falls behind. These runs also warm the shop
+    // up.
     let mut plan =
         Plan { rate: FIRST_GUESS, duration: args.shop_duration, retry_rejected: false, provider_delay: None };
     loop {

@@ -10,7 +10,7 @@ use super::{
     environment::{Environment, Part},
 };
 
-/// The variable that names the publisher's span collector. An empty value turns tracing off.
+/// The environment variable that gives the publisher its span collector's URL. An empty value turns tracing off.
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 /// The result for one sampling rate.
@@ -33,7 +33,8 @@ impl Traced {
     }
 }
 
-/// The rounds of the three publishers alternate, so that other load affects them equally.
+/// Measures the drain rate of three publishers, one for each sampling rate. Their rounds alternate, so that other load
+/// on the machine affects them equally.
 pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Vec<Traced>> {
     let mut running = Vec::new();
     for (part, percent) in [(Part::Untraced, None), (Part::Traced, Some(100)), (Part::TracedTenth, Some(10))]

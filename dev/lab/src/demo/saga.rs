@@ -21,7 +21,7 @@ use super::StepLog;
 const SETTLE_LIMITS: WaitLimits =
     WaitLimits { whole: Duration::from_secs(45), quiet: Duration::from_secs(45) };
 
-/// The index of a publisher among the shop's processes.
+/// The index of the publisher that the demo kills, in the shop's list of processes.
 const PUBLISHER: usize = 5;
 
 struct Case {
@@ -77,7 +77,8 @@ const CASES: [Case; 6] = [
     },
 ];
 
-/// Shows the orders' progress. A terminal gets one updating line per order. Other outputs get a line per status change.
+/// Shows the orders' progress. On a terminal, each order has one line that is updated in place. Otherwise, a new line
+/// is printed for each status change.
 struct Progress {
     screen: MultiProgress,
     rows: Vec<ProgressBar>,
@@ -114,7 +115,7 @@ impl Progress {
     }
 }
 
-/// Places one order per case concurrently, and watches each until it is final.
+/// Places one order for each of the [`CASES`] concurrently, and watches each until it is completed or cancelled.
 pub(super) async fn place_all(order_service: &Server) -> anyhow::Result<Vec<WatchedOrder>> {
     let progress = Progress::new()?;
     let orders = CASES.iter().zip(&progress.rows).map(|(case, row)| {
@@ -133,7 +134,7 @@ pub(super) fn check_outcomes(orders: &[WatchedOrder], log: &mut StepLog) {
     }
 }
 
-/// Waits for the shop to finish its work, runs `verify` and returns the findings.
+/// Waits for the shop to finish its orders, runs the invariant checks of `brewctl verify`, and returns their findings.
 pub(super) async fn check_all(state: &State, log: &mut StepLog) -> anyhow::Result<Vec<Finding>> {
     let (_, findings) = audit_until_settled(&state.servers()?, SETTLE_LIMITS).await?;
     let broken = findings.iter().filter(|finding| !finding.holds()).count();
@@ -141,7 +142,8 @@ pub(super) async fn check_all(state: &State, log: &mut StepLog) -> anyhow::Resul
     Ok(findings)
 }
 
-/// Starts the shop, records how each order ends, and returns the findings of `verify`.
+/// Starts the shop, places the orders while killing one publisher, and records how each order ends. Returns the
+/// findings of `brewctl verify`.
 pub(super) async fn run(state: &State, log: &mut StepLog) -> anyhow::Result<Vec<Finding>> {
     note("  starting the shop: four services and two publishers");
     let mut shop = shop::open(state, 0).await?;

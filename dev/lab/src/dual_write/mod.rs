@@ -1,5 +1,5 @@
 //! Demonstrates the dual-write problem. A writer updates Postgres and Kafka one after the other, and crashes between
-//! the two writes. For comparison, an outbox publisher crashes at the equivalent point.
+//! the two writes. For comparison, an outbox publisher then crashes between sending a record and marking its row.
 
 mod writer;
 
@@ -44,7 +44,8 @@ pub struct Args {
     brokers: Option<String>,
 }
 
-/// The counts after the crash, once the other services have finished their work.
+/// What Postgres and Kafka contain after the crash, once inventory-service has consumed the topic. A lost event is in
+/// Postgres but not in Kafka, and a phantom event is in Kafka but not in Postgres.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Counts {
     orders: usize,
@@ -66,7 +67,8 @@ impl Counts {
     }
 }
 
-/// Exits with 1 if the counts differ from the expected result.
+/// Runs the dual write and the outbox through a crash each, and prints their counts side by side. Exits with 1 if the
+/// counts differ from the expected ones.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let (Some(database), Some(brokers)) = (&args.database, &args.brokers) {
         writer::write_and_abort(args.way, database, brokers).await?;
@@ -96,7 +98,7 @@ fn expected_counts(way: WriteOrder) -> Counts {
     }
 }
 
-/// With the outbox, the event is in Kafka twice and takes effect once.
+/// The expected counts with the outbox: the event is in Kafka twice and takes effect once.
 const OUTBOX: Counts = Counts { orders: 1, events: 2, reservations: 1, lost: 0, phantoms: 0 };
 
 async fn run_both(state: &State, way: WriteOrder) -> anyhow::Result<(Counts, Vec<String>, Counts)> {
@@ -128,7 +130,8 @@ async fn run_crashing_writer(state: &State, way: WriteOrder) -> anyhow::Result<(
     if end.signal() == Some(Signal::SIGABRT as i32) { Ok(()) } else { bail!("the writer exited with {end}") }
 }
 
-/// Runs `verify`. Returns the counts, and descriptions of the lost and phantom events.
+/// Runs the checks of `brewctl verify`. Returns the counts, and descriptions of the lost events (missing from Kafka)
+/// and the phantom events (missing from Postgres).
 async fn count_outcomes(state: &State) -> anyhow::Result<(Counts, Vec<String>)> {
     let (totals, findings) = audit(&state.servers()?).await?;
     let broken = |name: &str| -> Vec<String> {

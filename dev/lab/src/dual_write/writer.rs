@@ -1,4 +1,5 @@
-//! A writer that sends its event to Kafka itself, without a publisher. It stores the outbox row as already published.
+//! A writer that sends its event to Kafka itself, without a publisher. It stores the outbox row as already published,
+//! so that no publisher sends it.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::WriteOrder;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Performs the first of the two writes, then aborts the process.
+/// Writes an order to either Kafka or Postgres, whichever `way` puts first. Then aborts the process before the second
+/// write.
 pub(super) async fn write_and_abort(way: WriteOrder, database: &str, brokers: &str) -> anyhow::Result<()> {
     let mut client = operations::connect(database).await?;
     let next = "

@@ -51,7 +51,8 @@ pub struct Args {
     /// How long to place orders, from 100ms to 1h.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// Count an order that an overloaded shop rejects, instead of retrying it. The offered rate then stays fixed.
+    /// If an overloaded shop rejects an order, count it as rejected instead of retrying it. Requests then keep to
+    /// --rate.
     #[arg(long)]
     no_retry: bool,
     /// Make the sandbox payment provider take this many milliseconds for each call.
@@ -65,7 +66,7 @@ pub struct Args {
     stored_orders: Option<u32>,
     /// Do not wait for the orders to finish, and skip `verify`.
     ///
-    /// This is implied unless `brewctl local up` has run or DATABASE_URL and KAFKA_BROKERS are set.
+    /// This option is implied unless `brewctl local up` has run or DATABASE_URL and KAFKA_BROKERS are set.
     #[arg(long)]
     no_verify: bool,
     /// Print JSON, for scripts.
@@ -91,7 +92,8 @@ pub(crate) struct Run {
     usage: Option<Usage>,
 }
 
-/// Exits with 1 if an order failed, and otherwise as `brewctl verify` does.
+/// Places the orders, prints the measurements and verifies the shop's data. Exits with 1 if an order could not be
+/// placed because of an error, and otherwise with the exit code of `brewctl verify`.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state =
         if args.shop { Some(shop::prepare(&args.profile).await?) } else { State::found(&args.profile)? };
@@ -146,16 +148,18 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// A new shop's consumer groups rebalance for some seconds, which must not count as latency.
+/// Waits up to 20 s until the shop's consumer groups are stable. They rebalance for some seconds after the shop starts,
+/// and that time must not count as order latency.
 async fn await_consumers(state: &State) -> anyhow::Result<()> {
-    // A group is briefly stable between the rounds of a cooperative rebalance.
+    // Require several stable results in a row, because a group is briefly stable between the rounds of a cooperative
+    // rebalance.
     const STABLE_POLLS: u32 = 3;
     let client = messaging::Group::new(&kafka_options(state.brokers()?)?, "brew-load")?;
     let stable = async {
         for (_, group) in CONSUMERS {
             let mut polls = 0;
             while polls < STABLE_POLLS {
-                // The embedded broker cannot describe groups.
+                // Stop waiting on an error, because the embedded broker cannot describe consumer groups.
                 let Ok(is_stable) = client.is_stable(group).await else { return };
                 polls = if is_stable { polls + 1 } else { 0 };
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -168,7 +172,8 @@ async fn await_consumers(state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Places the orders. With `state`, it also waits until they have finished.
+/// Places the orders of `plan` and measures how fast they are accepted. If `state` gives access to the servers, it also
+/// waits for the orders to finish, and measures their completion and resource use.
 pub(crate) async fn measure(
     plan: Plan,
     server: &Server,
@@ -246,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duration_needs_a_unit_and_must_be_in_range() {
+    fn duration_option_rejects_a_value_without_a_unit_or_above_one_hour() {
         assert_eq!(duration("30s"), Ok(Duration::from_secs(30)));
         assert!(duration("30").unwrap_err().contains("30s"));
         assert!(duration("3h").is_err());

@@ -10,7 +10,8 @@ use crate::{local::State, output::note};
 
 const MAX_SECONDS: u64 = 20;
 
-/// Transactions per second of `pgbench -c 8 -M prepared` at scale 10, or `None` if pgbench is not installed.
+/// Runs `pgbench -c 8 -M prepared` at scale 10 in a temporary database. Returns its transactions per second, or `None`
+/// if pgbench is not installed.
 pub(crate) async fn pgbench(state: &State, duration: Duration) -> anyhow::Result<Option<f64>> {
     if !Command::new("pgbench").arg("--version").output().await.is_ok_and(|output| output.status.success()) {
         note("pgbench is not installed, so its figure is left out");

@@ -1,4 +1,5 @@
-//! Places orders in an open loop: each order is due at a fixed time, and its latency counts from that time.
+//! Places orders in an open loop: each order is due at a fixed time, however long earlier orders take. Its latency
+//! counts from that time.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use tonic::{Code, Status};
 
 use crate::sample_orders::{MENU, order_request};
 
-/// Later orders wait while this many are unanswered.
+/// The maximum number of orders that await a response at once. Further orders wait until one is answered.
 const MAX_IN_FLIGHT: usize = 1000;
-/// The time limit for one order, including its retries.
+/// The time limit for placing one order, including its retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ pub(crate) struct Plan {
     /// Orders per second.
     pub(crate) rate: u32,
     pub(crate) duration: Duration,
-    /// Whether `RESOURCE_EXHAUSTED` is retried.
+    /// Whether to retry an order that an overloaded shop rejects with `RESOURCE_EXHAUSTED`.
     pub(crate) retry_rejected: bool,
     /// The payment provider's delay per call, in milliseconds.
     pub(crate) provider_delay: Option<u16>,
@@ -105,7 +106,7 @@ pub(super) async fn place_orders(plan: Plan, server: &Server) -> anyhow::Result<
     })
 }
 
-/// Retries with the same idempotency key, as a real client would.
+/// Places one order and returns the outcome. Retries use the same idempotency key, as those of a real client would.
 async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome {
     let sku = MENU[number as usize % MENU.len()];
     let token = plan.provider_delay.map_or("tok_good".to_owned(), |ms| format!("tok_delay_{ms}"));
@@ -130,7 +131,7 @@ async fn place(client: Orders, plan: Plan, number: u64, due: Instant) -> Outcome
         .retry(pauses)
         .when(|status| match status.code() {
             Code::ResourceExhausted => plan.retry_rejected,
-            // Cancelled means that the connection broke during the call.
+            // The gRPC code `Cancelled` means here that the connection broke during the request.
             code => matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled),
         })
         .adjust(|status, pause| retry_hint(status).or(pause))
@@ -151,8 +152,11 @@ fn retry_hint(status: &Status) -> Option<Duration> {
     status.metadata().get("grpc-retry-pushback-ms")?.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
-/// A draining server sends GOAWAY, and a call that crosses it is not processed. The official gRPC clients send such a
-/// call once more without reporting it ("transparent retries" in gRFC A6). tonic leaves that to its caller.
+/// Whether a request failed before the server processed it, so that it can be sent again at once.
+///
+/// A server that is shutting down sends an HTTP/2 GOAWAY frame, and does not process a request that was still on its
+/// way. The official gRPC clients resend such a request once without reporting an error ("transparent retries" in gRFC
+/// A6). tonic leaves that to its caller.
 fn never_reached_the_service(status: &Status) -> bool {
     std::iter::successors(std::error::Error::source(status), |error| error.source()).any(|error| {
         let is_goaway =

@@ -1,7 +1,8 @@
-//! Fills a running shop with completed orders, to measure it at size.
+//! Fills a running shop's databases with completed orders, so that the shop can be measured with large tables.
 //!
-//! Each order gets all its business rows, but only its `order.created` event. The publishers send that event, and the
-//! consumers skip it as a duplicate, so `brewctl verify` still passes.
+//! Each order gets its rows in every service's tables, but of its events only `order.created` is written. The
+//! publishers send that event. The consumers skip it as a duplicate, because its inbox rows are inserted beforehand. As
+//! a result, `brewctl verify` still passes.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,8 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(1800);
 pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()> {
     note(format_args!("storing {count} completed orders ..."));
     let orders = state.open(ORDERS).await?;
-    // An empty insert fires the trigger that may advance the order sequence, before the ids are reserved.
+    // The first insert into `orders` after a Postgres restart or restore fires a trigger that may advance the id
+    // sequence. Fire it now with an insert of no rows, so that the sequence does not jump after the ids are reserved.
     orders.batch_execute("insert into orders (customer) select '' where false").await?;
     let reserve = format!("select setval('orders_id_seq', nextval('orders_id_seq') + {count} - 1)");
     let last: i64 = orders.query_one(&reserve, &[]).await?.try_get(0)?;
@@ -32,7 +34,8 @@ pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()
     let fill = async |(database, sql): (&str, &str)| {
         anyhow::Ok(state.open(database).await?.batch_execute(&format!("{view}{sql}")).await?)
     };
-    // The inbox rows are inserted first, with the outbox ids that the events will get.
+    // Insert the inbox rows before the events, so that the consumers skip the events. Each inbox row holds the outbox
+    // id that its event will get.
     let next_event = "select case when is_called then last_value + 1 else last_value end from outbox_id_seq";
     let first_event: i64 = orders.query_one(next_event, &[]).await?.try_get(0)?;
     let with_inbox = |consumer: &str, sql: &str| {

@@ -12,7 +12,7 @@ use crate::{
     shop::Shop,
 };
 
-/// Counts the statements in the shop's databases, including `BEGIN` and `COMMIT`.
+/// Counts the SQL statements executed so far in the shop's databases, including `BEGIN` and `COMMIT`.
 const STATEMENTS: &str = "
     select coalesce(sum(calls), 0)::float8
       from pg_stat_statements(false) s join pg_database d on d.oid = s.dbid
@@ -23,11 +23,11 @@ type ByProcess = BTreeMap<&'static str, f64>;
 /// Resource use during a run. It covers only the processes that `brewctl` started on this machine.
 #[derive(Serialize)]
 pub(super) struct Usage {
-    /// `None` without the `pg_stat_statements` extension.
+    /// SQL statements per accepted order, or `None` if the `pg_stat_statements` extension is not available.
     pub(super) statements_per_order: Option<f64>,
-    /// The sum over a service's replicas.
+    /// CPU milliseconds per accepted order for each program, summed over its replicas.
     pub(super) cpu_ms_per_order: ByProcess,
-    /// The peak of a service's largest replica, since that replica started.
+    /// For each service, the highest peak memory of any of its replicas since that replica started, in megabytes.
     pub(super) peak_memory_mb: ByProcess,
 }
 
@@ -43,7 +43,7 @@ impl<'s> Meter<'s> {
     pub(super) async fn start(state: &'s State, shop: Option<&Shop>) -> anyhow::Result<Self> {
         let admin = operations::connect(state.postgres_url()?).await?;
         if state.is_local() {
-            // Without the extension, the figure is left out.
+            // Ignore an error. Without `pg_stat_statements`, the report leaves out the SQL statements per order.
             let _missing = admin.batch_execute("create extension if not exists pg_stat_statements").await;
         }
         let services = shop.map(Shop::process_ids).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Runs the embedded broker as a separate process.
+//! Runs the embedded broker, an in-memory substitute for Kafka, as a separate process.
 
 use std::{path::Path, time::Duration};
 

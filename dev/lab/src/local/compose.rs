@@ -11,7 +11,8 @@ use super::{
     process::{free_port, runs},
 };
 
-/// Checks that Docker Compose can be used here. The error gives the reason why not.
+/// Checks that Docker Compose is available and that the current directory has a compose file. Otherwise, returns the
+/// reason as the error.
 pub(crate) async fn usable() -> Result<(), String> {
     if !Path::new("docker-compose.yml").exists() {
         return Err("there is no docker-compose.yml in this folder".to_owned());
@@ -27,8 +28,8 @@ pub(crate) async fn usable() -> Result<(), String> {
 
 /// Starts one service, waits until it is healthy, and returns its host ports.
 ///
-/// Each entry of `ports` is a container port and the variable that sets its host port. A port that is already published
-/// keeps its host port. The others get free ones.
+/// Each entry of `ports` is a container port and the environment variable that sets its host port in the compose file.
+/// A container port that Docker already publishes keeps its host port. Any other gets a free host port.
 pub(crate) async fn up<const N: usize>(
     profile: &Profile,
     service: &str,
@@ -49,14 +50,14 @@ pub(crate) async fn up<const N: usize>(
         .context("failed to run docker compose")?;
     if !output.status.success() {
         note(String::from_utf8_lossy(&output.stderr).trim());
-        // Remove the failed container, so that it cannot interfere with the next way of starting the server.
+        // Remove the failed container, so that it cannot interfere if the caller then starts the server without Docker.
         let _best_effort = docker(profile, &["rm", "--stop", "--force", "--volumes", service]).output().await;
         bail!("docker compose up {service} failed");
     }
     Ok(host_ports)
 }
 
-/// Stops one service and keeps its volume.
+/// Stops one Compose service and keeps its volume.
 pub(crate) async fn stop(profile: &Profile, service: &str) -> anyhow::Result<()> {
     run(profile, &["stop", service]).await
 }
@@ -84,7 +85,8 @@ fn docker(profile: &Profile, arguments: &[&str]) -> tokio::process::Command {
     let project = format!("brew-{}", profile.profile);
     command.args(["compose", "--project-name", &project]).args(arguments);
     if profile.fast {
-        // The tests create hundreds of databases and topics, which the stack's memory limits do not allow for.
+        // Turn off Postgres' durability and raise the memory limits. The tests create hundreds of databases and topics,
+        // which do not fit in the compose file's default limits.
         command.envs([
             ("BREW_POSTGRES_DURABLE", "off"),
             ("BREW_POSTGRES_MEMORY", "2g"),

@@ -9,11 +9,11 @@ use crate::output::note;
 use super::process::runs;
 
 pub(crate) const VERSION: &str = "4.1.0";
-/// Kafka's distribution includes log4j's binding for slf4j, but Kafka's POMs do not. This version matches the log4j
-/// version in Kafka's POM.
+/// The version of log4j's slf4j binding to download. Kafka's distribution includes this binding, but Kafka's Maven POMs
+/// do not depend on it. The version must equal the log4j version in Kafka's POM.
 const LOG4J_VERSION: &str = "2.24.3";
 
-/// Java decodes file names according to the locale.
+/// The environment variable that lets Java handle non-ASCII paths. Java decodes file names according to the locale.
 pub(super) const UTF8_PATHS: (&str, &str) = ("LC_ALL", "C.UTF-8");
 
 /// Returns the folder with the jars. Downloads them on first use.
@@ -61,7 +61,8 @@ async fn download(folder: &PathBuf) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Parses the major version. For example, `openjdk version "17.0.15" 2025-04-15` gives 17.
+/// Parses the major version from the output of `java -version`. For example, `openjdk version "17.0.15" 2025-04-15`
+/// gives 17.
 fn java_major(text: &str) -> Option<u32> {
     text.split('"').nth(1)?.split(['.', '-', '+']).next()?.parse().ok()
 }
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn java_major_parses_all_version_formats() {
+    fn java_major_version_is_parsed_from_dotted_plain_early_access_and_legacy_formats() {
         assert_eq!(java_major("openjdk version \"17.0.15\" 2025-04-15"), Some(17));
         assert_eq!(java_major("java version \"21\" 2023-09-19 LTS"), Some(21));
         assert_eq!(java_major("openjdk version \"25-ea\""), Some(25));

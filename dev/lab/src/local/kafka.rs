@@ -32,7 +32,7 @@ const CLUSTER_ID: &str = "QnJld0xvY2FsS2Fma2EwMQ";
 
 /// JVM flags for a fast start.
 const QUICK: &[&str] = &["-Xmx512M", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
-/// JVM flags for low CPU use once the broker is warm. Kafka's own scripts set the same ones.
+/// JVM flags for benchmarks, which give low CPU use once the broker is warm. Kafka's own scripts set the same flags.
 const MEASURED: &[&str] = &["-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"];
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Kafka> {
@@ -77,8 +77,8 @@ pub(crate) async fn stop(profile: &Profile, kafka: &Kafka) -> anyhow::Result<()>
     }
 }
 
-/// Fails if an external broker already has the shop's topics. They may belong to a real shop, and the lab would use
-/// them and later delete them.
+/// Fails if an external broker already has the shop's topics. The topics may belong to a real shop, and the lab
+/// commands would write to them and later delete them.
 pub(crate) async fn refuse_existing_topics(kafka: &Kafka) -> anyhow::Result<()> {
     let existing = match &kafka.how {
         KafkaKind::Given => topics(&kafka.brokers).await?,
@@ -172,7 +172,9 @@ fn link_jars(jars: &Path, folder: &Path) -> anyhow::Result<()> {
     Ok(std::os::unix::fs::symlink(jars, link)?)
 }
 
-/// Every path is relative to `folder`, because Java reads properties as Latin-1 and splits paths at commas and colons.
+/// Builds a `java` command that runs in `folder` with Kafka's jars on the class path. All paths are given relative to
+/// `folder`, because Java could misread an absolute one: it reads properties files as Latin-1, and splits path lists at
+/// commas and colons.
 fn java(folder: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new("java");
     command.current_dir(folder).envs([jars::UTF8_PATHS]).args(flags).arg("-Djava.awt.headless=true");
@@ -180,7 +182,8 @@ fn java(folder: &Path, flags: &[&str]) -> Command {
     command
 }
 
-/// Returns the previous broker and controller ports if both are free. Reusing them lets existing clients reconnect.
+/// Returns the broker and controller ports from the last start's properties file, if both are still free. Reusing them
+/// lets existing clients reconnect.
 fn previous_ports(properties: &Path) -> Option<(u16, u16)> {
     let text = std::fs::read_to_string(properties).ok()?;
     let listeners = text.lines().find_map(|line| line.strip_prefix("listeners="))?;
@@ -242,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restarted_broker_reuses_its_ports_if_free() {
+    fn previous_broker_ports_are_reused_only_if_they_are_still_free() {
         let file = std::env::temp_dir().join(format!("brew-ports-{}", std::process::id()));
         assert_eq!(previous_ports(&file), None);
         let (port, controller) = (free_port().unwrap(), free_port().unwrap());

@@ -1,7 +1,8 @@
 //! Runs Postgres and Kafka on this machine, with or without Docker.
 //!
-//! The servers listen on free loopback ports, and a profile's state is in one folder. Processes are stopped by their
-//! id. The output reports how each server was started and why.
+//! The servers listen on free loopback ports. A profile is a named set of servers, and its state is kept in one folder.
+//! Server processes are stopped by their recorded process id. The output reports how each server was started, and why
+//! that way was chosen.
 
 mod broker;
 mod compose;
@@ -87,10 +88,12 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
 pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
     let docker = compose::usable().await;
     let mut state = State::load(profile)?.unwrap_or_default();
-    // An external server or a container has no process here, so it is checked again each time.
+    // Only a server that runs as a local process can be seen to be alive. An external server or a container goes
+    // through `start` every time, which checks that it is available.
     if !state.postgres_process().is_some_and(Process::alive) {
         let postgres = postgres::start(profile, &docker).await?;
-        // A benchmark uses unique database and topic names, so it cannot collide with a shop.
+        // Refuse a newly configured server that already has the shop's databases. A benchmark skips this check, because
+        // its unique database and topic names cannot collide with a shop's.
         if !profile.measured && state.postgres.as_ref().is_none_or(|previous| previous.url != postgres.url) {
             postgres::refuse_existing_databases(&postgres).await?;
         }
@@ -121,7 +124,7 @@ pub(crate) async fn with_servers<T>(
 ) -> anyhow::Result<T> {
     // Catch signals from here on, so that an interrupt cannot leave a server half started.
     let interrupt = Interrupt::listen()?;
-    // An earlier run that was killed may have left servers behind.
+    // Remove any servers that were left behind by an earlier run that was killed.
     reset(profile).await?;
     let done = match up(profile).await {
         Ok(state) => interrupt.run_until_signal(work(state)).await,
@@ -195,12 +198,12 @@ fn status(profile: &Profile) -> anyhow::Result<()> {
 
 async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let (program, arguments) = command.split_first().context("no command given")?;
-    // Jaeger is optional here, so it is started separately below.
+    // Start Jaeger separately below, because a failure to start it must not fail the command.
     let servers = Profile { jaeger: false, ..profile.clone() };
     let end = with_servers(&servers, async |mut state| {
         if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {
-            // The container was created for this run, and its init script added the shop's databases. The command
-            // gets an empty server, as it does without Docker.
+            // Drop the shop's databases, which the init script of the new container has created. The command then gets
+            // an empty server, as it does without Docker.
             postgres::drop_databases(url).await?;
         }
         if profile.jaeger {
@@ -215,7 +218,7 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
         });
         tokio::process::Command::new(program)
             .args(arguments)
-            // A service exports spans only if its test sets the endpoint.
+            // Do not pass on the span collector's address, so that a service exports spans only if its test sets one.
             .env_remove(state::OTLP)
             .envs(traced)
             .env("BREW_TEST_POSTGRES", state.postgres_url()?)

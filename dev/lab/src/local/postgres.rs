@@ -28,7 +28,7 @@ use super::{
 };
 
 const USER: &str = "brew";
-/// `brewctl load` counts statements with this library.
+/// The Postgres setting that loads `pg_stat_statements`, with which `brewctl load` counts SQL statements.
 const PRELOAD: &str = "shared_preload_libraries=pg_stat_statements";
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Postgres> {
@@ -64,8 +64,8 @@ pub(crate) async fn stop(profile: &Profile, postgres: &Postgres) -> anyhow::Resu
     }
 }
 
-/// Fails if an external server already has the shop's databases. They may belong to a real shop, and the lab would use
-/// them and later drop them.
+/// Fails if an external server already has the shop's databases. The databases may belong to a real shop, and the lab
+/// commands would write to them and later drop them.
 pub(crate) async fn refuse_existing_databases(postgres: &Postgres) -> anyhow::Result<()> {
     let existing = match &postgres.how {
         PostgresKind::Given => existing_databases(&postgres.url).await?,
@@ -123,7 +123,7 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     let mut command = as_user(&bin.join("postgres"), user.as_ref());
     command.arg("-D").arg(&data).args(["-p", &port.to_string()]).args(["-c", "listen_addresses=127.0.0.1"]);
     command.args(["-c", "unix_socket_directories=", "-c", "max_connections=300"]);
-    // Many tests run at once, and each can use a replication slot.
+    // Allow 100 replication slots, because many tests run at once and each can use one.
     command.args(["-c", "wal_level=logical", "-c", "max_replication_slots=100", "-c", "max_wal_senders=100"]);
     if can_count_statements(&bin, &data, user.as_ref()) {
         command.args(["-c", PRELOAD]);
@@ -149,8 +149,8 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     Ok(Postgres { url, what, how: PostgresKind::System { data, bin, server } })
 }
 
-/// Checks that `pg_stat_statements` is installed, because some distributions package it separately. Computing the
-/// shared memory size makes Postgres load the library.
+/// Checks that `pg_stat_statements` is installed, because some distributions package it separately. The check runs
+/// `postgres -C shared_memory_size`, which loads the preloaded libraries without starting a server.
 fn can_count_statements(bin: &Path, data: &Path, user: Option<&User>) -> bool {
     let mut command = as_user(&bin.join("postgres"), user);
     command.args(["-C", "shared_memory_size", "-c", PRELOAD, "-D"]).arg(data);
@@ -204,7 +204,8 @@ fn find_binaries() -> Option<PathBuf> {
     candidates.into_iter().find(|bin| bin.join("initdb").exists() && bin.join("postgres").exists())
 }
 
-/// Returns the user to run the server as. Postgres refuses to run as root, so root uses `postgres` or `nobody`.
+/// Returns the OS user to run the server as, or `None` for the current user. Postgres refuses to run as root, so if
+/// this process is root, the user is `postgres` or else `nobody`.
 fn server_user() -> anyhow::Result<Option<User>> {
     if !Uid::effective().is_root() {
         return Ok(None);
@@ -226,8 +227,9 @@ fn as_user(program: &Path, user: Option<&User>) -> Command {
     command
 }
 
-/// Returns the data directory. It is in the profile's folder, unless the server's user cannot access that folder. Home
-/// directories are often closed to other users.
+/// Returns the Postgres data directory. It is in the profile's folder if the server's OS user can access that folder,
+/// and otherwise in the system's temporary directory. The latter is needed because other users often cannot enter a
+/// home directory.
 fn data_folder(profile: &Profile) -> anyhow::Result<PathBuf> {
     if let Some(State { postgres: Some(Postgres { how: PostgresKind::System { data, .. }, .. }), .. }) =
         State::load(profile)?

@@ -1,4 +1,5 @@
-//! Server processes that outlive this command. A later command stops them by their id.
+//! Server processes that keep running after the `brewctl` command that started them. A later command stops them by
+//! their process id.
 
 use std::{
     fs::File,
@@ -27,7 +28,8 @@ impl Process {
         Ok(Self { pid, began })
     }
 
-    /// Starts `command` with its output in `log`. It gets its own process group, so that Ctrl-C does not reach it.
+    /// Starts `command` and writes its output to the file `log`. The process gets its own process group, so that Ctrl-C
+    /// does not reach it.
     pub(crate) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let file = File::create(log).with_context(|| format!("failed to write {}", log.display()))?;
         let program = command.get_program().to_string_lossy().into_owned();
@@ -62,7 +64,7 @@ impl Process {
         Ok(())
     }
 
-    /// Sends `signal` and waits for the process to exit. Sends SIGKILL after 30 s.
+    /// Sends `signal` and waits for the process to exit. Sends SIGKILL if the process is still running after 30 s.
     pub(crate) async fn stop(&self, signal: Signal) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         self.send(signal)?;
@@ -99,7 +101,8 @@ fn start_time(pid: i32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
-/// Like [`start_time`], for systems without `/proc`. The number consists of the digits of the start time.
+/// Like [`start_time`], but uses `ps`, for systems without `/proc`. The result is the digits of the printed start time
+/// joined into one number, so it is only useful for testing equality.
 fn start_time_from_ps(pid: i32) -> Option<u64> {
     let mut ps = Command::new("ps");
     ps.env("LC_ALL", "C").env("TZ", "UTC").args(["-o", "stat=", "-o", "lstart=", "-p", &pid.to_string()]);
@@ -117,14 +120,15 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
     socket.set_reuseaddr(true)?;
     socket.bind(([127, 0, 0, 1], 0).into()).context("failed to find a free port")?;
     let port = socket.local_addr()?.port();
-    // Only Linux lets the server bind a port that is still bound here.
+    // Leak the socket to keep the port reserved. This works only on Linux, because other systems would not let the
+    // server bind a port that this process still has bound.
     if cfg!(target_os = "linux") {
         std::mem::forget(socket);
     }
     Ok(port)
 }
 
-/// Whether `program` exits successfully within 10 s.
+/// Runs `program` and returns whether it exits successfully within 10 s.
 pub(crate) async fn runs(program: &str, arguments: &[&str]) -> bool {
     let status = tokio::process::Command::new(program)
         .args(arguments)
@@ -141,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ps_reports_a_start_time_only_for_a_live_process() {
+    fn start_time_from_ps_returns_a_time_for_a_live_process_and_none_after_it_exits() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
         assert!(start_time_from_ps(pid).is_some());

@@ -1,5 +1,5 @@
-//! The state file, which records a profile's servers between commands. Its field and variant names are a released
-//! format.
+//! The state file, which records a profile's servers from one `brewctl` command to the next. Do not rename its fields
+//! or variants, because released versions write and read files with these names.
 //!
 //! A `Given` server is external: an environment variable names it, and `brewctl` neither starts nor stops it.
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::process::Process;
 
-/// The environment variable that names the span collector.
+/// The environment variable that holds the URL of the OpenTelemetry span collector.
 pub(super) const OTLP: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 /// A profile's servers, and how each was started.
@@ -121,8 +121,8 @@ impl State {
         Ok(&self.postgres.as_ref().context("Postgres is not running; run `make up`")?.url)
     }
 
-    /// The shop's servers. If they come from the environment, `BREW_<DATABASE>_DATABASE_URL` can place a database
-    /// elsewhere.
+    /// Returns the addresses of the shop's databases and of Kafka. If they come from environment variables,
+    /// `BREW_<DATABASE>_DATABASE_URL` can override the URL of a single database.
     pub fn servers(&self) -> anyhow::Result<Servers> {
         let (postgres, brokers) = (Some(self.postgres_url()?.to_owned()), Some(self.brokers()?.to_owned()));
         Addresses { postgres, brokers, from_environment: self.from_environment }.into_servers()
@@ -198,7 +198,8 @@ fn describe(part: &str, place: String, what: &str, process: Option<&Process>) ->
     format!("{part:<9} {place:<40} {what}{stopped}")
 }
 
-/// The server and database of `url`. Both the user part and the query can contain a password.
+/// Returns `url` with only its scheme, host, port and database, so that it is safe to print. The user info and the
+/// query string are dropped, because either can contain a password.
 fn without_password(url: &str) -> String {
     match reqwest::Url::parse(url) {
         Ok(url) if url.has_authority() && !url.path().contains('@') => {

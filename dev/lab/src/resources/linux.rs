@@ -3,7 +3,7 @@
 use anyhow::Context;
 use procfs::{CpuInfo, Current, CurrentSI, KernelStats, process};
 
-/// User and system time of one process, in seconds.
+/// Returns the user and system CPU time of one process, in seconds.
 pub(crate) fn cpu_s(pid: i32) -> anyhow::Result<f64> {
     let stat = process::Process::new(pid)
         .and_then(|process| process.stat())
@@ -11,11 +11,11 @@ pub(crate) fn cpu_s(pid: i32) -> anyhow::Result<f64> {
     Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
-/// Like [`cpu_s`], including running and ended child processes.
+/// Like [`cpu_s`], but adds the CPU time of the process's children, both running and exited.
 pub(crate) fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
     let mut ticks = 0;
     for found in process::all_processes()? {
-        // A child that has just exited is included in its parent's `cutime` and `cstime`.
+        // Skip a process that has just exited. If it was a child, its time is in the parent's `cutime` and `cstime`.
         let Ok(stat) = found.and_then(|process| process.stat()) else { continue };
         if stat.pid == pid {
             ticks += stat.utime + stat.stime + u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_and_peak_memory_of_this_process_are_reported() {
+    fn busy_process_reports_growing_cpu_time_and_nonzero_peak_memory() {
         let pid = i32::try_from(std::process::id()).unwrap();
         let before = family_cpu_s(pid).unwrap();
         let began = Instant::now();

@@ -1,4 +1,4 @@
-//! On systems without `/proc`, every measurement fails.
+//! Stubs for the CPU and memory measurements on systems other than Linux, which lack `/proc`. Each returns an error.
 
 const UNSUPPORTED: &str = "CPU time and memory can be measured only on Linux";
 

@@ -1,4 +1,5 @@
-//! The simulated customers of a storm. The seed determines what each customer orders and whether they cancel.
+//! The simulated customers of `brewctl storm`. The random seed determines what each customer orders and whether they
+//! cancel.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::sample_orders::{MENU, order_request};
 
-/// Limits each call, because a frozen service never responds.
+/// The time limit for each gRPC request. Without it, a request to a frozen service would wait forever.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct Customers<'a> {
@@ -18,12 +19,12 @@ pub(super) struct Customers<'a> {
     pub(super) seed: u64,
     pub(super) sku: Option<&'a str>,
     pub(super) cancel_percent: u64,
-    /// How long an order is retried.
+    /// How long to keep retrying an order that order-service has not accepted.
     pub(super) retry_for: Duration,
 }
 
 impl Customers<'_> {
-    /// Places the order with this number. Cancels it with a probability of `cancel_percent`.
+    /// Places order `number` of the run, and then cancels it with a probability of `cancel_percent` percent.
     pub(super) async fn order(&self, number: u64) -> anyhow::Result<Acknowledged> {
         let mut random =
             fastrand::Rng::with_seed(self.seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -36,13 +37,14 @@ impl Customers<'_> {
         if random.u64(..100) < self.cancel_percent {
             let request = CancelOrderRequest { order_id: placed.order_id.clone() };
             let cancel = async { anyhow::Ok(self.server.orders().await?.cancel_order(request).await?) };
-            // A real cancellation can also come too late, or get lost.
+            // Ignore the outcome, because a real customer's cancellation can also come too late or get lost.
             let _outcome = timeout(CALL_TIMEOUT, cancel).await;
         }
         Ok(placed)
     }
 
-    /// Retries with the same idempotency key.
+    /// Places an order. After an error that may be temporary, retries with the same idempotency key for up to
+    /// `retry_for`.
     async fn place(&self, request: PlaceOrderRequest) -> anyhow::Result<Acknowledged> {
         let (began, mut pause) = (Instant::now(), Duration::from_millis(50));
         let call = async || anyhow::Ok(self.server.orders().await?.place_order(request.clone()).await?);

@@ -18,19 +18,19 @@ pub(crate) struct WatchedOrder {
     pub(crate) status: OrderStatus,
     pub(crate) reason: String,
     pub(crate) took: Duration,
-    /// `None` if the order's trace is not sampled.
+    /// The id of the order's trace, or `None` if the trace is not sampled.
     pub(crate) trace_id: Option<String>,
 }
 
 impl WatchedOrder {
-    /// For example `completed` or `cancelled (out_of_stock)`.
+    /// Returns the status with any cancellation reason, for example `completed` or `cancelled (out_of_stock)`.
     pub(crate) fn status_text(&self) -> String {
         status_text(self.status, &self.reason)
     }
 }
 
-/// Places an order of `lines`, paid with `token`, and watches it until it is final.
-/// Calls `changed` with the first status, and then whenever the status changes.
+/// Places an order of `lines`, paid with `token`, and watches it until it is completed or cancelled. Calls `changed`
+/// with the first status, and then whenever the status changes.
 pub(crate) async fn place_and_watch(
     server: &Server,
     lines: &[(&str, i32)],
@@ -50,7 +50,7 @@ pub(crate) async fn place_and_watch(
         took: Duration::ZERO,
         trace_id,
     };
-    // After the deadline, the order is returned with its last known status.
+    // If the order is still unfinished after `DEADLINE`, return it with its last known status instead of failing.
     let changed = |last: &mut WatchedOrder| {
         last.took = began.elapsed();
         changed(last);

@@ -15,7 +15,7 @@ use crate::{
     steps,
 };
 
-/// The shop runs more than one publisher, so that they have to share the shards.
+/// The number of publisher replicas. It is more than one, so that they have to share the shards.
 const PUBLISHERS: usize = 2;
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(60);
 
@@ -42,7 +42,8 @@ pub(crate) async fn prepare(profile: &Profile) -> anyhow::Result<State> {
     Ok(state)
 }
 
-/// Starts the shop and waits until it accepts orders. `misbehave_percent` of the payment provider's calls get a fault.
+/// Starts the shop and waits until it accepts orders. payment-gateway simulates a fault in `misbehave_percent` percent
+/// of the requests that it receives.
 pub(crate) async fn open(state: &State, misbehave_percent: u64) -> anyhow::Result<Shop> {
     let (orders, inventory, gateway) = (free_address()?, free_address()?, free_address()?);
     let (mut running, mut consumer_admin_urls) = (Vec::new(), Vec::new());
@@ -119,7 +120,8 @@ fn specs(
 }
 
 impl Shop {
-    /// The number of processes. [`Self::kill`] takes an index below it.
+    /// Returns the number of the shop's processes. [`Self::kill`] and [`Self::restart`] take an index below this
+    /// number.
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
@@ -146,7 +148,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Kills process `number` with SIGKILL, waits until it has exited, and returns its name.
+    /// Kills the process at index `number` with SIGKILL, waits until it has exited, and returns its service's name.
     pub(crate) async fn kill(&mut self, number: usize) -> anyhow::Result<&'static str> {
         let (spec, process) = self.running.get_mut(number).context("there is no such process")?;
         if let Some(process) = process.take() {
@@ -155,7 +157,7 @@ impl Shop {
         Ok(spec.name)
     }
 
-    /// Starts process `number` again after it was killed.
+    /// Starts the process at index `number` again after it was killed.
     pub(crate) fn restart(&mut self, number: usize) -> anyhow::Result<()> {
         let (spec, process) = self.running.get_mut(number).context("there is no such process")?;
         if process.is_none() {

@@ -9,23 +9,24 @@ use tokio::{io::AsyncWriteExt, time::MissedTickBehavior};
 use super::customers::Customers;
 use crate::{interrupt::Interrupt, login::Login, output::line};
 
-/// An order is retried for longer than a database failover takes.
+/// How long to keep retrying an order that is not accepted. This is longer than a database failover takes.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(300);
 const MAX_WAITING: usize = 200;
 
 #[derive(clap::Args)]
 pub(super) struct Steady {
-    /// Place orders on the running shop at this URL. The storm then starts, kills and verifies nothing.
+    /// Place orders on the running shop at this URL. The command then starts and kills no processes, and skips
+    /// `verify`.
     #[arg(long, conflicts_with_all = ["orders", "kills", "misbehave", "backlog", "restock"], requires = "journal")]
     pub(super) order_service: Option<String>,
     /// Orders per second, with --order-service.
     #[arg(long, default_value_t = 5, requires = "order_service")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     rate: u32,
-    /// How long to place orders, with --order-service. SIGTERM ends that time early.
+    /// How long to place orders, with --order-service. SIGTERM stops placing new orders earlier.
     #[arg(long, default_value = "10m", requires = "order_service", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// Append each acknowledged order to this file, for `brewctl verify --acknowledged`.
+    /// Append each order that order-service accepts to this file, for `brewctl verify --acknowledged`.
     #[arg(long, requires = "order_service")]
     journal: Option<PathBuf>,
     #[command(flatten)]

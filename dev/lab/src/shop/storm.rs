@@ -1,5 +1,6 @@
-//! `brewctl storm`: places many orders while it kills services and the payment provider fails, then runs `verify`. The
-//! fault schedule comes from a seed. The seed is printed, so that the schedule can be repeated.
+//! `brewctl storm`: places many orders while it kills services and makes the payment provider fail, then runs the
+//! checks of `brewctl verify`. A random seed determines which service is killed when. The seed is printed, so that the
+//! same schedule can be repeated.
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
@@ -67,7 +68,8 @@ pub struct Args {
     steady: Steady,
 }
 
-/// Uses the exit codes of `brewctl verify`.
+/// Runs `brewctl storm`. It verifies the shop at the end and exits as `brewctl verify` does: with 0 if all invariants
+/// hold, 1 if one is broken, and 2 if some could not be checked. With `--order-service`, it only places orders.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
     let customers = |server, retry_for| Customers {
@@ -123,7 +125,8 @@ async fn pause_orders_outbox(state: &State, paused: bool) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Retries with the same idempotency key for up to 20 s, because inventory-service may still be starting.
+/// Adds `quantity` units of `sku` to the stock. Retries with the same idempotency key for up to 20 s, because
+/// inventory-service may still be starting.
 async fn restock(address: &str, sku: &str, quantity: i32) -> anyhow::Result<()> {
     let server = Server::at(&format!("http://{address}"))?;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);

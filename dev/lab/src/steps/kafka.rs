@@ -1,4 +1,4 @@
-//! The lab steps that create and inspect topics.
+//! The steps of the lab tutorial that create and inspect topics.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use operations::topics::{self, PARTITIONS, TopicNames};
 use crate::local::{State, kafka_options};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Exceeds the timeout of a Kafka transaction that a crashed publisher has left open.
+/// The time limit for reading a topic. A Kafka transaction that a crashed publisher has left open blocks the read, so
+/// this limit is longer than the transaction timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {

@@ -1,5 +1,5 @@
-//! The lab steps. Each command performs one step, and runs the real services as processes. A command that counts prints
-//! only the number, so that scripts can use it.
+//! The commands of the lab tutorial, docs/shop/lab.md. Each command performs one step, and runs the real services as
+//! processes. A command that counts rows prints only the number, so that scripts can use it.
 
 mod kafka;
 mod orders;
@@ -63,7 +63,8 @@ pub enum Command {
     DupCount,
     /// Show the end offsets of the orders topic and its number of committed records.
     ///
-    /// The totals differ with exactly-once delivery, because transaction markers also use offsets.
+    /// With exactly-once delivery, the offsets add up to more than the records, because transaction markers also use
+    /// offsets.
     EndOffsets,
 }
 

@@ -1,4 +1,4 @@
-//! Places orders through gRPC, on an order-service that runs only for this step.
+//! The step of the lab tutorial that places orders through gRPC. It starts order-service and stops it afterwards.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn place(address: &str, count: u32, process: &mut ServiceProcess) -> anyho
     Ok(ids)
 }
 
-/// Retries for up to 15 s while order-service starts.
+/// Connects to order-service. Retries for up to 15 s, because the service may still be starting.
 async fn connect(server: &Server, process: &mut ServiceProcess) -> anyhow::Result<Orders> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(15);
     loop {

@@ -1,4 +1,4 @@
-//! The lab steps that run a service until it exits.
+//! The steps of the lab tutorial that run a service until it exits.
 
 use std::{
     os::unix::process::ExitStatusExt,
@@ -36,7 +36,7 @@ impl Default for Delivery {
 pub(crate) struct Run {
     pub(crate) lines: Vec<String>,
     pub(crate) end: ExitStatus,
-    /// Whether the service aborted (SIGABRT), as it does at a crash point.
+    /// Whether the service aborted (SIGABRT), which is how fault injection crashes it.
     pub(crate) crashed: bool,
 }
 
@@ -65,7 +65,8 @@ pub(crate) async fn migrate(state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a publisher of order-service's outbox that aborts after the acks of its first batch.
+/// Runs a publisher for order-service's outbox, and makes it abort after Kafka has acknowledged its first batch but
+/// before it marks the rows.
 pub(crate) async fn chaos_kill_publisher(
     state: &State,
     batch_size: u32,
@@ -74,7 +75,8 @@ pub(crate) async fn chaos_kill_publisher(
 ) -> anyhow::Result<Run> {
     let mut publisher = publisher(state, delivery)?;
     publisher.env("BREW_FAULT_INJECTION", "after-ack-before-mark");
-    // This is the only publisher, so it may lock all shards. Its first batch then has the requested size.
+    // Let one claim lock all 64 shards, so that the first batch has the requested size. No other publisher is running
+    // that would need a share of them.
     publisher.env("BREW__RELAY__MAX_SHARDS", "64");
     publisher.args(["--batch-size", &batch_size.to_string()]);
     run(&mut publisher, echo).await
@@ -106,9 +108,10 @@ pub(crate) fn order_service(state: &State) -> anyhow::Result<Command> {
     command
         .env("BREW__DATABASE__URL", database_url(state.postgres_url()?, ORDERS)?)
         .env("BREW__KAFKA__BROKERS", state.brokers()?)
-        // Background tasks are off, so that only the user's commands change the state.
+        // Turn off order-service's background tasks, so that only the user's commands change the data.
         .env("BREW__ORDERS__BACKGROUND", "false")
-        // The long timeout lets a shop that starts later finish these orders.
+        // Let an order wait 10 minutes for its stock and payment results before it is cancelled, so that a shop that is
+        // started later can still complete it.
         .env("BREW__ORDERS__ANSWER_TIMEOUT_MS", "600000");
     Ok(command)
 }

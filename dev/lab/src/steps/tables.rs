@@ -1,4 +1,4 @@
-//! The lab steps that create and query the services' databases.
+//! The steps of the lab tutorial that create and query the services' databases.
 
 use operations::{
     connect,

@@ -7,8 +7,9 @@ use operations::shop::CONSUMERS;
 
 use super::jaeger::{Span, Trace};
 
-/// Returns the problems in one order's traces. There must be exactly one trace, with one root and no orphan spans.
-/// Every event must be sent and processed by each consumer of its topic. Every answered HTTP call needs a server span.
+/// Returns the problems in one order's traces. There must be exactly one trace, with one root span and no span whose
+/// parent is missing. Every event must have a span for its sending, and one for its processing by each consumer of its
+/// topic. Every HTTP request that got a response must have a server span.
 pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     let trace = match traces {
         [] => return vec!["no trace found".to_owned()],
@@ -25,7 +26,7 @@ pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     problems
 }
 
-/// Checks that there is one root span and no orphan.
+/// Checks that there is exactly one root span, and no orphan: a span whose parent is missing.
 fn shape(spans: &[Span]) -> Vec<String> {
     let mut problems = Vec::new();
     let ids: BTreeSet<&str> = spans.iter().map(|span| span.id.as_str()).collect();
@@ -49,7 +50,7 @@ fn events(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> 
         problems.push(format!("no span has created an event for {}", topic::ORDERS));
     }
     for created in created() {
-        // Compares the topic too, because a dead letter has the same event id in another topic.
+        // Compare the topic as well as the event id, because a dead letter has the same event id in another topic.
         let of_event = |span: &&&Span| span.event() == created.event() && topic_of(span) == topic_of(created);
         let children = || children.get(created.id.as_str()).into_iter().flatten().filter(of_event);
         if !children().any(|span| span.is("send")) {
@@ -69,12 +70,12 @@ fn events(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> 
     problems
 }
 
-/// Checks that each answered HTTP call has a server span.
+/// Checks that each HTTP request that got a response has a server span.
 fn calls(spans: &[Span], children: &BTreeMap<&str, Vec<&Span>>) -> Vec<String> {
     let client = |span: &&Span| {
         span.text("span.kind") == Some("client")
             && span.tags.contains_key("http.request.method")
-            // A server that closed the connection or never responded may have no span.
+            // Skip requests without a response, because their server may not have recorded a span.
             && span.tags.contains_key("http.response.status_code")
     };
     let unanswered = spans.iter().filter(client).filter(|span| !children.contains_key(span.id.as_str()));
@@ -123,18 +124,18 @@ mod tests {
     }
 
     #[test]
-    fn complete_trace_has_no_problems() {
+    fn trace_check_finds_no_problems_in_a_complete_trace() {
         assert_eq!(problems(&[complete_trace()]), [""; 0]);
     }
 
     #[test]
-    fn zero_or_two_traces_are_reported() {
+    fn trace_check_reports_an_order_with_no_trace_or_with_two_traces() {
         assert!(problems(&[])[0].contains("no trace"));
         assert!(problems(&[complete_trace(), complete_trace()])[0].contains("found 2"));
     }
 
     #[test]
-    fn second_root_and_orphan_are_reported() {
+    fn trace_check_reports_a_second_root_span_and_a_span_whose_parent_is_missing() {
         let mut trace = complete_trace();
         trace.spans.push(span("6", "", "payment-service", "lost"));
         trace.spans.push(span("7", "99", "payment-gateway", "POST"));
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn each_missing_service_is_reported() {
+    fn trace_check_reports_a_missing_publisher_consumer_or_http_server_span() {
         for (without, expected) in [
             ("3", "no publisher has sent"),
             ("4", "inventory-service has not"),

@@ -26,8 +26,8 @@ pub struct DemoArgs {
     statements: bool,
 }
 
-/// Runs on temporary servers, which are deleted afterwards. Uses the Jaeger at `JAEGER_URL` and
-/// `OTEL_EXPORTER_OTLP_ENDPOINT`, or else starts one in Docker.
+/// Starts a shop on temporary servers, places one order and prints its trace. The servers are deleted afterwards. Uses
+/// the Jaeger at `JAEGER_URL` and `OTEL_EXPORTER_OTLP_ENDPOINT`, or else starts one in Docker.
 pub async fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let profile = Profile { jaeger: true, ..Profile::named("trace-demo") };
     local::with_servers(&profile, async |state| trace_one_order(&profile, state, args).await).await
@@ -45,8 +45,8 @@ async fn trace_one_order(profile: &Profile, state: State, args: DemoArgs) -> any
     let changes = order(&state, &shop.orders, &["watch".to_owned(), order_id.clone()]).await?;
     changes.lines().for_each(line);
     note(format_args!("brewctl trace {order_id} --check"));
-    // The shop keeps running until the trace is complete. Two services still have to process the order's final event,
-    // and each process exports its spans only every 5 s.
+    // Keep the shop running until the trace is complete. inventory-service and payment-service still have to process
+    // the order's final event, and each process exports its spans only every 5 s.
     let wait = Duration::from_secs(30);
     let (jaeger, since, statements) = (Jaeger { url, page: None }, began.elapsed(), args.statements);
     let result =

@@ -41,7 +41,7 @@ pub(crate) struct Span {
     pub(crate) parent: Option<String>,
     pub(crate) service: String,
     pub(crate) name: String,
-    /// Microseconds since the Unix epoch.
+    /// The span's start time, in microseconds since the Unix epoch.
     pub(crate) start_us: u64,
     pub(crate) took_us: u64,
     pub(crate) tags: BTreeMap<String, Json>,
@@ -74,12 +74,13 @@ impl Span {
         self.tags.contains_key("db.system.name")
     }
 
-    /// Whether the span is this messaging operation. For example, the span `create brew.orders.v1` is a `create`.
+    /// Whether the span's messaging operation is `operation`. For example, the operation of the span
+    /// `create brew.orders.v1` is `create`.
     pub(crate) fn is(&self, operation: &str) -> bool {
         self.text("messaging.operation.name") == Some(operation)
     }
 
-    /// The UUID of the span's event.
+    /// Returns the UUID of the event that this span creates, sends or processes.
     pub(crate) fn event(&self) -> Option<&str> {
         self.text("messaging.message.id")
     }
@@ -178,7 +179,8 @@ impl From<JsonTrace> for Trace {
             .into_iter()
             .map(|span| Span {
                 id: span.span_id,
-                // Jaeger lists the parent first. A parent that is also a span link appears only once, as FOLLOWS_FROM.
+                // Take the first reference within this trace as the parent, because Jaeger lists the parent first. The
+                // reference type cannot be used: a parent that is also a span link is listed only as FOLLOWS_FROM.
                 parent: span
                     .references
                     .into_iter()

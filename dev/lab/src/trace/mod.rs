@@ -1,4 +1,5 @@
-//! `brewctl trace`: fetches an order's trace from Jaeger, prints it as a waterfall with a link, and checks it.
+//! `brewctl trace`: fetches an order's trace from Jaeger, and prints it as a waterfall chart with a link to the Jaeger
+//! UI. With `--check`, it also checks that the trace is complete.
 
 mod check;
 mod demo;
@@ -98,7 +99,8 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Returns the order's traces and their problems. With `--check`, polls until there are no problems or `--wait` ends.
+/// Returns the order's traces and the problems found in them. With `--check`, polls Jaeger until there are no problems
+/// or the `--wait` time has passed.
 async fn fetch_traces(args: &Args) -> anyhow::Result<(Vec<Trace>, Vec<String>)> {
     let since = SystemTime::now().checked_sub(args.since).unwrap_or(SystemTime::UNIX_EPOCH);
     let deadline = tokio::time::Instant::now() + args.wait;

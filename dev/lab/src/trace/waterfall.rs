@@ -15,7 +15,7 @@ struct Row {
     text: String,
     start_us: u64,
     took_us: u64,
-    /// Whether the row shows a wait instead of a span.
+    /// Whether the row shows the time that an event waited in the outbox or in Kafka, instead of a span.
     waits: bool,
     failed: bool,
 }
@@ -43,7 +43,7 @@ pub(crate) fn lines(trace: &Trace, statements: bool) -> Vec<String> {
     lines
 }
 
-/// Returns the start of the first span and the end of the last one.
+/// Returns the earliest start time and the latest end time of the trace's spans, in microseconds.
 pub(crate) fn range(trace: &Trace) -> (u64, u64) {
     let begin = trace.spans.iter().map(|span| span.start_us).min().unwrap_or(0);
     (begin, trace.spans.iter().map(Span::end_us).max().unwrap_or(begin))
@@ -106,7 +106,8 @@ fn rows(trace: &Trace, shown: impl Fn(&Span) -> bool) -> Vec<Row> {
     rows
 }
 
-/// Returns where the span's event waited before the span started, and when that wait began.
+/// For a span that sends or processes an event, returns where the event waited beforehand (in the outbox or in Kafka)
+/// and when that wait began. Returns `None` if there was no such wait.
 fn wait_before(span: &Span, all: &[Span], parent: Option<&Span>) -> Option<(&'static str, u64)> {
     let (text, from) = if span.is("send") {
         ("waits in the outbox", parent?.end_us())
@@ -142,8 +143,9 @@ fn label(span: &Span) -> String {
     text
 }
 
-/// Returns the tree lines for a row. `last` has one entry per level, which is true for a last child. A wait row
-/// continues the vertical line, because its span follows.
+/// Returns the tree-drawing characters that precede a row's text. `last` has one entry per tree level, which is true if
+/// the span at that level is its parent's last child. A row that shows a wait gets a vertical line instead of a branch,
+/// because the row of the span that it precedes comes next.
 fn indent(last: &[bool], is_wait: bool) -> String {
     let Some((own, above)) = last.split_last() else { return String::new() };
     let mut text: String = above.iter().map(|last| if *last { "   " } else { "│  " }).collect();
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn waterfall_shows_waits_failures_and_duplicates() {
+    fn waterfall_shows_outbox_and_kafka_wait_times_failed_spans_and_duplicates() {
         let mut again = span("5", "2", "process orders", 7_500, 500);
         again.tags.insert("brew.message.duplicate".to_owned(), true.into());
         let mut failed = span("4", "2", "process orders", 6_000, 1_000);
