@@ -1,4 +1,4 @@
-//! A connection string that is accepted can also be used.
+//! Fuzzes the connection string parser. Every string that it accepts must convert to a `tokio-postgres` configuration.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|text: &str| {

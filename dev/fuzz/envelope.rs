@@ -1,4 +1,5 @@
-//! A decoded event agrees with its headers. The input has one line for each header, and then the payload.
+//! Fuzzes event decoding. A decoded event must have the type and the aggregate that its headers name. The input has one
+//! line for each header, followed by the payload.
 #![no_main]
 
 use events::{Envelope, header::*};

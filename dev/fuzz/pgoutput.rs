@@ -1,4 +1,6 @@
-//! A decoded row lies within its message. The input is a length byte, a Relation message and an Insert message.
+//! Fuzzes the decoder for `pgoutput` replication messages. A decoded row's fields must together be shorter than the
+//! Insert message that they came from. The input is one byte with the length of a Relation message, then that Relation
+//! message, and then an Insert message.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,4 @@
-//! Appends an event in the caller's transaction, through the SQL functions that every language uses.
+//! Appends an event in the caller's transaction, through the same SQL functions that writers in other languages call.
 
 use serde_json::{Map, Value};
 
@@ -10,9 +10,9 @@ use crate::Error;
 pub struct Event {
     topic: String,
     aggregate_id: String,
-    /// `None` for a tombstone.
+    /// The record's value, or `None` for a tombstone.
     payload: Option<Vec<u8>>,
-    /// `None` for JSON.
+    /// The content type of a binary payload. It is `None` for a JSON event, and empty for a tombstone.
     content_type: Option<String>,
     event_type: Option<String>,
     headers: Map<String, Value>,
@@ -20,10 +20,11 @@ pub struct Event {
 }
 
 impl Event {
-    /// A JSON event. `aggregate_id` becomes the record's key, and its events stay in order.
+    /// Creates an event with a JSON payload. `aggregate_id` becomes the record's key. Events with the same
+    /// `aggregate_id` are published in order.
     ///
     /// # Errors
-    /// `payload` cannot be written as JSON.
+    /// Returns an error if `payload` cannot be serialized as JSON.
     pub fn json(topic: &str, aggregate_id: &str, payload: &impl serde::Serialize) -> Result<Self, Error> {
         Ok(Self {
             payload: Some(serde_json::to_vec(payload)?),
@@ -32,7 +33,8 @@ impl Event {
         })
     }
 
-    /// An event in any format. An operator must first run `brewctl outbox enable-binary`.
+    /// Creates an event with a payload in any format. Before such an event can be appended, an operator must run
+    /// `brewctl outbox enable-binary`.
     pub fn bytes(topic: &str, aggregate_id: &str, payload: Vec<u8>, content_type: &str) -> Self {
         Self {
             payload: Some(payload),
@@ -41,7 +43,8 @@ impl Event {
         }
     }
 
-    /// A null value, which deletes the key from a compacted topic. It is enabled together with [`Self::bytes`].
+    /// Creates an event with a null value, which deletes the key from a compacted topic. Like [`Self::bytes`], it
+    /// requires `brewctl outbox enable-binary`.
     pub fn tombstone(topic: &str, aggregate_id: &str) -> Self {
         Self {
             topic: topic.to_owned(),
@@ -54,18 +57,20 @@ impl Event {
         }
     }
 
-    /// Sets the `event-type` header. The default is the JSON payload's `type` field, or `unknown`.
+    /// Sets the `event-type` header. The default is the JSON payload's `type` field, or `unknown` if there is no such
+    /// field.
     pub fn event_type(self, event_type: &str) -> Self {
         Self { event_type: Some(event_type.to_owned()), ..self }
     }
 
-    /// Adds a record header. A W3C `traceparent` continues your trace.
+    /// Adds a Kafka record header. Add a W3C `traceparent` header to make the event part of your trace.
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.insert(name.to_owned(), value.into());
         self
     }
 
-    /// Names the outbox's schema, if that is not in the connection's `search_path`.
+    /// Sets the Postgres schema that contains the outbox. This is needed only if the schema is not in the connection's
+    /// `search_path`.
     pub fn in_schema(self, schema: &str) -> Self {
         Self { schema: Some(schema.to_owned()), ..self }
     }
@@ -73,10 +78,11 @@ impl Event {
 
 /// Appends `event` and returns its outbox id. The event is published if and only if `tx` commits.
 ///
-/// Other appends to the same aggregate wait until `tx` ends, which keeps its events in commit order.
+/// Other appends to the same aggregate wait until `tx` ends, which keeps the aggregate's events in commit order.
 ///
 /// # Errors
-/// The driver's own. The message names an invalid field. The transaction can then only be rolled back.
+/// Returns the database driver's error. If a field of the event is invalid, the message names the field. After an
+/// error, the transaction can only be rolled back.
 pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error> {
     let schema =
         event.schema.map(|schema| format!("\"{}\".", schema.replace('"', "\"\""))).unwrap_or_default();
@@ -91,12 +97,13 @@ pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error
 }
 
 /// An open transaction: `&sea_orm::DatabaseTransaction`, `&mut sqlx::PgTransaction` or `&tokio_postgres::Transaction`.
-/// Pools and connections do not implement it, because an append outside the business transaction is a dual write.
+/// Pools and connections do not implement this trait, because an event that is appended outside the business
+/// transaction would not commit atomically with the business change.
 pub trait Transaction {
     /// The driver's error.
     type Error;
 
-    /// Runs a query with one `bytea` and five `text` parameters, which returns one `bigint`.
+    /// Runs a query that takes one `bytea` and five `text` parameters, and returns the query's single `bigint` result.
     #[doc(hidden)]
     fn query_id(
         self,

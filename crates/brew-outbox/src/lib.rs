@@ -7,7 +7,8 @@
 //! | `relay` | `Relay`, which publishes in this process. The `outbox-publisher` program does the same on its own. |
 //! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
 //!
-//! The last two also provide `migrate` and `create_topic`. `examples/library.rs` shows all parts together.
+//! The `relay` and `consumer` features also provide `migrate` and `create_topic`. `examples/library.rs` shows all parts
+//! together.
 
 mod append;
 #[cfg(feature = "consumer")]
@@ -37,14 +38,14 @@ pub use {publish::Relay, relay};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The payload cannot be written as JSON.
+    /// The payload cannot be serialized as JSON.
     #[error("failed to serialize the event as JSON")]
     Json(#[from] serde_json::Error),
     /// An invalid database URL.
     #[cfg(feature = "setup")]
     #[error(transparent)]
     Url(#[from] database::ConnectionStringError),
-    /// Connecting, migrating or appending a batch failed.
+    /// Connecting to the database, migrating it or appending a batch of events failed.
     #[cfg(any(feature = "batch", feature = "setup"))]
     #[error(transparent)]
     Outbox(#[from] outbox::Error),

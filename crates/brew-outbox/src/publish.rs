@@ -1,20 +1,21 @@
-//! The relay in the application's own process.
+//! Runs the relay inside the application's own process.
 
 use relay::{Mode, Setup, Source, Target, UpkeepOptions};
 
 use crate::{CancellationToken, Error, KafkaOptions};
 
-/// Publishes an outbox. Any number of relays and `outbox-publisher` replicas can serve the same one.
+/// Publishes an outbox to Kafka. Any number of relays and `outbox-publisher` replicas can publish the same outbox.
 #[non_exhaustive]
 pub struct Relay {
-    /// The outbox, the brokers and the batch sizes. Calling `wake.wake()` after a commit saves the wait for a poll.
+    /// The settings for the outbox, the brokers and the batch sizes. Call `setup.wake.wake()` after a commit to have
+    /// the new events published without waiting for the next poll.
     pub setup: Setup,
-    /// Partition maintenance.
+    /// The settings for partition maintenance.
     pub upkeep: UpkeepOptions,
 }
 
 impl Relay {
-    /// A relay with the defaults of `outbox-publisher`.
+    /// Creates a relay for the outbox at `url`, with the same default settings as `outbox-publisher`.
     #[must_use]
     pub fn new(url: &str, kafka: &KafkaOptions) -> Self {
         let setup = Setup {
@@ -29,10 +30,11 @@ impl Relay {
         Self { setup, upkeep: UpkeepOptions::default() }
     }
 
-    /// Publishes and maintains the partitions until `shutdown`. Outages are logged with `tracing` and retried.
+    /// Publishes events and runs partition maintenance until `shutdown` is cancelled. Outages are logged with `tracing`
+    /// and retried.
     ///
     /// # Errors
-    /// An invalid URL or invalid options.
+    /// Returns an error if the database URL or the options are invalid.
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         self.setup.source.url.parse::<database::ConnectionString>()?;
         self.upkeep.validate()?;
@@ -46,10 +48,10 @@ impl Relay {
         Ok(())
     }
 
-    /// Publishes until no row is pending, and returns the number of events.
+    /// Publishes until no row is pending, and returns the number of events that it published.
     ///
     /// # Errors
-    /// As [`Self::run`].
+    /// Fails in the same cases as [`Self::run`].
     pub async fn drain(self) -> Result<usize, Error> {
         self.setup.source.url.parse::<database::ConnectionString>()?;
         Ok(relay::run(Setup { mode: Mode::UntilDrained, ..self.setup }, CancellationToken::new())

@@ -1,4 +1,4 @@
-//! Creates the tables and the topics.
+//! Creates the outbox and inbox tables, and Kafka topics.
 
 use std::time::Duration;
 
@@ -12,23 +12,26 @@ use crate::Error;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 
-/// Creates or upgrades the outbox and the inbox. Several replicas may call it at every start.
+/// Creates or upgrades the outbox and inbox tables. It is safe to call this at every start, from several replicas at
+/// once.
 ///
-/// `name` becomes the `outbox-source` header, and must match `[a-z][a-z0-9-]{0,62}`. With `?schema=brew` in `url`, the
-/// tables get their own schema.
+/// `name` becomes the `outbox-source` header, and must match `[a-z][a-z0-9-]{0,62}`. If `url` has a parameter such as
+/// `?schema=brew`, the tables are created in that Postgres schema.
 ///
 /// # Errors
-/// An invalid URL or name, or the database's. Nothing has changed then.
+/// Returns an error if the URL or the name is invalid, or if the database reports an error. The database is unchanged
+/// in that case.
 pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
     let parsed: database::ConnectionString = url.parse()?;
     let migrations = [outbox::migrations(name), inbox::migrations()].concat();
     Ok(outbox::install(&outbox::connect_to_primary(url).await?, &migrations, parsed.get("schema")).await?)
 }
 
-/// Creates a topic unless it exists. It gets `kafka.partitions` partitions, up to 3 replicas and a week's retention.
+/// Creates a topic unless it exists. The topic gets `kafka.partitions` partitions, a week's retention, and a
+/// replication factor of 3, or the number of brokers if there are fewer.
 ///
 /// # Errors
-/// The broker is unreachable or refuses.
+/// Returns an error if the broker is unreachable or refuses to create the topic.
 pub async fn create_topic(kafka: &KafkaOptions, name: &str) -> Result<(), Error> {
     create_if_missing(kafka, name, |spec| spec).await
 }

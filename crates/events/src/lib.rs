@@ -1,7 +1,7 @@
 //! The types and names that the writers and the consumers of events share. This crate uses neither Postgres nor Kafka.
 //!
-//! - Every event has an [`Envelope`], which travels in the record [headers](header). This part does not depend on the
-//!   shop.
+//! - Every event has an [`Envelope`], which travels in the record [headers](header). The envelope does not depend on
+//!   the shop.
 //! - [`shop`] has the coffee shop's typed payloads, ids and topics. They are also exported from the crate root.
 
 mod envelope;

@@ -1,8 +1,9 @@
-//! Aggregates that a dead letter blocks.
+//! Tracks the aggregates that are blocked by a dead letter.
 //!
-//! An aggregate's records are ordered by their original positions, which a redrive preserves. One rule therefore covers
-//! new records, redriven records and duplicates: a record is blocked while an earlier record of its aggregate is a dead
-//! letter. The table `dead_letter_waits` has a row for each dead letter that blocks its aggregate.
+//! An aggregate's records are ordered by their original positions, which are the Kafka partition and offset at which
+//! they were first published. A redrive preserves the original position. One rule therefore covers new records,
+//! redriven records and duplicates: a record is blocked while an earlier record of its aggregate is a dead letter. The
+//! table `dead_letter_waits` has a row for each dead letter that blocks its aggregate.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +26,10 @@ type AggregateKey = (String, String);
 /// The outbox ids of one aggregate's dead letters, by original partition and offset.
 type DeadLetters = BTreeMap<(i32, i64), Option<i64>>;
 
-/// Returns the blocker of each event in `batch`, if it has one, and updates `dead_letter_waits`.
+/// Returns the dead letter that blocks each event in `batch`, if there is one, and updates `dead_letter_waits`.
 ///
-/// A blocked event gets a row, because it becomes a dead letter too. An event that is no longer blocked loses its row,
-/// because this transaction applies it.
+/// A blocked event is added to that table, because it becomes a dead letter too. An event that is no longer blocked is
+/// removed from the table, because this transaction applies it.
 pub(crate) async fn find_blockers(
     tx: &DatabaseTransaction,
     consumer: &str,

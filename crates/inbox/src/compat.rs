@@ -1,4 +1,4 @@
-//! The released names of items that have been renamed.
+//! Aliases that keep the old public names of renamed items working.
 
 use crate::Accepted;
 

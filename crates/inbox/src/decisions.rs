@@ -1,4 +1,5 @@
-//! An operator's queries and decisions about dead letters. Each decision is recorded with its author and reason.
+//! Lets an operator query dead letters, and redrive or discard them. Each decision is recorded with its author and
+//! reason.
 
 use std::collections::BTreeSet;
 
@@ -28,14 +29,14 @@ impl Action {
     }
 }
 
-/// A dead letter's positions and its event.
+/// Identifies a dead letter by its positions in Kafka and by its event.
 #[derive(Debug, Clone, Copy)]
 pub struct DeadLetter<'a> {
-    /// The position in the dead-letter topic.
+    /// The position of the copy in the dead-letter topic.
     pub place: &'a Place,
-    /// The position of the record that the consumer dead-lettered.
+    /// The position at which the consumer read the record that it dead-lettered.
     pub origin: &'a Place,
-    /// The record's original position. It differs from `origin` if the record was redriven.
+    /// The position at which the record was first published. It differs from `origin` if the record was redriven.
     pub first_place: &'a Place,
     /// The event's envelope, if the record's headers can be parsed.
     pub event: Option<&'a Envelope>,
@@ -51,7 +52,7 @@ pub async fn decided_dead_letters(client: &Client, topic: &str) -> Result<BTreeS
     let mut found = BTreeSet::new();
     for row in client.query(sql, &[&topic]).await? {
         let origin: &str = row.try_get("origin")?;
-        // Brew writes only valid positions, so any other value cannot match a dead letter.
+        // Skip a value that does not parse. Brew writes only valid positions, so it cannot refer to a dead letter.
         let Ok(origin) = origin.parse() else { continue };
         found.insert((position(topic, &row)?, origin));
     }
@@ -60,11 +61,11 @@ pub async fn decided_dead_letters(client: &Client, topic: &str) -> Result<BTreeS
 
 /// Records that an operator redrove or discarded a dead letter of `consumer`.
 ///
-/// Record a redrive only after Kafka has acknowledged the record. After a crash between the two steps, the redrive is
-/// repeated and the inbox filters out the duplicate.
+/// Record a redrive only after Kafka has acknowledged the republished record. If the process crashes between the ack
+/// and this call, the redrive is repeated later and the inbox filters out the duplicate.
 ///
-/// A discarded dead letter no longer blocks its aggregate. Its event counts as processed, because the event is
-/// redelivered if another consumer's dead letter for it is redriven.
+/// A discarded dead letter no longer blocks its aggregate. Its event is also recorded as processed, so that `consumer`
+/// skips it if it is delivered again. That happens when another consumer's dead letter for the same event is redriven.
 ///
 /// # Errors
 /// Returns an error if the transaction fails. Nothing is changed in that case.
@@ -137,8 +138,9 @@ fn position(topic: &str, row: &Row) -> Result<Place, Error> {
     Ok(Place { topic: topic.to_owned(), partition, offset })
 }
 
-/// Stops the record at `first_place` from blocking its aggregate, and records the decision. Use it when the record's
-/// dead letter has expired. The event does not count as processed, so it is still applied if it is republished.
+/// Stops the record at `first_place` from blocking its aggregate, and records the decision. Use it when Kafka's
+/// retention has deleted the record from the dead-letter topic. The event does not count as processed, so it is still
+/// applied if it is republished.
 ///
 /// # Errors
 /// Returns an error if the statement fails. Nothing is changed in that case.

@@ -10,7 +10,7 @@
 //! the position at which it was first published, before any redrive.
 //!
 //! A consumer can let a dead letter **block** its aggregate, by calling [`record_dead_letter`]. The aggregate's later
-//! records are then dead-lettered too, until the first record is applied or discarded.
+//! records are then dead-lettered too, until the blocking record is applied or discarded.
 //!
 //! [`run_pruner`] deletes the ids of events that can no longer be redelivered.
 
@@ -73,7 +73,7 @@ pub enum Error {
 pub struct Arrival<'a> {
     /// The event's envelope.
     pub envelope: &'a Envelope,
-    /// The record's original position. With `None`, no dead letter blocks the event.
+    /// The position at which the record was first published. If it is `None`, dead letters never block the event.
     pub first_place: Option<&'a Place>,
 }
 
@@ -98,7 +98,7 @@ pub enum Accepted {
 }
 
 impl Accepted {
-    /// Whether the event is new or a duplicate. Returns `None` if it is blocked.
+    /// Returns `Some(true)` for a new event, `Some(false)` for a duplicate and `None` for a blocked event.
     #[must_use]
     pub fn is_new(&self) -> Option<bool> {
         match self {
@@ -117,10 +117,12 @@ impl Accepted {
     }
 }
 
-/// Dead letters store this prefix in a header, so it is part of the record format.
+/// The start of a blocked event's dead-letter reason. It must not change, because existing dead letters store it in a
+/// header.
 const BLOCKED_REASON: &str = "waits behind";
 
-/// Whether a dead letter's reason comes from [`Accepted::blocked_reason`].
+/// Whether a dead letter's reason comes from [`Accepted::blocked_reason`], which means that the record was
+/// dead-lettered only because an earlier dead letter blocked it.
 #[must_use]
 pub fn is_blocked_reason(reason: &str) -> bool {
     reason.starts_with(BLOCKED_REASON)
@@ -129,7 +131,8 @@ pub fn is_blocked_reason(reason: &str) -> bool {
 /// The inbox's migrations, in order.
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
-    // A schema-only dump has the tables and no migration history, so these migrations must be repeatable.
+    // Add `if not exists` to the migrations, so that they can run again on a database that was created from a
+    // schema-only dump. Such a database has the tables but no migration history.
     let repeatable = |migration: Migration| {
         let up = migration.up.replace("create table ", "create table if not exists ");
         Migration { up: up.replace("create index ", "create index if not exists "), ..migration }
@@ -162,11 +165,12 @@ pub fn migrations() -> Vec<Migration> {
 
 /// Records the events of `batch` as processed by `consumer`, and returns one result per event, in the same order.
 ///
-/// Apply the new events in the same transaction. If the batch contains an event twice, only the first is new.
-/// A blocked event is recorded as a dead letter instead of as processed. Dead-letter it before you commit its offset.
+/// Apply the new events in the same transaction. If the batch contains an event twice, only the first copy is new. A
+/// blocked event is recorded as a dead letter instead of as processed. Send it to the dead-letter topic before you
+/// commit its offset.
 ///
-/// If two transactions accept the same event, the second waits for the first and sees its outcome. The ids are inserted
-/// in sorted order, so two batches cannot deadlock.
+/// If two transactions accept the same event, the second waits for the first, and sees the event as new only if the
+/// first rolls back. The ids are inserted in sorted order, so two batches cannot deadlock.
 ///
 /// # Errors
 /// Returns an error if a statement fails. The transaction must then be rolled back.
@@ -208,7 +212,7 @@ async fn insert(
         .collect()
 }
 
-/// An event's identity in the inbox: its outbox id, source and event id.
+/// An event's identity in the inbox: its outbox id, the name of its outbox and its event id.
 type EventKey = (i64, String, Uuid);
 
 fn event_key(envelope: &Envelope) -> EventKey {

@@ -1,7 +1,7 @@
 //! Deletes old inbox rows.
 //!
 //! A row must outlive every copy of its event, or a late duplicate would be applied again. The **retention check**
-//! therefore requires the inbox's retention to exceed each topic's retention plus the longest replay.
+//! therefore requires the inbox's retention to exceed each topic's retention plus `longest_replay_ms`.
 
 use std::{collections::BTreeMap, future::Future, num::NonZeroU64, time::Duration};
 
@@ -29,9 +29,9 @@ pub struct Options {
 }
 
 impl Options {
-    /// Checks that the inbox's retention exceeds each topic's retention plus the longest replay. Otherwise, a late
-    /// duplicate would be applied again. `topics` has each topic's retention in milliseconds, or `None` if it is
-    /// unlimited.
+    /// Checks that the inbox's retention exceeds each topic's retention plus `longest_replay_ms`. Otherwise, a late
+    /// duplicate would be applied again. `topics` has each topic's retention in milliseconds, or `None` if the
+    /// retention is unlimited.
     ///
     /// # Errors
     /// Returns [`Error::Forgets`] for the first topic that fails the check.
@@ -74,8 +74,8 @@ where
 
 /// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with [`check_retention`].
 ///
-/// `checked` is true if that check has already passed. Once it has passed, a later failure only skips the pruning, so
-/// that a change to a topic's retention does not stop the service.
+/// Pass true for `checked` if the retention check has already passed. Once the check has passed, a later failure of it
+/// only skips the pruning, so that a change to a topic's retention does not stop the service.
 ///
 /// # Errors
 /// Returns [`Error::Forgets`] if the retention check fails and has never passed.
@@ -98,7 +98,7 @@ where
             () = tokio::time::sleep(pause) => {}
             () = shutdown.cancelled() => return Ok(()),
         }
-        // Returns whether the retention could be read.
+        // This future returns whether the topics' retention could be read.
         let check_and_prune = async {
             match check_retention(&options, &topic_retention).await {
                 Ok(true) => {

@@ -15,7 +15,7 @@ use crate::{Proxy, local};
 /// A broker that belongs to one test. Dropping it kills the process and deletes its data.
 pub struct Broker {
     profile: String,
-    /// The advertised listener, if it differs from the broker's own address.
+    /// The address that the broker advertises to clients, if it differs from the broker's own address.
     advertised: Option<String>,
     pid: Pid,
     address: String,
@@ -36,7 +36,7 @@ impl Broker {
     /// Panics in the same cases as [`start`](Self::start).
     pub async fn behind(proxy: &Proxy) -> Self {
         let address = crate::free_address();
-        // Set the target first, because the start-up check also connects to the advertised address.
+        // Point the proxy at the broker first, because the start-up check also connects to the advertised address.
         proxy.lead_to(&address);
         Self::start_at(address, Some(proxy.address.to_string())).await
     }
@@ -64,7 +64,7 @@ impl Broker {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Kills the broker and waits for it to exit. Data that it had not written is lost.
+    /// Kills the broker and waits for it to exit. Data that it had not yet written to its log files is lost.
     pub async fn kill(&self) {
         self.signal(Signal::SIGKILL);
         local::ended(self.pid).await;
@@ -95,7 +95,7 @@ impl Broker {
         self.with_login("").await
     }
 
-    /// Like [`Self::guarded`], but the broker enforces ACLs and `ada` has none.
+    /// Like [`Self::guarded`], but the broker enforces ACLs, and no ACL grants the user `ada` any access.
     pub async fn without_acls(&self) -> (Second, String) {
         let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
         self.with_login(&format!("authorizer.class.name={authorizer}\nsuper.users=User:ANONYMOUS")).await
@@ -104,7 +104,8 @@ impl Broker {
     async fn with_login(&self, extra_properties: &str) -> (Second, String) {
         let (open, guarded) = (crate::free_address(), crate::free_address());
         let listeners = format!("listeners=PLAINTEXT://{open},SASL_PLAINTEXT://{guarded}");
-        // If a property appears twice, Kafka uses the last value.
+        // Some of these properties override earlier ones in the file. If a property appears twice, Kafka uses the last
+        // value.
         let settings = format!(
             "{extra_properties}\n{listeners}\nadvertised.{listeners}
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT

@@ -1,4 +1,4 @@
-//! The released names of renamed items.
+//! Aliases that keep the old public names of renamed items working.
 
 #[doc(hidden)]
 #[deprecated(note = "use `assert_readiness_follows_database`")]

@@ -1,6 +1,7 @@
 //! Summarises a topic's records, so that tests can check for lost, duplicated and reordered events.
 
-// The benchmark checks order with the same code. Including the file avoids a dependency on the whole lab.
+// The benchmark in the `lab` crate checks event order with the same code. Including the file here avoids a dependency
+// on that whole crate.
 #[path = "../../lab/src/bench/order_rule.rs"]
 mod order_rule;
 

@@ -1,4 +1,4 @@
-//! A token issuer and a TLS certificate, as files in a temporary folder.
+//! A JWT issuer and a TLS certificate for tests, with their files in a temporary folder.
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
 use serde_json::{Value, json};
@@ -12,7 +12,8 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Writes `jwks.json`, and `cert.pem` and `key.pem` for 127.0.0.1.
+    /// Creates an issuer. Writes its public key to `jwks.json`, and a self-signed TLS certificate for 127.0.0.1 to
+    /// `cert.pem` and `key.pem`.
     pub fn new(key_id: &str) -> Self {
         let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
         let mut public = Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap();
@@ -41,7 +42,8 @@ impl Issuer {
         ]
     }
 
-    /// A valid token of the customer `owner`, with `changes` applied to its claims. Null removes a claim.
+    /// Returns a signed token. By default, it is valid and belongs to the customer named `owner`. The JSON object
+    /// `changes` adds or replaces JWT claims, and a null value removes a claim.
     pub fn token(&self, changes: Value) -> String {
         let expiry = jsonwebtoken::get_current_timestamp() + 3600;
         let mut claims = json!({"iss": "test-issuer", "aud": "brew", "sub": "owner", "exp": expiry});

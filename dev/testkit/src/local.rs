@@ -13,7 +13,7 @@ pub(crate) async fn up(profile: &str, fast: bool, variables: &[(&str, &str)]) ->
 
 /// Like [`up`], but returns the command's stderr if it fails.
 pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Result<Json, String> {
-    // Tests are in target/<profile>/deps, whatever the target folder is.
+    // Find the `brew` binary relative to this test binary, which is in `<target folder>/<cargo profile>/deps`.
     let test = std::env::current_exe().unwrap();
     let binaries =
         test.parent().and_then(std::path::Path::parent).expect("a test binary in a cargo target folder");

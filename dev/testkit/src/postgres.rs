@@ -1,7 +1,8 @@
-//! A database for one test. It is deleted with the whole cluster after the run.
+//! Creates a database for one test. The database is deleted with the whole Postgres cluster after the test run.
 //!
-//! Its defaults are awkward on purpose: repeatable read, and a time zone 12:45 ahead of UTC. The product's connections
-//! inherit them. [`TestDatabase::client`] uses read committed and UTC.
+//! The database has unusual defaults, to expose code that relies on the usual ones: repeatable read isolation, and a
+//! time zone 12:45 ahead of UTC. The connections of the code under test inherit these defaults.
+//! [`TestDatabase::client`] uses read committed and UTC instead.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -11,15 +12,16 @@ use tokio::process::Command;
 use tokio_postgres::{Client, NoTls};
 use uuid::Uuid;
 
-/// Creates the replication slot that the publisher uses in this database.
+/// The SQL that creates the replication slot that the publisher uses in the current database.
 ///
-/// The name comes from a subquery, so that the scan of `pg_database` has ended before the function runs. Creating a slot
-/// decodes WAL, which can change the backend's resource owner. A scan that continues afterwards then fails with "buffer
-/// pin is not owned by resource owner".
+/// The slot's name comes from a subquery, so that the scan of `pg_database` has ended before the slot is created.
+/// Creating a slot decodes WAL, which can change the backend's resource owner. A scan that continues afterwards then
+/// fails with "buffer pin is not owned by resource owner".
 pub const CREATE_SLOT: &str = "select pg_create_logical_replication_slot(
     (select 'brew_outbox_' || oid from pg_database where datname = current_database()), 'pgoutput')";
 
-/// One line for each table, column, constraint, index, trigger and function, without comments.
+/// A query that returns one line of text for each of the outbox's tables, columns, constraints, indexes, triggers and
+/// functions. It strips the comments from function bodies.
 const DEFINITIONS: &str = r"
     with tables as (select * from pg_class where relname ~ '^outbox(?!_migrations)' and relkind in ('r', 'p', 'S'))
     select concat_ws(' ', relname, relkind, relpersistence, reloptions, pg_get_partkeydef(oid)) from tables
@@ -88,7 +90,7 @@ impl TestDatabase {
         connect(&self.url).await
     }
 
-    /// Opens a pool like a shop service's, which uses read committed.
+    /// Opens a connection pool as the shop's services do, with read committed isolation.
     ///
     /// # Panics
     /// Panics if Postgres returns an error.
@@ -96,7 +98,8 @@ impl TestDatabase {
         database::connect_for_lookups(&self.options()).await.unwrap()
     }
 
-    /// Opens a pool like a user application's, which inherits the database's isolation level.
+    /// Opens a connection pool as an application that uses the library would, with the database's default isolation
+    /// level.
     ///
     /// # Panics
     /// Panics if Postgres returns an error.
@@ -110,13 +113,13 @@ impl TestDatabase {
         database::Options { url: self.url.clone().into(), max_connections: 10, acquire_timeout_ms: 3000 }
     }
 
-    /// The database's name, which tests also use for their own roles.
+    /// The database's name. It is unique, so tests also use it to name the roles that they create.
     #[must_use]
     pub fn name(&self) -> &str {
         self.url.rsplit('/').next().unwrap_or_default()
     }
 
-    /// Runs any number of statements.
+    /// Runs one or more SQL statements on a new connection.
     ///
     /// # Panics
     /// Panics if Postgres returns an error.
@@ -124,8 +127,8 @@ impl TestDatabase {
         self.client().await.batch_execute(sql).await.unwrap();
     }
 
-    /// Runs a shell script with `DATABASE_URL` set and Postgres's client programs in `PATH`. Returns false, and reports
-    /// that the test is not run, if there is no `pg_dump` for this server's version.
+    /// Runs a shell script with `DATABASE_URL` set and Postgres's client programs in `PATH`. If no `pg_dump` is
+    /// installed for this server's version, reports the test as skipped and returns false instead.
     ///
     /// # Panics
     /// Panics if the script fails.
@@ -156,7 +159,8 @@ impl TestDatabase {
         self.client().await.query_one(query, &[]).await.unwrap().get(0)
     }
 
-    /// The outbox's schema, in a form that can be compared.
+    /// Returns the definitions of the outbox's tables, indexes, triggers and functions as text, so that tests can
+    /// compare two schemas.
     ///
     /// # Panics
     /// Panics if Postgres returns an error.
@@ -184,7 +188,8 @@ pub(crate) async fn connect(url: &str) -> Client {
     let mut config: tokio_postgres::Config = url.parse().unwrap();
     let (client, connection) = config.application_name("fixture").connect(NoTls).await.unwrap();
     tokio::spawn(connection);
-    // Change these settings only on a direct connection, because a pooler's next client would inherit them.
+    // Switch to read committed and UTC, but only on a direct connection to Postgres. Behind a connection pooler, the
+    // next client would inherit these settings.
     let usual = "
         select set_config('default_transaction_isolation', 'read committed', false),
                set_config('timezone', 'UTC', false)

@@ -18,7 +18,7 @@ use crate::{TestDatabase, until};
 pub struct Service(Child);
 
 impl Service {
-    /// Starts `program` with these settings (`BREW__...`) and arguments.
+    /// Starts `program` with `arguments`, and with `settings` as environment variables (`BREW__...`).
     ///
     /// # Panics
     /// Panics if the program cannot be started.
@@ -45,7 +45,7 @@ impl Service {
     }
 }
 
-/// Runs `program` with these settings and arguments, and waits for it to exit.
+/// Runs `program` with `arguments` and with `settings` as environment variables, and waits for it to exit.
 ///
 /// # Panics
 /// Panics if the program cannot be started.
@@ -81,8 +81,9 @@ pub fn free_address() -> String {
     address
 }
 
-/// Asserts that `program` is ready only while `database` accepts connections, according to both its admin port and its
-/// `healthcheck` command. During an outage, it must stay live and report the cause. Afterwards, it must be ready again.
+/// Asserts that `program` is ready only while `database` accepts connections, according to both its `/readyz` endpoint
+/// and its `healthcheck` command. During a database outage, the program must still pass its liveness check and report
+/// why it is not ready. After the outage, it must become ready again.
 ///
 /// # Panics
 /// Panics if an assertion fails.

@@ -26,14 +26,14 @@ pub enum Replies {
     Lost,
 }
 
-/// The rules for holding and refusing requests.
+/// The rules for delaying and refusing requests. A *hold* is a period during which the proxy delays traffic.
 #[derive(Clone, Copy)]
 struct Holds {
     /// The number of times that a hold started or ended. It is odd during a hold.
     changes: u64,
-    /// Matches the request at which a connection starts to be held.
+    /// Returns true for the request at which the proxy starts to delay a connection's traffic.
     first: fn(&[u8]) -> bool,
-    /// Matches the requests for which the proxy closes the connection.
+    /// Returns true for the requests on which the proxy closes the connection.
     refused: fn(&[u8]) -> bool,
 }
 
@@ -86,13 +86,15 @@ impl Proxy {
         self.traffic.reply_bytes.load(Ordering::Relaxed)
     }
 
-    /// Sets how replies are treated, on open connections too. A connection that has lost a reply loses all later ones.
+    /// Sets whether replies are forwarded or dropped, on new and open connections. Once a reply has been dropped on a
+    /// connection, all later replies on that connection are dropped too.
     pub fn replies(&self, replies: Replies) {
         self.replies.send_replace(replies);
     }
 
-    /// On each open connection, holds the next request for which `first` returns true. All later traffic and
-    /// disconnects in both directions are held too, until [`release`](Self::release). New connections are not affected.
+    /// Starts a hold, which delays traffic until [`release`](Self::release) is called. On each open connection, the
+    /// delay starts with the next request for which `first` returns true. It then covers all traffic and disconnects in
+    /// both directions. New connections are not affected.
     pub fn hold(&self, first: fn(&[u8]) -> bool) {
         self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first, ..*holds });
     }
@@ -102,7 +104,7 @@ impl Proxy {
         self.holds.send_modify(|holds| holds.refused = refused);
     }
 
-    /// Ends the hold and forwards the held traffic.
+    /// Ends the delay that [`hold`](Self::hold) started, and forwards the delayed traffic.
     pub fn release(&self) {
         self.holds.send_modify(|holds| holds.changes += holds.changes & 1);
     }
@@ -165,7 +167,7 @@ async fn serve_connection(
     );
 }
 
-/// Forwards requests to the server. Sets `has_held` when it holds a request, so that replies are held too.
+/// Forwards requests to the server. Sets `has_held` when it delays a request, so that replies are delayed too.
 async fn forward_requests(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,

@@ -24,7 +24,8 @@ pub fn relay_options() -> Options {
     }
 }
 
-/// The setup of a relay for the outbox at `url`. The relay has one worker and does not `LISTEN` for wake-ups.
+/// Returns the setup of a relay for the outbox at `url`. The relay has one worker, and does not `LISTEN` for
+/// notifications about new rows.
 #[must_use]
 pub fn relay_setup(url: &str, kafka: &KafkaOptions, options: Options, mode: Mode) -> Setup {
     let source = Source::new("test", url);

@@ -36,7 +36,7 @@ pub struct Server {
     folders: Vec<PathBuf>,
 }
 
-/// A server's process.
+/// A running Postgres server, which is either the primary or the standby.
 struct Node {
     profile: String,
     pid: Pid,
@@ -103,7 +103,8 @@ impl Server {
         self.primary.end(Signal::SIGQUIT).await;
     }
 
-    /// Turns `synchronous_commit` off for new sessions and suspends the WAL writer, so a crash loses their commits.
+    /// Turns `synchronous_commit` off for new sessions and suspends the WAL writer. A crash then loses the transactions
+    /// that those sessions have committed.
     ///
     /// # Panics
     /// Panics if the server is not running.
@@ -145,8 +146,9 @@ impl Server {
         self.proxy.lead_to(&self.primary.address);
     }
 
-    /// Adds a synchronous standby, which requires a restart of the primary. If `sync_slots` is true, the standby also
-    /// synchronizes the logical slots, and no slot can advance past the standby. That needs Postgres 17 or later.
+    /// Adds a synchronous Postgres standby, which requires a restart of the primary. If `sync_slots` is true, the
+    /// standby also synchronizes the logical replication slots, and no slot can advance past the standby. `sync_slots`
+    /// needs Postgres 17 or later.
     ///
     /// # Panics
     /// Panics if the standby does not start.
@@ -214,7 +216,8 @@ impl Server {
         until("the standby to be cut off", disconnected).await;
     }
 
-    /// Stops the primary, promotes the standby and sends clients to it. The primary crashes unless `clean` is true.
+    /// Stops the primary, promotes the standby and routes clients to the promoted server. The old primary shuts down
+    /// cleanly if `clean` is true, and crashes otherwise.
     ///
     /// # Panics
     /// Panics if there is no standby.

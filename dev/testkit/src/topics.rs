@@ -1,4 +1,4 @@
-//! Topics for one test.
+//! Creates and reads Kafka topics that belong to one test.
 
 use std::time::Duration;
 
@@ -43,7 +43,8 @@ pub async fn make_topic(options: &KafkaOptions, name: &str) {
     admin::create(options, &[spec(options, name.to_owned())], TIMEOUT).await.unwrap();
 }
 
-/// Creates the progress topic for the exactly-once publishers of the outbox `source`.
+/// Creates the progress topic of the outbox named `source`, in which exactly-once publishers record the rows that they
+/// have sent.
 ///
 /// # Panics
 /// Panics if Kafka returns an error.

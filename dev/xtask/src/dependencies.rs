@@ -32,7 +32,7 @@ const ALLOWED: &[(&str, &str)] = &[
 
 pub(crate) fn check(metadata: &Metadata) -> Vec<String> {
     let workspace: BTreeSet<&str> = metadata.packages.iter().map(|package| package.name.as_str()).collect();
-    // `brewctl` only bundles the programs.
+    // `brewctl` is exempt, because it only bundles the programs of the other crates.
     metadata
         .packages
         .iter()

@@ -1,4 +1,5 @@
-//! Checks the source files: line width, the first line, forbidden texts, manifests and migrations.
+//! Checks the source files for line width, an opening `//!` comment and forbidden strings. Also checks the Cargo
+//! manifests and the migrations.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +7,7 @@ use anyhow::Context;
 
 const MAX_COLUMNS: usize = 120;
 
-/// A text that is forbidden in the files whose path contains one of `inside` and none of `except`.
+/// A rule that forbids `texts` in each file whose path contains one of the strings in `inside` and none in `except`.
 struct Forbidden {
     texts: &'static [&'static str],
     inside: &'static [&'static str],
@@ -100,7 +101,7 @@ fn check_rust(path: &str, text: &str, problems: &mut Vec<String>) {
         if line.chars().count() > MAX_COLUMNS {
             problems.push(format!("{path}:{number}: longer than {MAX_COLUMNS} columns"));
         }
-        // The rules themselves contain the forbidden texts.
+        // Skip xtask's own files, because the rules themselves contain the forbidden strings.
         for rule in FORBIDDEN.iter().filter(|_| !path.starts_with("dev/xtask/")) {
             let matches = |parts: &[&str]| parts.iter().any(|part| path.contains(part));
             let found = rule.texts.iter().find(|text| line.contains(*text));
@@ -116,7 +117,8 @@ fn check_manifest(path: &str, text: &str, problems: &mut Vec<String>) {
         problems.push(format!("{path}: add `[lints] workspace = true`"));
     }
     for (number, line) in (1..).zip(text.lines()) {
-        // An optional driver must not inherit the workspace's features.
+        // An optional dependency, such as a database driver, may declare its own version, because it must not inherit
+        // the features that the workspace enables.
         let versioned =
             line.contains("version = \"") && !line.starts_with("version") && !line.contains("optional");
         if versioned || line.contains("= \"^") || line.contains("git = ") {
@@ -125,7 +127,7 @@ fn check_manifest(path: &str, text: &str, problems: &mut Vec<String>) {
     }
 }
 
-/// Every `.up.sql` file needs a `.down.sql` file.
+/// Reports an `.up.sql` file that has no `.down.sql` file.
 fn check_migration(file: &Path, path: &str, problems: &mut Vec<String>) {
     let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     if let Some(stem) = name.strip_suffix(".up.sql")

@@ -1,16 +1,16 @@
-//! Checks that the product's crates name no type of the coffee shop, except in `compat.rs` and in tests.
+//! Checks that the general-purpose outbox crates use no type of the coffee shop, except in `compat.rs` and in tests.
 
 const PRODUCT_CRATES: [&str; 5] = ["brew-outbox", "inbox", "messaging", "outbox", "relay"];
 
-/// The names that the product may import from `events`. The check lists these instead of the shop's names, so that it
-/// also catches a shop type that is added later, and a glob import.
+/// The names that `PRODUCT_CRATES` may import from `events`. The check lists the allowed names instead of the shop's
+/// names, so that it also catches a glob import, and any shop type that is added later.
 const GENERIC_NAMES: &str = "DecodeError Envelope EventId OutboxId PROGRESS_PARTITIONS Place PlaceError dead_letter header is_name progress self topic";
 
-/// Names that reach the shop's types without an `events::` path.
+/// Names through which code can use the shop's types or topics without writing an `events::` path.
 const INDIRECT_NAMES: [&str; 6] =
     ["Delivery", "NewEvent::of", "topic::ALL", "topic::INVENTORY", "topic::ORDERS", "topic::PAYMENTS"];
 
-/// Returns one problem for each use of the shop in the Rust file at `path`.
+/// Returns one problem for each use of a shop type or topic in the Rust file at `path`.
 pub(crate) fn check(path: &str, text: &str) -> Vec<String> {
     let is_product = PRODUCT_CRATES.iter().any(|name| path.starts_with(&format!("crates/{name}/src/")));
     if !is_product || path.ends_with("/compat.rs") || path.ends_with("/tests.rs") {
@@ -32,13 +32,15 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The names in the path or `use` tree at the start of `code`. The constants in `header` are all generic.
+/// Returns the names in the path or `use` tree at the start of `code`. It leaves out the constants in the `header`
+/// module, because none of them is specific to the shop.
 fn names_in_path(code: &str) -> impl Iterator<Item = &str> {
     let first = paths(code).next().unwrap_or_default();
     let is_tree = code[first.len()..].starts_with('{');
     let tree = if is_tree { code.split(';').next().unwrap_or_default() } else { first };
     paths(tree).flat_map(|path| {
-        // After a type or `header`, the path names its members.
+        // Keep only a path's first segment, because the rest names members of a type or of `header`. For `topic::`,
+        // keep the second segment too, because that module also has the shop's topics.
         let segments = path.split("::").filter(|segment| !segment.is_empty());
         segments.take(if path.starts_with("topic::") { 2 } else { 1 })
     })
@@ -53,7 +55,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn shop_types_are_refused_in_the_product() {
+    fn tidy_reports_shop_types_in_the_general_purpose_outbox_crates() {
         for code in [
             "use events::Event;",
             "use events::{\n    Envelope,\n    OrderId,\n};",
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn generic_types_comments_and_unit_tests_are_accepted() {
+    fn tidy_accepts_generic_event_types_and_shop_types_in_comments_or_unit_tests() {
         let code = "use events::{Envelope, header, topic::{self, PROGRESS_PARTITIONS}};
                     // events::OrderId
                     let name = events::header::TOMBSTONE;

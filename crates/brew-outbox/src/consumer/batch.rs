@@ -1,4 +1,5 @@
-//! The consumer loop. Each batch is one transaction: insert into the inbox, apply the new events, commit.
+//! The consumer loop. It handles each batch in one transaction, which inserts the event ids into the inbox and applies
+//! the new events.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use telemetry::spans::statements_under;
 use super::{Accepted, ConsumeMode, Consumer, Consumption, Envelope, Failure, Place, Received};
 use crate::CancellationToken;
 
-/// Applies many events in one transaction, which lets it use one statement for all of them.
+/// A handler that applies a whole batch of events in one transaction, so it can use one statement for all of them.
 #[expect(async_fn_in_trait, reason = "the loop is generic, so it is Send wherever the handler is")]
 pub trait BatchHandler {
     /// The decoded payload.
@@ -19,17 +20,18 @@ pub trait BatchHandler {
     /// The value that [`Self::apply`] passes to [`Self::committed`]. Usually `()`.
     type Output;
 
-    /// Whether [`Self::apply`] might return `Ok` after a failed statement. Detecting that takes one query per batch.
+    /// Whether [`Self::apply`] might ignore a failed SQL statement and return `Ok`. If true, the consumer runs one
+    /// extra query per batch to detect that the transaction was aborted.
     const MAY_IGNORE_ERRORS: bool = true;
 
-    /// Returns `None` to ignore a record.
+    /// Decodes a record's payload. Returns `None` if the consumer should ignore the record.
     ///
     /// # Errors
     /// Returns the reason if the record can never be applied. The record then becomes a dead letter.
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Self::Event>, String>;
 
-    /// Begins the transaction of a batch, at the database's default isolation level. A serialization failure is
-    /// retried.
+    /// Begins the transaction of a batch, at the database's default isolation level. If the transaction later has a
+    /// serialization failure, the batch is retried.
     ///
     /// # Errors
     /// After an error, the batch is retried.
@@ -40,36 +42,37 @@ pub trait BatchHandler {
     /// Applies events that this consumer has not applied before.
     ///
     /// # Errors
-    /// The transaction is rolled back. After [`Failure::dead_letter`], the batch is halved until the bad event is
-    /// alone.
+    /// After any error, the transaction is rolled back. After [`Failure::dead_letter`], the consumer splits the batch
+    /// in half and retries, until it has isolated the event that fails.
     async fn apply(
         &self,
         tx: &DatabaseTransaction,
         batch: Batch<'_, Self::Event>,
     ) -> Result<Self::Output, Failure>;
 
-    /// Called after the commit, before the offsets are stored. `outcomes` includes the duplicates. `output` is
-    /// `None` if no event was new.
+    /// Called after the transaction has committed, and before the Kafka offsets are stored. `outcomes` covers
+    /// duplicates as well as new events. `output` is the result of [`Self::apply`], or `None` if no event was new.
     fn committed(&self, _output: Option<Self::Output>, _outcomes: &[Outcome<'_>]) {}
 }
 
 /// The new events of a batch.
 #[non_exhaustive]
 pub struct Batch<'a, E> {
-    /// At least one event. The events of one aggregate are in order.
+    /// The events with their envelopes. There is at least one, and the events of each aggregate are in order.
     pub events: &'a [(&'a Envelope, &'a E)],
-    /// The previous attempt conflicted with another transaction. A handler may now take its locks earlier.
+    /// Whether the previous attempt at this batch conflicted with another transaction. If so, a handler may take its
+    /// locks earlier to avoid a second conflict.
     pub after_conflict: bool,
 }
 
 /// The result of processing one record.
 #[non_exhaustive]
 pub struct Outcome<'a> {
-    /// The event's ids.
+    /// The event's ids, type and aggregate.
     pub envelope: &'a Envelope,
-    /// The record's position.
+    /// The record's topic, partition and offset.
     pub place: &'a Place,
-    /// Applied, skipped as a duplicate, or held behind a dead letter.
+    /// Whether the event was applied, skipped as a duplicate, or blocked by an earlier dead letter of its aggregate.
     pub accepted: &'a Accepted,
 }
 
@@ -81,10 +84,11 @@ struct Decoded<E> {
 }
 
 impl Consumer {
-    /// Runs only the loop. Unlike [`Self::run`], it neither creates the dead letter topics nor prunes the inbox.
+    /// Consumes records and passes their events to `handler`. Unlike [`Self::run`], it neither creates the dead-letter
+    /// topics nor prunes the inbox.
     ///
     /// # Errors
-    /// Invalid Kafka settings, or a fatal client error.
+    /// Returns an error if the Kafka settings are invalid, or if the Kafka client has a fatal error.
     pub async fn consume<H: BatchHandler>(
         &self,
         handler: &H,
@@ -118,7 +122,8 @@ impl Consumer {
         records: Vec<Arc<Option<Decoded<H::Event>>>>,
     ) -> Result<Vec<HeldBack>, ApplyError> {
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
-        // Each attempt has its own spans, and the envelopes carry their context.
+        // Copy the envelopes, because each attempt at the batch creates its own tracing spans and writes their trace
+        // context into the envelopes.
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));
@@ -173,7 +178,8 @@ impl Consumer {
                     .await?,
             );
             if H::MAY_IGNORE_ERRORS {
-                // Postgres answers the commit of a failed transaction with a rollback, and no error.
+                // Run an empty query, which fails if the handler ignored an error that aborted the transaction. The
+                // commit would not reveal this, because Postgres then rolls back without an error.
                 sea_orm::ConnectionTrait::execute_unprepared(&tx, "select").await?;
             }
         }
@@ -181,7 +187,7 @@ impl Consumer {
         Ok((accepted, output))
     }
 
-    /// Records a dead letter in the inbox, so that later events of its aggregate are held.
+    /// Records a dead letter in the inbox, so that it blocks the later events of its aggregate.
     async fn block_aggregate(&self, record: Received) -> Result<(), ApplyError> {
         let noted = inbox::record_dead_letter(
             &self.db,

@@ -1,4 +1,4 @@
-//! A handler for single JSON events, as an adapter over [`BatchHandler`].
+//! Adapts a function that handles one JSON event at a time into a [`BatchHandler`].
 
 use std::marker::PhantomData;
 
@@ -11,22 +11,24 @@ use super::{Batch, BatchHandler, Envelope, Failure, Received};
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Message<'a, E> {
-    /// Its aggregate, type, ids and trace context.
+    /// The event's aggregate, type, ids and trace context.
     pub envelope: &'a Envelope,
-    /// Its payload.
+    /// The event's decoded payload.
     pub event: &'a E,
 }
 
-/// The result of [`each`].
+/// The handler that [`each`] returns.
 pub struct Each<E, F> {
     handler: F,
     event: PhantomData<fn() -> E>,
 }
 
-/// Calls `handler` for each new event, with the open transaction. A payload that is not an `E` becomes a dead letter. A
-/// tombstone is read as JSON `null`, so `Option<E>` accepts it.
+/// Creates a [`BatchHandler`] that calls `handler` for each new event, with the open transaction. A record whose
+/// payload cannot be deserialized as `E` becomes a dead letter. A tombstone is read as JSON `null`, so `Option<E>`
+/// accepts it.
 ///
-/// An event is passed again if its transaction is rolled back, so the handler must act only through the transaction.
+/// If the transaction is rolled back, `handler` is called again with the same event. It must therefore have no side
+/// effects outside the transaction.
 pub fn each<E, F>(handler: F) -> Each<E, F>
 where
     E: DeserializeOwned,

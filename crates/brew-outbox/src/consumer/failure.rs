@@ -1,23 +1,25 @@
-//! A handler's error, which decides between a retry and a dead letter.
+//! The error that a handler returns, which decides whether the event is retried or becomes a dead letter.
 
 use std::fmt::Display;
 
 use messaging::ApplyError;
 use sea_orm::{DbErr, RuntimeErr};
 
-/// Why a handler did not apply an event. `?` converts a database error: a violated constraint or invalid data makes a
-/// dead letter, and anything else is retried.
+/// The reason why a handler did not apply an event. The `?` operator converts a database error into this type. After a
+/// constraint violation or invalid data, the event becomes a dead letter. After any other database error, it is
+/// retried.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct Failure(#[from] pub(super) ApplyError);
 
 impl Failure {
-    /// The event is retried, with pauses of up to five seconds and without a limit. Later events wait for it.
+    /// Creates a failure after which the event is retried indefinitely, with pauses of up to five seconds. Later events
+    /// wait until it has been applied.
     pub fn retry(why: impl Display) -> Self {
         Self(ApplyError::Unavailable(why.to_string()))
     }
 
-    /// The event goes to the dead letter topic with this reason.
+    /// Creates a failure that sends the event to the dead-letter topic, with `why` as the reason.
     pub fn dead_letter(why: impl Display) -> Self {
         Self(ApplyError::Data(why.to_string()))
     }

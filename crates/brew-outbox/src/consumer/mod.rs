@@ -26,16 +26,16 @@ pub struct Consumer {
     name: &'static str,
     db: DatabaseConnection,
     kafka: KafkaOptions,
-    /// The group, the topics and the batch size.
+    /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
-    /// How long applied events are remembered, 29 days by default. Nothing is pruned while a topic could still deliver
-    /// them.
+    /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Nothing is
+    /// pruned if a topic's retention is so long that a pruned event could be delivered again.
     pub inbox: inbox::Options,
 }
 
 impl Consumer {
-    /// `name` is the consumer group. It also identifies the consumer in the inbox, so a new name applies every event
-    /// again.
+    /// Creates a consumer of `topics`, with `name` as its consumer group. `name` also identifies the consumer in the
+    /// inbox, so a renamed consumer applies every event again.
     #[must_use]
     pub fn new(name: &'static str, db: &DatabaseConnection, kafka: &KafkaOptions, topics: &[&str]) -> Self {
         let options = ConsumerOptions {
@@ -66,11 +66,12 @@ impl Consumer {
         Self { name, db: db.clone(), kafka: kafka.clone(), options, inbox }
     }
 
-    /// Consumes and prunes the inbox until `shutdown`. It first creates any missing `<topic>.<name>.dlq`.
+    /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates each topic's dead-letter
+    /// topic, `<topic>.<name>.dlq`, if that is missing.
     ///
     /// # Errors
-    /// Kafka is unreachable or a topic is missing at the start, or the client has a fatal error. Later outages are
-    /// logged with `tracing` and retried.
+    /// Returns an error if Kafka is unreachable or a topic is missing at start-up, or if the Kafka client has a fatal
+    /// error. Later outages are logged with `tracing` and retried.
     pub async fn run(self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
         let Some(prepared) = shutdown.run_until_cancelled(self.prepare_topics()).await else { return Ok(()) };
         prepared?;
@@ -87,10 +88,10 @@ impl Consumer {
         tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }).map(drop)
     }
 
-    /// Consumes to the end of the topics.
+    /// Consumes events until it reaches the end of the topics, and then returns.
     ///
     /// # Errors
-    /// As [`Self::run`].
+    /// Fails in the same cases as [`Self::run`].
     pub async fn drain(self, handler: impl BatchHandler) -> Result<Consumption, Error> {
         self.prepare_topics().await?;
         Ok(self.consume(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)

@@ -1,4 +1,4 @@
-//! The library as an application uses it.
+//! Tests that use the library as an application would.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
 use std::{
@@ -13,7 +13,7 @@ use serde_json::json;
 use testkit::until;
 
 #[tokio::test]
-async fn each_driver_appends_inside_the_callers_transaction() {
+async fn append_commits_or_rolls_back_with_the_callers_transaction_in_every_database_driver() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (url, topic) = (format!("{}?schema=box", database.url), testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&url, "library").await.unwrap();
@@ -59,7 +59,7 @@ async fn add(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(), 
 }
 
 #[tokio::test]
-async fn a_spawned_consumer_deduplicates_retries_and_dead_letters() {
+async fn consumer_skips_duplicates_retries_temporary_failures_and_dead_letters_bad_events() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&database.url, "library").await.unwrap();
@@ -95,9 +95,10 @@ async fn a_spawned_consumer_deduplicates_retries_and_dead_letters() {
     assert_eq!(sum().await, 321);
 }
 
-/// Loses a write conflict on its first attempt, and stores its isolation level on the second.
+/// The handler's first attempt fails because of a concurrent update. Its second attempt writes the transaction's
+/// isolation level to a table, where the test checks it.
 #[tokio::test]
-async fn a_handler_keeps_the_databases_isolation_level_and_is_retried_after_a_serialization_failure() {
+async fn handler_runs_at_the_databases_isolation_level_and_is_retried_after_a_serialization_failure() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&database.url, "library").await.unwrap();
@@ -119,7 +120,7 @@ async fn a_handler_keeps_the_databases_isolation_level_and_is_retried_after_a_se
 }
 
 #[test]
-fn appending_adds_at_most_15_crates_to_the_driver() {
+fn append_only_build_needs_at_most_15_crates_besides_the_database_driver() {
     for driver in ["sea-orm", "sqlx", "tokio-postgres"] {
         let tree = format!(
             "tree --offline -p brew-outbox -e normal,build --prefix none --features {driver} --prune {driver}"
@@ -132,7 +133,7 @@ fn appending_adds_at_most_15_crates_to_the_driver() {
 }
 
 #[test]
-fn the_guide_shows_the_example() {
+fn rust_guide_contains_the_current_library_example() {
     let example = include_str!("../../examples/library.rs");
     assert!(example.lines().count() <= 50);
     assert!(include_str!("../../../../docs/outbox/rust.md").contains(example));

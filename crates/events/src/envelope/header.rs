@@ -16,7 +16,7 @@ pub const EVENT_TYPE: &str = "event-type";
 pub const CREATED_AT: &str = "outbox-created-at";
 /// Present on a record whose value is null. It distinguishes a tombstone from an empty value, even on a dead letter.
 pub const TOMBSTONE: &str = "outbox-tombstone";
-/// [`JSON`], or the type that the writer gave to a binary payload.
+/// The payload's content type: [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
 /// The W3C trace context of the span that created the event.
 pub const TRACEPARENT: &str = "traceparent";
@@ -24,7 +24,8 @@ pub const TRACEPARENT: &str = "traceparent";
 pub const TRACESTATE: &str = "tracestate";
 
 /// Collects the trace context headers. `header` returns a header's value by name, or `None` if the header is missing or
-/// is not text. Such a header is left out, so a broken trace context never causes the event to be rejected.
+/// is not text. A header for which it returns `None` is left out, so a broken trace context never causes the event to
+/// be rejected.
 pub fn trace<'a>(header: impl Fn(&str) -> Option<&'a str>) -> BTreeMap<String, String> {
     let found = |name: &str| Some((name.to_owned(), header(name)?.to_owned()));
     [TRACEPARENT, TRACESTATE].into_iter().filter_map(found).collect()

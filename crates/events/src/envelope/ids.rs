@@ -1,4 +1,4 @@
-//! An event's two ids. Each has its own type, so that they cannot be confused.
+//! An event's two ids: its outbox id and its UUID. Each has its own type, so that they cannot be confused.
 
 use std::fmt;
 

@@ -94,7 +94,8 @@ impl Envelope {
 fn required<'a>(by_name: &BTreeMap<&str, &'a [u8]>, name: &'static str) -> Result<&'a str, DecodeError> {
     let bytes = by_name.get(name).ok_or(DecodeError::MissingHeader(name))?;
     let text = std::str::from_utf8(bytes).map_err(|_| bad_header(name, "not UTF-8"))?;
-    // The inbox uses these values as keys. Postgres rejects U+0000 in text, and limits the size of an index entry.
+    // Restrict the values, because the inbox uses them as keys. Postgres rejects U+0000 in text, and limits the size of
+    // an index entry.
     match text {
         "" => Err(bad_header(name, "empty")),
         _ if text.len() > 1024 => Err(bad_header(name, "longer than 1024 bytes")),
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_missing_header() {
+    fn envelope_parsing_fails_with_an_error_that_names_the_missing_header() {
         for (missing, _) in &VALID[..5] {
             let rest = VALID.into_iter().filter(|(name, _)| name != missing);
             let error = Envelope::from_headers(rest).unwrap_err().to_string();
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_malformed_header() {
+    fn envelope_parsing_fails_with_an_error_that_names_the_malformed_header() {
         let cases: [(&str, &'static [u8]); 5] = [
             (header::OUTBOX_ID, b"twelve"),
             (header::EVENT_ID, b"12"),
@@ -154,7 +155,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn header_is_read_unchanged_or_named_in_the_error(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
+        fn envelope_keeps_a_valid_header_and_names_a_bad_one(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
             let id_text = id.to_string();
             let own = [(header::OUTBOX_ID, id_text.as_bytes()), (header::AGGREGATE_ID, key.as_bytes())];
             let read = Envelope::from_headers(own.into_iter().chain(VALID));

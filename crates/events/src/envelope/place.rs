@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn place_round_trips_through_its_text_form() {
+    fn record_position_round_trips_through_its_text_form() {
         let place = Place { topic: "brew.orders.v1".to_owned(), partition: 3, offset: 17 };
         assert_eq!(place.to_string().parse(), Ok(place));
         for bad in ["", "3/17", "/3/17", "orders/x/17", "orders/3/"] {

@@ -1,4 +1,4 @@
-//! Kafka's rule for topic names, and the names of the dead-letter and progress topics.
+//! Validates Kafka topic names, and derives the names of the topics that Brew needs for itself.
 
 /// Whether `name` is a valid Kafka topic name: 1 to 249 ASCII alphanumerics, dots, underscores and hyphens.
 #[must_use]
@@ -13,11 +13,13 @@ pub fn dead_letter(topic: &str, consumer: &str) -> String {
     format!("{topic}.{consumer}.dlq")
 }
 
-/// The topic in which the exactly-once publishers of the outbox `source` record the rows that they have sent.
+/// The name of the progress topic of the outbox named `source`. In exactly-once delivery, the outbox's publishers
+/// record in this topic which rows they have sent.
 #[must_use]
 pub fn progress(source: &str) -> String {
     format!("brew.progress.{source}")
 }
 
-/// The number of partitions of a [`progress`] topic. Each lane (a fixed group of an outbox's shards) has one.
+/// The number of partitions of a [`progress`] topic. There is one partition for each lane, which is a fixed group of an
+/// outbox's shards.
 pub const PROGRESS_PARTITIONS: usize = 4;

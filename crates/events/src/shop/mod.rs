@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn payload_must_match_type_and_aggregate() {
+    fn decode_rejects_a_payload_whose_type_or_aggregate_differs_from_the_headers() {
         let envelope = envelope_of("stock.reserved");
         let good = br#"{"type":"stock.reserved","order_id":"order-7","version":1,"lines":[]}"#;
         assert!(envelope.decode(good).is_ok());
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn type_field_equals_the_header_value() {
+    fn serialized_type_field_equals_the_event_type_header_value() {
         let order_id = OrderId(7);
         let (version, amount_minor, currency) = (1, 100, "EUR".to_owned());
         let events = [
@@ -254,9 +254,9 @@ mod tests {
         }
     }
 
-    /// An event from an older version of order-service has no payment token.
+    /// For example, an `order.created` event from an older version of order-service has no payment token.
     #[test]
-    fn added_fields_have_defaults_and_unknown_fields_are_ignored() {
+    fn deserialization_defaults_fields_that_were_added_later_and_ignores_unknown_fields() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],
                       "total_minor":1,"currency":"EUR"}"#;
         let Event::OrderCreated(event) = serde_json::from_str(old).unwrap() else {

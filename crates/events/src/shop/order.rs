@@ -69,7 +69,7 @@ pub enum CancelReason {
     PaymentDeclined,
     /// The authorized amount could not be captured.
     CaptureFailed,
-    /// The stock result or the payment result did not arrive in time.
+    /// The result of the stock reservation or of the payment did not arrive in time.
     TimedOut,
     /// The customer cancelled the order.
     Requested,

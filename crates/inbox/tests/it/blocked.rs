@@ -1,4 +1,4 @@
-//! A blocked aggregate's records are applied in their original order, whatever order they arrive in.
+//! Tests that a blocked aggregate's records are applied in their original order, whatever order they arrive in.
 
 use events::{Envelope, Place};
 use inbox::{
@@ -17,8 +17,8 @@ fn place(offset: i64) -> Place {
     Place { topic: TOPIC.to_owned(), partition: 0, offset }
 }
 
-/// Accepts and commits one batch of `order-1` events with the given original offsets. In the result, `+` is a new
-/// event, `=` is a duplicate, and a number is the offset of the dead letter that blocks the event.
+/// Accepts and commits one batch of `order-1` events, which were first published at `offsets`. In the result, `+` is a
+/// new event, `=` is a duplicate, and a number is the offset of the dead letter that blocks the event.
 async fn deliver(pool: &DatabaseConnection, offsets: &[i64]) -> Vec<String> {
     let events: Vec<(Envelope, Place)> = offsets
         .iter()
@@ -48,7 +48,7 @@ async fn open() -> (TestDatabase, DatabaseConnection) {
 }
 
 #[tokio::test]
-async fn dead_letter_blocks_only_later_records() {
+async fn dead_letter_blocks_only_the_later_records_of_its_aggregate() {
     let (database, pool) = open().await;
     block_at(&pool, 5).await;
     block_at(&pool, 5).await;
@@ -60,13 +60,14 @@ async fn dead_letter_blocks_only_later_records() {
     assert_eq!(database.number("select count(*) from processed_outbox_ids").await, 1);
 }
 
-/// A new record that arrives between two redriven records overtakes neither.
+/// A new record that arrives between two redriven records must not be applied before either of them.
 #[tokio::test]
 async fn redriven_records_are_applied_in_order_before_newer_records() {
     let (database, pool) = open().await;
     block_at(&pool, 5).await;
     assert_eq!(deliver(&pool, &[6]).await, ["5"]);
-    // Record 6 is redriven too early. Then both are redriven in order, with the new record 9 between them.
+    // Record 6 is redriven before record 5, so it stays blocked. Then 5 and 6 are redriven in order, and the new record
+    // 9 arrives between them.
     assert_eq!(deliver(&pool, &[6]).await, ["5"]);
     assert_eq!(deliver(&pool, &[5, 9, 6]).await, ["+", "6", "+"]);
     assert_eq!(deliver(&pool, &[10]).await, ["9"]);
@@ -89,7 +90,7 @@ async fn aggregate_stays_blocked_if_the_redriven_record_is_rolled_back() {
 }
 
 #[tokio::test]
-async fn other_aggregates_topics_partitions_and_consumers_are_not_blocked() {
+async fn dead_letter_does_not_block_other_aggregates_topics_partitions_or_consumers() {
     let (_database, pool) = open().await;
     block_at(&pool, 5).await;
     let other = Envelope { aggregate_id: "order-2".to_owned(), ..envelope(6, "a", 6) };
@@ -116,7 +117,7 @@ async fn other_aggregates_topics_partitions_and_consumers_are_not_blocked() {
 }
 
 #[tokio::test]
-async fn decisions_are_recorded_and_a_discard_unblocks_the_aggregate() {
+async fn redrive_and_discard_are_both_recorded_but_only_discard_unblocks_the_aggregate() {
     let (database, pool) = open().await;
     let mut client = database.client().await;
     block_at(&pool, 5).await;

@@ -31,7 +31,7 @@ async fn accept(tx: &DatabaseTransaction, consumer: &str, batch: &[&Envelope]) -
 }
 
 #[tokio::test]
-async fn duplicates_are_detected_within_and_across_batches() {
+async fn inbox_detects_duplicates_within_and_across_batches() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     let (one, two) = (envelope(2, "a", 2), envelope(1, "a", 1));
@@ -45,9 +45,10 @@ async fn duplicates_are_detected_within_and_across_batches() {
     assert_eq!(accept(&tx, "c", &[]).await, [false; 0]);
 }
 
-/// An outbox id repeats across outboxes and after a restore. Each consumer also has its own inbox rows.
+/// The same outbox id can belong to different events, either in different outboxes or after a database restore. The
+/// test also checks that an event that one consumer has processed is still new for another consumer.
 #[tokio::test]
-async fn events_that_share_an_outbox_id_are_not_duplicates() {
+async fn different_events_with_the_same_outbox_id_are_not_duplicates() {
     let database = testkit::database(migrations()).await;
     let tx = database.pool().await.begin().await.unwrap();
     let (first, other_source, after_restore) =
@@ -57,7 +58,7 @@ async fn events_that_share_an_outbox_id_are_not_duplicates() {
 }
 
 #[tokio::test]
-async fn event_is_new_again_after_a_rollback() {
+async fn inbox_accepts_an_event_as_new_again_after_a_rollback() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     for _ in 0..2 {
@@ -69,7 +70,7 @@ async fn event_is_new_again_after_a_rollback() {
 
 /// The two batches have the same events in opposite order.
 #[tokio::test]
-async fn opposite_batches_do_not_deadlock() {
+async fn concurrent_batches_with_the_same_events_in_opposite_order_do_not_deadlock() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     let events: Vec<Envelope> = (1..=200).map(|n| envelope(n, "a", n.unsigned_abs().into())).collect();

@@ -1,4 +1,4 @@
-//! Pruning deletes old inbox rows, but never the row of an event that can still be redelivered.
+//! Tests that pruning deletes old inbox rows, but never the row of an event that can still be redelivered.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,7 @@ async fn prune_deletes_only_old_rows_of_one_consumer_in_chunks() {
     insert_processed(&database, "c", 1, 25, 8).await;
     insert_processed(&database, "c", 101, 5, 6).await;
     insert_processed(&database, "d", 1, 7, 8).await;
-    // Each statement deletes at most 10 rows, so 25 rows take three statements.
+    // Record how many rows each statement deletes. The limit is 10, so 25 rows take three statements.
     let client = database.client().await;
     client
         .batch_execute(
@@ -84,7 +84,7 @@ async fn concurrent_pruners_delete_each_row_once_and_skip_locked_rows() {
 }
 
 #[tokio::test]
-async fn prune_uses_the_index() {
+async fn prune_query_uses_the_processed_at_index_instead_of_a_sequential_scan() {
     let database = testkit::database(migrations()).await;
     insert_processed(&database, "c", 1, 20_000, 2).await;
     insert_processed(&database, "d", 1, 20_000, 9).await;
@@ -102,10 +102,11 @@ async fn prune_uses_the_index() {
 }
 
 #[tokio::test]
-async fn inbox_retention_must_exceed_topic_retention_plus_replay() {
+async fn retention_check_requires_inbox_retention_above_topic_retention_plus_longest_replay() {
     let topics = |topic_ms: Option<u64>| BTreeMap::from([("orders".to_owned(), topic_ms)]);
     let response = |topic_ms: Option<u64>| move || std::future::ready(Ok::<_, io::Error>(topics(topic_ms)));
-    // The inbox retains three days and a replay takes one, so the topic's retention must be under two days.
+    // The inbox's retention is three days and `longest_replay_ms` is one day, so the topic's retention must be under
+    // two days.
     assert!(check_retention(&options(), response(Some(2 * DAY_MS - 1))).await.unwrap());
     for topic_ms in [Some(2 * DAY_MS), Some(u64::MAX), None] {
         let message = check_retention(&options(), response(topic_ms)).await.unwrap_err().to_string();
@@ -119,7 +120,8 @@ async fn inbox_retention_must_exceed_topic_retention_plus_replay() {
     assert!(!check_retention(&options(), unreachable).await.unwrap());
 }
 
-/// A stub that returns the given topic retentions one per call, and then repeats the last. `None` returns an error.
+/// Returns a stub that reports the given topic retentions, one per call, and then repeats the last one. For `None`, the
+/// stub returns an error.
 fn retention_stub(
     retentions: &[Option<u64>],
 ) -> impl Fn() -> std::future::Ready<io::Result<BTreeMap<String, Option<u64>>>> {
@@ -144,7 +146,8 @@ async fn nothing_is_pruned_until_the_retention_check_passes() {
     assert!(matches!(result, Err(Error::Forgets { .. })), "{result:?}");
     assert_eq!(database.number(left).await, 25);
 
-    // The topic's retention is raised while the service runs, and then lowered again.
+    // The topic's retention is raised while the service runs, and then lowered again. The pruner must keep running, and
+    // prune once the check passes.
     let altered = retention_stub(&[Some(9 * DAY_MS), None, Some(DAY_MS)]);
     let task = tokio::spawn(run_pruner(database.pool().await, "c", options(), altered, true, token.clone()));
     testkit::until("the old rows to be pruned", async || (database.number(left).await == 0).then_some(()))

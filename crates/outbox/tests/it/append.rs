@@ -1,4 +1,4 @@
-//! An event is stored if and only if its business change is stored.
+//! Tests that an appended event is stored if and only if the business change in the same transaction is stored.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ async fn rows(database: &TestDatabase) -> (i64, i64) {
 }
 
 #[tokio::test]
-async fn change_and_event_are_stored_together() {
+async fn business_change_and_appended_event_become_visible_together_on_commit() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
@@ -41,7 +41,7 @@ async fn change_and_event_are_stored_together() {
 }
 
 #[tokio::test]
-async fn invalid_event_is_rejected_with_the_name_of_the_field() {
+async fn append_rejects_an_invalid_event_with_an_error_that_names_the_field() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     let headers = BTreeMap::from([("note".to_owned(), "x".repeat(20_000))]);
@@ -62,13 +62,13 @@ async fn invalid_event_is_rejected_with_the_name_of_the_field() {
 }
 
 #[tokio::test]
-async fn a_failing_second_insert_leaves_neither_row() {
+async fn neither_business_change_nor_event_is_stored_if_one_of_the_two_inserts_fails() {
     let database = shop().await;
     let pool = database.pool().await;
 
     let tx = pool.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
-    // Postgres rejects U+0000 in text.
+    // This append fails, because Postgres rejects U+0000 in text.
     assert!(append(&tx, sold("sale-\0")).await.is_err());
     assert!(tx.commit().await.is_err() || rows(&database).await == (0, 0));
 
@@ -80,7 +80,7 @@ async fn a_failing_second_insert_leaves_neither_row() {
 }
 
 #[tokio::test]
-async fn a_connection_lost_between_the_change_and_the_event_leaves_neither_row() {
+async fn neither_business_change_nor_event_is_stored_if_the_connection_is_lost_between_them() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     tx.execute_unprepared("insert into sale values (1)").await.unwrap();
@@ -93,7 +93,7 @@ async fn a_connection_lost_between_the_change_and_the_event_leaves_neither_row()
 }
 
 #[tokio::test]
-async fn many_events_keep_their_order_and_their_fields() {
+async fn batch_append_preserves_the_order_payloads_and_headers_of_its_events() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     let events: Vec<NewEvent> = (0..500)
@@ -113,9 +113,10 @@ async fn many_events_keep_their_order_and_their_fields() {
     assert_eq!(database.number(query).await, 500);
 }
 
-/// `outbox_append` locks the aggregate before it draws the id, so an aggregate's id order is its commit order.
+/// `outbox_append` locks the aggregate before it takes an id from the sequence. The ids of one aggregate's events are
+/// therefore in commit order.
 #[tokio::test]
-async fn outbox_append_makes_a_later_writer_of_the_aggregate_wait() {
+async fn outbox_append_waits_until_an_earlier_writer_of_the_same_aggregate_commits() {
     let database = shop().await;
     let first = database.client().await;
     let second = database.client().await;
@@ -127,15 +128,15 @@ async fn outbox_append_makes_a_later_writer_of_the_aggregate_wait() {
     let blocked = "select count(*) from pg_locks where locktype = 'advisory' and not granted
                       and database = (select oid from pg_database where datname = current_database())";
     until("the second writer to wait", async || (database.number(blocked).await > 0).then_some(())).await;
-    // Another aggregate does not wait.
+    // An append to a different aggregate does not wait.
     assert!(database.number("select outbox_append('sale-2', 'shop.v1', '{}')").await > id);
     first.batch_execute("commit").await.unwrap();
     assert!(waiting.await.unwrap() > id);
 }
 
-/// Grants only the privileges that docs/outbox/writers.md lists.
+/// The writer's role gets only the privileges that docs/outbox/writers.md lists.
 #[tokio::test]
-async fn documented_privileges_are_enough_for_a_writer() {
+async fn writer_with_only_the_documented_privileges_can_append() {
     let database = testkit::database(migrations("shop")).await;
     let (server, name) = database.url.rsplit_once('/').unwrap();
     let role = format!("writer_{name}");

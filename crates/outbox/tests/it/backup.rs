@@ -1,4 +1,4 @@
-//! `pg_dump` and the manual's restore command bring back every row.
+//! Tests that every outbox row survives a `pg_dump` and a restore, including the restore command in the docs.
 
 use outbox::migrations;
 
@@ -6,21 +6,23 @@ const ROWS: &str = "select sum(hashtext(outbox::text)) from outbox";
 /// The number of migrations in version 1.0.0.
 const RELEASED: usize = 19;
 
-/// The shell block of `docs/operations/recovery.md` that restores over the same database.
+/// Returns the shell commands from `docs/operations/recovery.md` that restore a backup into the database that it was
+/// taken from.
 fn documented_restore() -> &'static str {
     let blocks = include_str!("../../../../docs/operations/recovery.md").split("```");
     blocks.filter_map(|block| block.strip_prefix("sh")).find(|block| block.contains("--clean")).unwrap()
 }
 
 #[tokio::test]
-async fn a_compressed_row_that_is_too_large_when_expanded_is_restored() {
+async fn pg_restore_accepts_a_row_that_fits_the_payload_size_limit_only_when_compressed() {
     let database = testkit::database(migrations("shop")[..RELEASED].to_vec()).await;
-    // A partition that is created after the migrations has a validated constraint, which a restore checks.
+    // Create a new partition, because its copy of the size constraint is not marked `NOT VALID`. A restore checks the
+    // rows only against such a validated constraint.
     database.drop_days().await;
     database
         .execute("create table outbox_rest partition of outbox for values from (now()) to (maxvalue)")
         .await;
-    // The payload takes under 0.9 MB as text, 1.1 MB as jsonb, and a few kilobytes as stored.
+    // The payload takes under 0.9 MB as text, 1.1 MB as uncompressed jsonb, and a few kilobytes when compressed.
     let copy = "insert into outbox (aggregate_id, topic, payload) select 'a', 't', payload from source";
     let source = "create table source as select jsonb_agg('abcd'::text) || jsonb_agg(n % 10) as payload
                     from generate_series(1, 55000) n";
@@ -39,7 +41,7 @@ async fn a_compressed_row_that_is_too_large_when_expanded_is_restored() {
 }
 
 #[tokio::test]
-async fn the_documented_command_restores_over_the_same_database() {
+async fn documented_restore_command_returns_an_existing_database_to_the_state_of_the_backup() {
     let (database, folder) = (testkit::database(migrations("shop")).await, tempfile::tempdir().unwrap());
     outbox::setup_stream(&database.client().await).await.unwrap();
     database.execute("select outbox_append('a', 't', to_jsonb(n)) from generate_series(1, 50) n").await;

@@ -1,4 +1,5 @@
-//! A row that cannot be sent blocks only its own aggregate, until a retry succeeds or an operator decides.
+//! Tests that a row that cannot be sent blocks only its own aggregate. The aggregate's later rows are *held*: they are
+//! not sent until a retry of the failed row succeeds, or an operator redrives, skips or discards it.
 
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use testkit::{TestDatabase, session_options};
 const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
 const ADA: Decider<'_> = Decider { who: "ada", why: "tried it" };
 
-/// Simulates one relay iteration, and returns the ids that it sent, in order. A row of type `bad` fails and blocks its
-/// aggregate. It is retried after `retry_after`, or parked if that is `None`.
+/// Simulates one relay iteration, and returns the ids of the rows that it sent, in order. A row whose event type is
+/// `bad` fails and blocks its aggregate. The failed row is retried after `retry_after`, or is parked if `retry_after`
+/// is `None`.
 async fn publish(session: &mut Session, retry_after: Option<Duration>) -> Vec<i64> {
     let pending = session.pending_shards().await.unwrap();
     let claim = session.claim(&pending, 0, ALL).await.unwrap();
@@ -53,7 +55,8 @@ async fn insert(database: &TestDatabase, aggregate: &str, event_type: &str, coun
     database.client().await.batch_execute(&insert).await.unwrap();
 }
 
-/// An outbox in which row 1 has failed and blocks aggregate `a`. Rows 2 and 3 of `a` are held. Row 4 of `b` is sent.
+/// Creates an outbox in which row 1 has failed and blocks aggregate `a`. Rows 2 and 3 also belong to `a`, and are held
+/// behind row 1. Row 4 belongs to aggregate `b` and has been sent.
 async fn blocked_outbox(retry_after: Option<Duration>) -> (TestDatabase, Session) {
     let database = testkit::database(migrations("shop")).await;
     insert(&database, "a", "bad", 1).await;
@@ -77,7 +80,7 @@ async fn a_parked_row_holds_back_its_aggregate_and_no_other() {
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].outbox_id, found[0].behind, found[0].parked), (1, 2, true));
     assert_eq!((found[0].reason.as_str(), found[0].attempts), ("never", 1));
-    // A row that is inserted later is held too.
+    // A row that is inserted for the aggregate later is also held behind the parked row.
     insert(&database, "a", "good", 1).await;
     assert_eq!(publish(&mut session, None).await, [0_i64; 0]);
     let status = status(&database.client().await).await.unwrap();
@@ -106,7 +109,7 @@ async fn redrive_sends_the_parked_row_before_the_held_rows() {
 }
 
 #[tokio::test]
-async fn a_redriven_row_that_is_still_bad_is_parked_again() {
+async fn redriven_row_that_fails_again_is_parked_again() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::Redrive, 1, ADA, false).await.unwrap();
@@ -117,7 +120,7 @@ async fn a_redriven_row_that_is_still_bad_is_parked_again() {
 }
 
 #[tokio::test]
-async fn skip_and_discard_unblock_the_aggregate() {
+async fn skipping_or_discarding_a_parked_row_unblocks_its_aggregate() {
     for action in [Action::SkipHead, Action::Discard] {
         let (database, mut session) = blocked_outbox(None).await;
         let mut client = database.client().await;
@@ -129,9 +132,11 @@ async fn skip_and_discard_unblock_the_aggregate() {
     }
 }
 
-/// One claim holds the new row 5, and parks row 1 with `pass_parked`. Row 5 must not stay held.
+/// `pass_parked` lets an aggregate's later rows overtake its parked row. Here, a single claim first holds the new row 5
+/// behind the failed row 1, and then parks row 1 with `pass_parked`. Row 5 must be sent too, like the rows that were
+/// held before.
 #[tokio::test]
-async fn pass_parked_also_releases_rows_held_by_the_same_claim() {
+async fn parking_with_pass_parked_also_releases_rows_that_the_same_claim_held_back() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let due = "update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(due).await.unwrap();
@@ -145,9 +150,10 @@ async fn pass_parked_also_releases_rows_held_by_the_same_claim() {
     assert_eq!(database.number("select count(*) from outbox where held").await, 0);
 }
 
-/// During a rolling update, the previous version may release rows below the watermark. They must still be sent.
+/// During a rolling update, a publisher of the previous version may unblock an aggregate whose held rows are already
+/// below the watermark. Those rows must still be sent.
 #[tokio::test]
-async fn rows_released_by_an_older_publisher_are_sent_first() {
+async fn rows_unblocked_by_an_older_publisher_version_are_sent_before_newer_rows() {
     let (database, _) = blocked_outbox(None).await;
     let client = database.client().await;
     client.batch_execute("update outbox_bound set low = (select max(id) from outbox)").await.unwrap();
@@ -162,7 +168,7 @@ async fn rows_released_by_an_older_publisher_are_sent_first() {
     assert!(next.pending_shards().await.unwrap().is_empty());
 }
 
-/// A skipped row is not lost. It can still be sent, after the aggregate's later rows.
+/// A parked row that an operator has skipped is not lost. A redrive still sends it, after the aggregate's later rows.
 #[tokio::test]
 async fn a_skipped_row_can_be_redriven_later() {
     let (database, mut session) = blocked_outbox(None).await;
@@ -175,9 +181,10 @@ async fn a_skipped_row_can_be_redriven_later() {
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 0);
 }
 
-/// Row 5 blocks the aggregate, so a decision about row 1 must not unblock it.
+/// Row 1 was skipped, and row 5 of the same aggregate is parked afterwards. Redriving row 1 must not unblock the
+/// aggregate.
 #[tokio::test]
-async fn redriving_a_skipped_row_does_not_remove_the_block_of_another_row() {
+async fn redriving_a_skipped_row_leaves_its_aggregate_blocked_by_a_later_parked_row() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::SkipHead, 1, ADA, false).await.unwrap();
@@ -197,7 +204,7 @@ async fn redriving_a_skipped_row_does_not_remove_the_block_of_another_row() {
 }
 
 #[tokio::test]
-async fn decisions_about_rows_that_are_not_parked_are_rejected() {
+async fn redrive_skip_and_discard_are_rejected_for_a_row_that_is_not_parked() {
     let (database, _) = blocked_outbox(None).await;
     let mut client = database.client().await;
     for id in [2, 4, 99] {
@@ -210,7 +217,7 @@ async fn decisions_about_rows_that_are_not_parked_are_rejected() {
 }
 
 #[tokio::test]
-async fn a_failed_row_is_retried_automatically() {
+async fn failed_row_is_sent_when_its_retry_is_due_and_unblocks_its_aggregate() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     assert!(session.has_scheduled_retries().await.unwrap());
     let client = database.client().await;
@@ -228,9 +235,10 @@ async fn a_failed_row_is_retried_automatically() {
     assert!(!session.has_scheduled_retries().await.unwrap());
 }
 
-/// An operator may delete or mark the failed row by hand. Its aggregate must not stay blocked.
+/// An operator may delete or mark a failed row by hand while it waits for its retry. The row's aggregate must not stay
+/// blocked.
 #[tokio::test]
-async fn deleting_a_retrying_row_unblocks_its_aggregate() {
+async fn deleting_a_row_that_awaits_a_retry_unblocks_its_aggregate() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let gone = "delete from outbox where id = 1; update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(gone).await.unwrap();
@@ -238,7 +246,8 @@ async fn deleting_a_retrying_row_unblocks_its_aggregate() {
     assert_eq!(publish(&mut session, None).await, [2, 3]);
 }
 
-/// A parked row is never retried, so only the requeue scan can detect that it was deleted.
+/// A parked row is never retried, so no claim notices that it was deleted. Only `requeue_late_rows` detects the
+/// deletion.
 #[tokio::test]
 async fn deleting_a_parked_row_unblocks_its_aggregate() {
     let (database, mut session) = blocked_outbox(None).await;
@@ -252,7 +261,7 @@ async fn deleting_a_parked_row_unblocks_its_aggregate() {
 }
 
 #[tokio::test]
-async fn held_rows_are_sent_in_order_after_their_block_was_deleted_by_hand() {
+async fn held_rows_are_sent_in_order_after_their_outbox_blocked_entry_is_deleted_by_hand() {
     let (database, mut session) = blocked_outbox(None).await;
     database.execute("delete from outbox_blocked").await;
     requeue_late_rows(&mut database.client().await, Duration::ZERO).await.unwrap();
@@ -264,7 +273,7 @@ async fn held_rows_are_sent_in_order_after_their_block_was_deleted_by_hand() {
 }
 
 #[tokio::test]
-async fn a_paused_outbox_has_nothing_to_send() {
+async fn paused_outbox_offers_no_rows_to_claims_until_it_is_resumed() {
     let database = testkit::database(migrations("shop")).await;
     insert(&database, "a", "good", 2).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -283,7 +292,7 @@ async fn a_paused_outbox_has_nothing_to_send() {
 }
 
 #[tokio::test]
-async fn explain_reports_the_state_of_a_row_and_the_claim_that_holds_it() {
+async fn explain_reports_the_state_of_a_row_and_the_session_that_has_claimed_it() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     let mut state = async |id| {
@@ -305,9 +314,9 @@ async fn explain_reports_the_state_of_a_row_and_the_claim_that_holds_it() {
     assert!(explain(&mut client, 99).await.unwrap().is_none());
 }
 
-/// When a Kafka partition gets a leader again, thousands of aggregates are unblocked at once.
+/// When a Kafka partition gets a leader again after an outage, thousands of aggregates are unblocked at once.
 #[tokio::test]
-async fn unblocking_many_aggregates_does_not_starve_others() {
+async fn unblocking_thousands_of_aggregates_does_not_starve_a_new_row_of_another_aggregate() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let many_blocked = "insert into outbox (aggregate_id, topic, payload, held)
@@ -324,7 +333,8 @@ async fn unblocking_many_aggregates_does_not_starve_others() {
         batches += 1;
         assert!(batches < 3, "aggregate b waits for all the unblocked aggregates");
         sent += publish(&mut session, None).await.len();
-        // Only the successor of each sent row is requeued. Published rows do not stay in the queue.
+        // The requeue table `outbox_recalled` must stay small. Each sent row unblocks its aggregate, which adds the
+        // aggregate's one held row to the table. Published rows are removed from the table.
         assert!(database.number("select count(*) from outbox_recalled").await <= 500);
     }
     while sent < 10_001 {

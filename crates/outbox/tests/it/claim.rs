@@ -1,4 +1,4 @@
-//! Claims and watermarks. A claim owns whole shards exclusively, and marks only acknowledged rows.
+//! Tests of claims and watermarks. A claim locks whole shards exclusively, and marks only acknowledged rows.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn filled() -> TestDatabase {
     filled_with("select 'a-' || n % 20, 't', '{}' from generate_series(1, 200) n").await
 }
 
-/// An outbox filled by the query `rows`, which selects an aggregate id, a topic and a payload.
+/// Creates an outbox and inserts the result of the query `rows`, which selects an aggregate id, a topic and a payload.
 async fn filled_with(rows: &str) -> TestDatabase {
     let database = testkit::database(migrations("shop")).await;
     let fill = format!("insert into outbox (aggregate_id, topic, payload) {rows}");
@@ -28,7 +28,7 @@ fn aggregates_of(claim: &Claim<'_>) -> std::collections::BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn two_claims_share_no_aggregate_and_cover_all_rows() {
+async fn two_concurrent_claims_share_no_aggregate_and_together_fetch_all_rows() {
     let database = filled().await;
     let mut one = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut two = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -64,9 +64,9 @@ async fn a_claim_fetches_between_half_and_all_of_max_rows_in_id_order() {
     }
 }
 
-/// Two hundred rows of 100 kB are more than a publisher should have in memory at once.
+/// The outbox has 200 rows of 100 kB each, which is more than a publisher should keep in memory at once.
 #[tokio::test]
-async fn large_rows_are_fetched_in_small_claims() {
+async fn large_rows_are_split_over_several_claims_of_at_most_8_mib_each() {
     let rows = "select 'a-' || n % 20, 't', to_jsonb(repeat('x', 100000)) from generate_series(1, 200) n";
     let database = filled_with(rows).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -89,7 +89,7 @@ async fn large_rows_are_fetched_in_small_claims() {
 }
 
 #[tokio::test]
-async fn consecutive_large_claims_fetch_every_row_once() {
+async fn consecutive_claims_of_2000_rows_fetch_every_row_exactly_once() {
     let rows = "select 'a-' || n % 500, 't', to_jsonb(repeat('x', 300)) from generate_series(1, 5000) n";
     let database = filled_with(rows).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -105,7 +105,7 @@ async fn consecutive_large_claims_fetch_every_row_once() {
 
 /// An acknowledged row is marked even if the rows around it are not. Its `published_at` is after its `created_at`.
 #[tokio::test]
-async fn only_settled_positions_are_marked() {
+async fn claim_marks_only_the_acknowledged_rows() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let pending = session.pending_shards().await.unwrap();
@@ -120,9 +120,10 @@ async fn only_settled_positions_are_marked() {
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 197);
 }
 
-/// Postgres terminates a claim that is idle in its transaction. That frees its shards, and it can no longer mark rows.
+/// Postgres terminates the session of a claim that stays idle in its transaction for too long. The claim's shards are
+/// then unlocked, and the claim can no longer mark rows.
 #[tokio::test]
-async fn an_idle_claim_is_terminated_by_the_server() {
+async fn idle_claim_is_terminated_by_postgres_and_loses_its_shards() {
     let database = filled().await;
     let mut silent = session_options(&database.url);
     silent.idle_in_transaction_timeout = Duration::from_millis(100);
@@ -140,7 +141,7 @@ async fn an_idle_claim_is_terminated_by_the_server() {
     assert_eq!(database.number("select count(published_at) from outbox").await, 0);
 }
 
-/// Inserts two rows and publishes all pending rows, six times. Returns the published ids, sorted.
+/// Runs six rounds, each of which inserts two rows and publishes all pending rows. Returns the published ids, sorted.
 async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Vec<i64> {
     let mut sent = Vec::new();
     for _ in 0..6 {
@@ -156,7 +157,8 @@ async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Ve
     sent
 }
 
-/// Transaction ids are shared by the whole server, so other tests' transactions can delay the watermark for a while.
+/// Writes and publishes rows until the watermark of `shard` is above 0. This can take several attempts, because
+/// transaction ids are shared by the whole server, so other tests' transactions can delay the watermark.
 async fn until_watermark_advances(database: &TestDatabase, session: &mut Session, shard: i16) {
     testkit::until("the watermark to advance", async || {
         write_and_publish(database, session).await;
@@ -179,9 +181,9 @@ async fn watermark_advances_while_no_old_transaction_is_open() {
     until_watermark_advances(&database, &mut session, shard).await;
 }
 
-/// A long report may write to other tables and only read the outbox.
+/// For example, a long-running report may write to other tables while it only reads the outbox.
 #[tokio::test]
-async fn watermark_ignores_a_transaction_that_has_not_written_to_the_outbox() {
+async fn watermark_advances_despite_an_open_transaction_that_has_not_written_to_the_outbox() {
     let database = testkit::database(migrations("shop")).await;
     let report = database.client().await;
     report.batch_execute("begin; create table report (); select from outbox").await.unwrap();
@@ -191,10 +193,10 @@ async fn watermark_ignores_a_transaction_that_has_not_written_to_the_outbox() {
     report.batch_execute("commit").await.unwrap();
 }
 
-/// `pg_locks` shows transaction ids without their epoch. A later transaction must not be mistaken for an old one from
-/// the previous epoch.
+/// `pg_locks` shows only the low 32 bits of a transaction id, and these wrap around. A transaction that started after
+/// the claim must not be mistaken for one from before the last wraparound.
 #[tokio::test]
-async fn a_newer_writer_is_not_mistaken_for_an_old_one() {
+async fn oldest_writer_query_does_not_mistake_a_newer_transaction_for_an_older_one() {
     let database = testkit::database(migrations("shop")).await;
     let (claim, writer) = (database.client().await, database.client().await);
     let own = "select pg_current_xact_id()::text::bigint";
@@ -212,10 +214,10 @@ async fn a_newer_writer_is_not_mistaken_for_an_old_one() {
     writer.batch_execute("commit").await.unwrap();
 }
 
-/// The last batch was exactly full, and no more rows are written. An idle publisher must not keep scanning the
-/// published rows.
+/// The last batch has exactly `max_rows` rows, so its claim cannot tell that the backlog has ended, and no more rows
+/// are written. The watermark must still advance, or an idle publisher would keep scanning the published rows.
 #[tokio::test]
-async fn polls_alone_advance_the_watermark_past_a_published_backlog() {
+async fn polls_without_claims_advance_the_watermark_past_a_published_backlog() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let any: Vec<i16> = (0..outbox::SHARDS).collect();
@@ -232,8 +234,8 @@ async fn polls_alone_advance_the_watermark_past_a_published_backlog() {
     .await;
 }
 
-/// This must also hold for the server's newest transaction, which no snapshot lists as in progress. Another test often
-/// has a newer transaction, so the test makes 30 attempts.
+/// The hardest case is a row written by the server's newest transaction, because no snapshot lists that transaction as
+/// in progress. Other tests often start a newer transaction, so this test makes 30 attempts to hit the case.
 #[tokio::test]
 async fn polls_do_not_advance_the_watermark_past_an_uncommitted_row() {
     let database = testkit::database(migrations("shop")).await;
@@ -269,14 +271,15 @@ async fn a_new_session_starts_at_the_saved_watermark() {
     assert_eq!(next.low_bound(shard), database.number("select low from outbox_bound").await);
 }
 
-/// Only a writer that breaks the contract causes such rows: it chooses its own id, or resets `published_at` by hand.
+/// Pending rows appear below the watermark only if a writer breaks the outbox's rules, by choosing its own id or by
+/// resetting `published_at` by hand.
 #[tokio::test]
 async fn pending_rows_below_the_watermark_are_requeued() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     write_and_publish(&database, &mut session).await;
     let mut client = database.client().await;
-    // The two late rows are further apart than the scan reads in one step.
+    // The 20,000 published rows put the two pending rows further apart than `requeue_late_rows` reads in one step.
     let late = "insert into outbox (aggregate_id, topic, payload, published_at)
                 select 'b', 't', to_jsonb(repeat('x', 500)), now() from generate_series(1, 20000);
                 update outbox_bound set low = (select max(id) from outbox);
@@ -311,7 +314,7 @@ async fn rows_are_published_after_truncate_restarts_the_ids() {
 
 /// One aggregate's backlog must not delay the newer rows of other aggregates.
 #[tokio::test]
-async fn one_aggregate_does_not_fill_all_claims() {
+async fn backlog_of_one_aggregate_leaves_room_in_claims_for_other_aggregates() {
     let database = testkit::database(migrations("shop")).await;
     let fill = "insert into outbox (aggregate_id, topic, payload)
                 select 'hot', 't', '{}' from generate_series(1, 5000);
@@ -329,11 +332,12 @@ async fn one_aggregate_does_not_fill_all_claims() {
         assert!(hot.len() >= 500 && hot.is_sorted());
         settle_all(claim).await;
     }
-    // One aggregate in 64 shares the hot aggregate's shard.
+    // Allow for a few missing rows, because about one aggregate in 64 is in the same shard as `hot`.
     assert!(others >= 90, "{others} of 100");
 }
 
-/// Ids commit out of order. The lowest id may commit last and must not be skipped, however the row was inserted.
+/// Transactions do not commit in the order of their outbox ids. The row with the lowest id may commit last, and must
+/// still be published, whether it came from a plain insert or from `outbox_append`.
 #[tokio::test]
 async fn a_row_that_commits_late_is_found_by_the_next_poll() {
     for write in [
@@ -355,9 +359,9 @@ async fn a_row_that_commits_late_is_found_by_the_next_poll() {
     }
 }
 
-/// The watermarks of two publishers have passed a parked row. After a redrive, both must find the row.
+/// The watermarks of two publishers have advanced past a parked row. After a redrive, both must find the row.
 #[tokio::test]
-async fn watermark_does_not_hide_a_redriven_row() {
+async fn claims_find_a_redriven_row_that_is_below_the_watermark() {
     let database = testkit::database(migrations("shop")).await;
     let mut one = Session::connect(&session_options(&database.url)).await.unwrap();
     let mut two = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -385,7 +389,7 @@ async fn watermark_does_not_hide_a_redriven_row() {
 }
 
 #[tokio::test]
-async fn heartbeats_keep_a_claim_beyond_the_idle_timeout() {
+async fn keep_alive_lets_a_claim_outlast_the_idle_in_transaction_timeout() {
     let database = filled().await;
     let mut options = session_options(&database.url);
     options.idle_in_transaction_timeout = Duration::from_secs(2);

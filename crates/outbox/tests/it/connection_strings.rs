@@ -1,11 +1,12 @@
-//! Each form of connection string works in the pool, the relay's session and the replication connection.
+//! Tests that each supported form of connection string works for the connection pool, the relay's SQL session and the
+//! replication connection.
 
 use outbox::{Changes, Session, migrations};
 use sea_orm::ConnectionTrait;
 use testkit::{TestDatabase, server_of, session_options};
 
 #[tokio::test]
-async fn every_client_accepts_the_same_forms() {
+async fn pool_session_and_replication_connection_accept_the_same_connection_string_forms() {
     let database = testkit::database(migrations("shop")).await;
     let (server, name) = (server_of(&database.url), database.url.rsplit('/').next().unwrap());
     let (host, port) = server.split_once(':').unwrap();
@@ -29,7 +30,7 @@ async fn every_client_accepts_the_same_forms() {
 }
 
 #[tokio::test]
-async fn migration_uses_the_named_schema_unless_the_tables_exist_in_another() {
+async fn migration_uses_the_schema_in_the_url_and_fails_if_the_tables_exist_in_another_schema() {
     let in_schema = async |installed| TestDatabase {
         url: format!("{}?schema=shop", testkit::database(installed).await.url),
     };

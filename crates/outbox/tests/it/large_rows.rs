@@ -1,4 +1,4 @@
-//! A fetch transfers little more than the batch's byte limit, however large the rows are.
+//! Tests that a fetch transfers little more than the batch's byte limit from Postgres, however large the rows are.
 
 use outbox::{ClaimLimits, Session, migrations};
 use testkit::{Proxy, server_of, session_options, settle_all};
@@ -23,7 +23,7 @@ async fn fetch_of_large_rows_stays_near_the_batch_byte_limit() {
         let options = session_options(&database.url.replace(server, &proxy.address.to_string()));
         let mut marked = 0;
         while marked < 80 {
-            // A new session has no estimate of the row size yet.
+            // Use a new session for each batch. That is the worst case, as it has no estimate of the row size yet.
             let (mut session, before) = (Session::connect(&options).await.unwrap(), proxy.reply_bytes());
             marked += settle_all(session.claim_pending(0, LIMITS).await.unwrap()).await;
             let sent = proxy.reply_bytes() - before;

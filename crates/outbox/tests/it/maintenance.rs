@@ -1,5 +1,6 @@
-//! Partition maintenance creates daily partitions in advance, and moves rows out of the default partition. It drops a
-//! partition once all of its rows have been published or discarded for longer than the retention.
+//! Tests of partition maintenance, which creates daily partitions in advance and moves rows out of the default
+//! partition. It drops a partition once all of the partition's rows were published or discarded longer ago than the
+//! retention period.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ const WRITE: &str = "insert into outbox (aggregate_id, topic, payload, created_a
                             now() - $2::text::interval
                        from generate_series(1, $3::int) n";
 
-/// An outbox without daily partitions, as if no publisher had run for days.
+/// Creates an outbox without daily partitions, as if no publisher had run for days.
 async fn outbox() -> (TestDatabase, Client) {
     let database = testkit::database(migrations("shop")).await;
     database.drop_days().await;
@@ -29,7 +30,8 @@ async fn outbox() -> (TestDatabase, Client) {
     (database, client)
 }
 
-/// Inserts `rows` rows. `created` and `published` are intervals before now. With `None`, the rows are pending.
+/// Inserts `rows` rows. `created` and `published` say how long ago the rows were created and published, as Postgres
+/// intervals. If `published` is `None`, the rows are pending.
 async fn write(client: &Client, created: &str, published: Option<&str>, rows: i32) {
     client.execute(WRITE, &[&created, &published, &rows]).await.unwrap();
 }
@@ -44,7 +46,7 @@ async fn claim_all(session: &mut Session) -> Claim<'_> {
     session.claim(&pending, 0, limits).await.unwrap()
 }
 
-/// Asserts that each of the `written` rows is either in the table or counted as pruned.
+/// Asserts that the rows in the outbox and the pruned rows counted in `outbox_prunes` add up to `written`.
 async fn assert_no_row_lost(database: &TestDatabase, written: i64) {
     let stored = database.number("select count(*) from outbox").await;
     let pruned = database.number("select coalesce(sum(rows), 0)::bigint from outbox_prunes").await;
@@ -52,11 +54,11 @@ async fn assert_no_row_lost(database: &TestDatabase, written: i64) {
 }
 
 #[tokio::test]
-async fn a_new_outbox_already_has_its_partitions() {
+async fn newly_migrated_outbox_already_has_its_daily_partitions() {
     let database = testkit::database(migrations("shop")).await;
     let mut client = database.client().await;
     let first = maintain(&mut client).await;
-    // One partition is created if midnight has passed since the migration.
+    // Maintenance creates one more partition if midnight has passed since the migration.
     assert!(first.made.len() <= 1 && first.moved == 0, "{first:?}");
     for created in ["0", "-1 day", "-47 hours"] {
         write(&client, created, None, 1).await;
@@ -65,7 +67,7 @@ async fn a_new_outbox_already_has_its_partitions() {
 }
 
 #[tokio::test]
-async fn partitions_are_created_ahead_and_receive_the_rows_of_the_default_partition() {
+async fn maintenance_creates_daily_partitions_and_moves_the_default_partitions_rows_into_them() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 100).await;
     write(&client, "30 days", Some("1 hour"), 10).await;
@@ -90,9 +92,10 @@ async fn partitions_are_created_ahead_and_receive_the_rows_of_the_default_partit
     assert_eq!(settle_all(claim).await, 103);
 }
 
-/// Maintenance creates a day's table first, and may attach it much later. A migration in between must also alter it.
+/// Maintenance first creates a day's table, and may attach it as a partition much later. A migration that runs between
+/// these two steps must also alter the unattached table.
 #[tokio::test]
-async fn a_partition_created_before_a_migration_is_attached_after_it() {
+async fn partition_table_created_before_a_migration_can_be_attached_after_the_migration() {
     let mut before = migrations("shop");
     before.pop();
     let database = testkit::database(before).await;
@@ -115,10 +118,10 @@ async fn a_partition_created_before_a_migration_is_attached_after_it() {
     assert_eq!(database.number("select count(*) from outbox_default").await, 0);
 }
 
-/// The default partition grows large after days without a publisher. Attaching a partition scans all of it, and blocks
-/// other sessions during the scan.
+/// The default partition grows large after days without a publisher. Maintenance must shrink it first, because
+/// attaching a partition scans the whole default partition and blocks other sessions during the scan.
 #[tokio::test]
-async fn a_large_default_partition_is_emptied_in_chunks_when_it_is_published() {
+async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_are_published() {
     let (database, mut client) = outbox().await;
     for created in ["2 days", "1 day", "0"] {
         write(&client, created, None, 7000).await;
@@ -130,14 +133,15 @@ async fn a_large_default_partition_is_emptied_in_chunks_when_it_is_published() {
     let publish =
         "update outbox set published_at = now() where id % 3 > 0 or created_at < now() - interval '1 hour'";
     client.execute(publish, &[]).await.unwrap();
-    // Past days are moved completely. The open claim then blocks the rest.
+    // Maintenance moves the published rows, which include all rows of the past days. The open claim prevents it from
+    // attaching the partitions and moving the pending rows.
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
     let second = maintain(&mut client).await;
     assert_eq!((second.made.len(), second.moved, second.left.len()), (0, 18_666, 1), "{second:?}");
     drop(claim);
     drop(session);
-    // Autovacuum may hold a lock on the table.
+    // Use a long lock timeout, because autovacuum may hold a lock on the table.
     let third =
         maintain_partitions(&mut client, MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS }).await.unwrap();
     assert_eq!((third.made.len(), third.moved, third.left), (5, 2334, vec![]));
@@ -148,7 +152,7 @@ async fn a_large_default_partition_is_emptied_in_chunks_when_it_is_published() {
 }
 
 #[tokio::test]
-async fn a_partition_is_dropped_only_when_all_rows_were_settled_before_the_retention() {
+async fn partition_is_dropped_only_if_all_rows_were_published_or_discarded_long_enough_ago() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 50).await;
     write(&client, "11 days", Some("9 days"), 50).await;
@@ -177,15 +181,17 @@ async fn a_partition_is_dropped_only_when_all_rows_were_settled_before_the_reten
     assert_eq!(database.number("select count(*) from outbox").await, 7);
 }
 
-/// A writer inserts a row into an old partition while that partition is being pruned.
+/// A writer commits a row into an old partition after pruning has found the partition ready to drop, but before pruning
+/// gets its lock.
 #[tokio::test]
-async fn an_event_committed_between_the_check_and_the_lock_is_not_pruned() {
+async fn pruning_keeps_a_partition_that_receives_a_row_while_pruning_waits_for_its_lock() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 5).await;
     let none = MaintenanceOptions { retention: None, ..OPTIONS };
     maintain_partitions(&mut client, none).await.unwrap();
 
-    // This reader blocks the lock on the table. It holds no snapshot, so it does not block the index build.
+    // This open transaction prevents pruning from locking the table. It holds no snapshot, so it does not block the
+    // index build that pruning runs first.
     let mut other = database.client().await;
     let reader = other.transaction().await.unwrap();
     reader.batch_execute("select from outbox").await.unwrap();
@@ -227,9 +233,9 @@ async fn maintenance_times_out_instead_of_disturbing_an_open_claim() {
     assert_no_row_lost(&database, 11).await;
 }
 
-/// A claim and partition maintenance do not deadlock, however long the claim stays open.
+/// A claim and partition maintenance must not deadlock, however long the claim stays open.
 #[tokio::test]
-async fn a_claim_can_mark_while_maintenance_waits_to_attach_a_partition() {
+async fn claim_can_mark_its_rows_while_maintenance_waits_to_attach_a_partition() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 10).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -276,7 +282,7 @@ async fn an_insert_succeeds_while_its_partition_is_being_attached() {
 }
 
 #[tokio::test]
-async fn a_poll_that_starts_while_rows_are_moved_sees_them() {
+async fn poll_finds_rows_that_maintenance_is_moving_out_of_the_default_partition() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 1).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -304,7 +310,7 @@ async fn a_poll_that_starts_while_rows_are_moved_sees_them() {
 }
 
 #[tokio::test]
-async fn a_row_committed_during_the_wait_for_the_lock_survives_any_default_isolation_level() {
+async fn maintenance_keeps_a_row_committed_during_its_lock_wait_at_any_default_isolation_level() {
     for level in ["repeatable read", "serializable"] {
         let (database, mut client) = outbox().await;
         client.batch_execute(&format!("set default_transaction_isolation = '{level}'")).await.unwrap();
@@ -327,7 +333,7 @@ async fn a_row_committed_during_the_wait_for_the_lock_survives_any_default_isola
 }
 
 #[tokio::test]
-async fn a_partition_that_cannot_be_attached_or_dropped_is_reported_and_stops_no_other() {
+async fn maintenance_reports_a_partition_that_it_cannot_attach_or_drop_and_handles_the_others() {
     let (database, mut client) = outbox().await;
     for day in ["2020-01-01", "2020-01-02"] {
         let old = format!("insert into outbox values (default, 'a', 't', '1', '{day}', '{day}')");

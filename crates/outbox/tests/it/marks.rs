@@ -1,4 +1,5 @@
-//! CDC can read a row from the WAL before it is visible in the table, for example while its commit waits for a standby.
+//! Tests how CDC marks rows. CDC can read a row from the WAL before the row is visible in the table, for example while
+//! the row's commit waits for a synchronous Postgres standby.
 
 use outbox::{Mark, Marks, migrations};
 use testkit::session_options;
@@ -13,7 +14,7 @@ async fn insert(client: &Client) -> Mark {
 }
 
 #[tokio::test]
-async fn marking_waits_for_an_invisible_row_but_not_for_a_deleted_row() {
+async fn cdc_marking_waits_for_a_row_that_is_not_yet_visible_but_skips_a_deleted_row() {
     let database = testkit::database(migrations("shop")).await;
     let (late, client) = (database.client().await, database.client().await);
     client.batch_execute("update outbox_stream set marked_lsn = '0/0'").await.unwrap();
@@ -34,8 +35,8 @@ async fn marking_waits_for_an_invisible_row_but_not_for_a_deleted_row() {
     let deleted = insert(&client).await;
     client.batch_execute("delete from outbox where published_at is null").await.unwrap();
     marks.add(&[deleted, visible], Some(9));
-    // Another test may have an older transaction open in another database. Until that ends, the row's own transaction
-    // might still be open too.
+    // Retry, because another test may have an older transaction open in another database. Until that transaction ends,
+    // `mark` must assume that the missing row is uncommitted rather than deleted.
     let marked = testkit::until("the deleted row to be skipped", async || marks.mark().await.unwrap()).await;
     assert_eq!(marked, 9, "a deleted row does not hold back the LSN");
     let saved = "select count(*) from outbox_stream where marked_lsn = '0/9'";

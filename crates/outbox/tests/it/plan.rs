@@ -1,4 +1,4 @@
-//! Limits the pages and rows that the poll, the fetch and the mark read.
+//! Tests that the queries that poll, fetch and mark rows read only a limited number of pages and rows.
 //!
 //! The tests cover the states in which the planner tends to choose a bad plan: all rows pending or most rows published,
 //! each with stale and with fresh statistics.
@@ -14,10 +14,11 @@ const OLDEST: &str = include_str!("../../sql/oldest.sql");
 const MARK: &str = include_str!("../../sql/mark_published.sql");
 const SETTINGS: &str = include_str!("../../sql/plan_settings.sql");
 
-/// Fetching 2,000 rows from 16 of the 64 shards reads the pages of 8,000 rows, plus an index descent. A scan through
-/// the published rows would read more than 10,000 pages.
+/// The most pages that a fetch may read. Fetching 2,000 rows from 16 of the 64 shards reads the pages of 8,000 rows,
+/// plus an index descent. A scan through the published rows would read more than 10,000 pages.
 const FETCH_PAGES: i64 = 4_000;
-/// A poll reads 100 rows, plus an index descent in each of a new outbox's four partitions.
+/// The most pages that a poll may read. A poll reads 100 rows, plus an index descent in each of a new outbox's four
+/// partitions.
 const POLL_PAGES: i64 = 200;
 const MARK_PAGES: i64 = 2_000;
 
@@ -46,7 +47,7 @@ async fn check_page_limits(client: &Client, state: &str) {
     assert!(fetch <= FETCH_PAGES, "fetch touches {fetch} pages when {state}");
 }
 
-/// The highest possible watermark, which is just below the first pending row.
+/// Returns the highest possible watermark, which is the id just below the first pending row.
 async fn watermark(client: &Client) -> i64 {
     let low = "select min(id) - 1 from outbox where published_at is null and not held";
     client.query_one(low, &[]).await.unwrap().get(0)
@@ -75,7 +76,7 @@ async fn fill(client: &Client, rows: u32) {
 }
 
 #[tokio::test]
-async fn plans_hold_with_all_pending_and_after_a_million_published_rows() {
+async fn queries_stay_within_their_page_limits_with_a_million_pending_or_published_rows() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let off = "do $$ declare leaf regclass; begin
@@ -103,12 +104,13 @@ async fn plans_hold_with_all_pending_and_after_a_million_published_rows() {
     let before = fetch_pages(&client).await;
     client.batch_execute(wait).await.unwrap();
     let behind = fetch_pages(&client).await;
-    // The tolerance allows for the few pages that depend on the size of the partition.
+    // Allow 20 extra pages, because the page count grows slightly with the size of the partition.
     assert!(behind <= before + 20, "20,000 held rows raise a fetch from {before} to {behind} pages");
     check_page_limits(&client, "20,000 rows are held").await;
 }
 
-/// Marking touches a few pages per row (the heap, two indexes and the new version), whatever the table's size.
+/// Asserts that marking touches only a few pages per row, whatever the table's size. These are the row's heap page, the
+/// pages of two indexes and the page of the new row version.
 async fn check_mark_pages(client: &Client) {
     client.batch_execute(&format!("begin; {SETTINGS}")).await.unwrap();
     let prepare = format!("prepare mark (bigint[], timestamptz, timestamptz, timestamptz[]) as {MARK}");
@@ -123,9 +125,10 @@ async fn check_mark_pages(client: &Client) {
     assert!(pages <= MARK_PAGES, "marking 100 rows touches {pages} pages");
 }
 
-/// A mark must be a HOT update. Its cost is mostly its writes, and a new index entry would double them.
+/// Marking a row must be a HOT (heap-only tuple) update. Most of the cost of marking is in its writes, and a new index
+/// entry would double those writes.
 #[tokio::test]
-async fn a_mark_touches_no_index() {
+async fn marking_rows_uses_hot_updates_that_write_no_index_entries() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     fill(&client, 2_000).await;
@@ -146,7 +149,7 @@ async fn a_mark_touches_no_index() {
     assert!(all == 2_000 && in_place >= 1_900, "{in_place} of {all}");
 }
 
-/// A long outage of a Kafka partition blocks every aggregate in that partition.
+/// A long outage of a Kafka partition blocks every aggregate whose events go to that partition.
 #[tokio::test]
 async fn twenty_thousand_blocked_aggregates_do_not_slow_a_claim() {
     const BLOCKED: &str = include_str!("../../sql/blocked.sql");
@@ -169,16 +172,16 @@ async fn twenty_thousand_blocked_aggregates_do_not_slow_a_claim() {
             .batch_execute("deallocate blocked; deallocate poll; rollback; analyze outbox_blocked")
             .await
             .unwrap();
-        // The limit allows for the due retries, plus an index descent per aggregate id.
+        // The limit allows for reading the 500 retries that are due, plus an index descent per aggregate id.
         assert!(blocked <= 1_500, "finding blocked aggregates touches {blocked} pages, {state}");
         assert!(poll <= 1_500, "the poll touches {poll} pages, {state}");
     }
 }
 
-/// An old snapshot prevents vacuum from cleaning up the rows that were published since. A fetch above the watermark
-/// skips those rows, whereas a fetch from id 0 reads them all.
+/// An old snapshot prevents vacuum from removing the old versions of rows that were published after the snapshot was
+/// taken. A fetch that starts at the watermark skips those rows, whereas a fetch from id 0 reads them all.
 #[tokio::test]
-async fn rows_published_under_an_old_snapshot_do_not_slow_a_claim() {
+async fn fetch_stays_cheap_while_an_old_snapshot_prevents_vacuum_of_published_rows() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     fill(&client, 20_000).await;
@@ -194,10 +197,10 @@ async fn rows_published_under_an_old_snapshot_do_not_slow_a_claim() {
     assert!(bounded <= at_start + at_start / 10, "{at_start} pages before, {bounded} after");
 }
 
-/// A plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A session that
-/// started then must poll as cheaply as a new session.
+/// A query plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A session that
+/// started on the empty table must later poll as cheaply as a new session.
 #[tokio::test]
-async fn a_session_opened_on_an_empty_outbox_does_not_scan_it_once_full() {
+async fn session_opened_on_an_empty_outbox_still_polls_cheaply_after_the_outbox_fills() {
     const POLLS: i64 = 10;
     let database = testkit::database(migrations("shop")).await;
     database.client().await.batch_execute("analyze outbox").await.unwrap();
@@ -214,10 +217,10 @@ async fn a_session_opened_on_an_empty_outbox_does_not_scan_it_once_full() {
     assert!(read <= POLLS * 64 * 2, "{POLLS} polls read {read} rows");
 }
 
-/// A standby publisher makes no claims, so no claim advances its watermark. When it takes over, it must not read the
+/// A standby publisher runs no claims, so no claim advances its watermark. When it takes over, it must not read the
 /// rows that another publisher has published in the meantime.
 #[tokio::test]
-async fn a_standby_session_skips_rows_that_others_have_published() {
+async fn poll_of_a_standby_publisher_does_not_read_rows_that_another_publisher_has_published() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     fill(&database.client().await, 20_000).await;
@@ -233,9 +236,9 @@ async fn a_standby_session_skips_rows_that_others_have_published() {
     assert!(read <= 100, "a poll read {read} rows");
 }
 
-/// The gauges are queried every few seconds, and compete with the writers.
+/// The query for the metrics gauges must be cheap, because it runs every few seconds and competes with the writers.
 #[tokio::test]
-async fn gauges_do_not_read_published_rows() {
+async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     let database = testkit::database(migrations("shop")).await;
     let connect = async || outbox::connect(&session_options(&database.url)).await.unwrap();
     let client = connect().await;
@@ -253,8 +256,8 @@ async fn gauges_do_not_read_published_rows() {
     assert!(read <= 100, "gauges read {read} rows");
 }
 
-/// The total number of outbox rows read so far. Waits for the relay sessions to end first, because a session may not
-/// report its statistics until then.
+/// Returns the total number of outbox rows that Postgres has read so far. Waits for the relay sessions to end first,
+/// because a session may not report its statistics until it ends.
 async fn rows_read(database: &testkit::TestDatabase) -> i64 {
     let sessions = "select count(*) from pg_stat_activity
                      where datname = current_database() and application_name = 'brew-relay'";
@@ -271,9 +274,10 @@ const ROWS_READ: &str = "select sum(read)::bigint
                                  select idx_tup_read, relid from pg_stat_user_indexes) counted
                           where relid in (select relid from pg_partition_tree('outbox'))";
 
-/// The watermarks of the other shards pass a hot shard's backlog, so their fetches do not read it again.
+/// One shard has a large backlog. The watermarks of the other shards must advance past the backlog's ids, so that
+/// fetches for those shards do not read the backlog again.
 #[tokio::test]
-async fn a_backlog_in_one_shard_is_not_read_for_other_shards() {
+async fn watermarks_of_other_shards_advance_past_a_backlog_in_one_shard() {
     let database = testkit::database(migrations("shop")).await;
     let backlog = "insert into outbox (aggregate_id, topic, payload)
                    select 'hot', 't', '{}' from generate_series(1, 20000)";

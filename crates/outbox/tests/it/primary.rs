@@ -1,4 +1,5 @@
-//! Every client finds the primary when the URL also points to a standby.
+//! Tests that each of Brew's database clients finds the Postgres primary when the URL also points to a Postgres
+//! standby.
 
 use outbox::{Changes, Session, migrations};
 use sea_orm::{ConnectionTrait, DatabaseConnection};
@@ -19,7 +20,7 @@ async fn pool(url: &str) -> (DatabaseConnection, database::Options) {
 }
 
 #[tokio::test]
-async fn a_pool_is_not_ready_on_a_standby_and_keeps_no_connection_to_it() {
+async fn pool_fails_its_readiness_check_on_a_postgres_standby_and_keeps_no_connection_to_it() {
     let Some((server, database)) = with_standby().await else { return };
     let ([primary, standby], dns) = (server.addresses(), Proxy::start().await);
     let url = database.url.replace(server_of(&database.url), &dns.address.to_string());
@@ -35,7 +36,7 @@ async fn a_pool_is_not_ready_on_a_standby_and_keeps_no_connection_to_it() {
 }
 
 #[tokio::test]
-async fn a_url_with_several_hosts_follows_a_failover_in_every_client() {
+async fn database_clients_find_the_primary_in_a_multi_host_url_before_and_after_a_failover() {
     let Some((mut server, database)) = with_standby().await else { return };
     let [primary, standby] = server.addresses();
     let url = |hosts: [&str; 2]| database.url.replace(server_of(&database.url), &hosts.join(","));

@@ -1,11 +1,12 @@
-//! Publishers before version 1.1.0 wrote progress records without event ids.
+//! Tests of old progress records. In exactly-once delivery, a publisher writes a progress record to Kafka that lists
+//! the rows of each batch that it has sent. Before version 1.1.0, these records had outbox ids but no event ids.
 
 use outbox::{Sent, Session, migrations};
 use testkit::session_options;
 use time::{Duration, macros::datetime};
 
 #[tokio::test]
-async fn a_record_without_event_ids_marks_rows_only_if_the_whole_batch_matches() {
+async fn progress_record_without_event_ids_marks_rows_only_if_all_ids_and_timestamps_agree() {
     let database = testkit::database(migrations("shop")).await;
     let rows = "insert into outbox (aggregate_id, topic, payload, created_at) values
         ('a', 't', '1', '2026-01-01 00:00:00.000001'), ('a', 't', '2', '2026-01-01 00:00:00.000002'),

@@ -1,10 +1,10 @@
-//! The table's constraints and defaults, and the properties of the schema that must never change.
+//! Tests of the outbox table's constraints and defaults, and of the schema properties that must never change.
 
 use outbox::{Session, migrations, status};
 use testkit::session_options;
 
 #[tokio::test]
-async fn an_insert_needs_only_three_columns() {
+async fn insert_into_the_outbox_needs_only_aggregate_id_topic_and_payload() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     client
@@ -32,7 +32,7 @@ async fn unpublishable_rows_are_rejected_on_insert() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let long = "x".repeat(970_000);
-    // Each number takes 10 bytes in the table, but 131,072 bytes as text in a record.
+    // Each number takes 10 bytes in the table, but 131,072 bytes as text in a Kafka record.
     let numbers = ["1e131071"; 200].join(",");
     for (insert, constraint) in [
         (
@@ -95,9 +95,9 @@ async fn unpublishable_rows_are_rejected_on_insert() {
 }
 
 /// Postgres parses every check constraint again for each insert and each mark, which is expensive. It would also
-/// evaluate a cast in the shard's expression each time.
+/// evaluate a cast in the expression of the generated `shard` column each time.
 #[tokio::test]
-async fn an_insert_evaluates_few_constraints_and_no_trigger_or_cast() {
+async fn insert_of_a_small_row_evaluates_two_check_constraints_and_no_trigger_or_cast() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let rules = "select coalesce(string_agg(conname, ' ' order by conname), '') from pg_constraint
@@ -115,14 +115,14 @@ async fn an_insert_evaluates_few_constraints_and_no_trigger_or_cast() {
     assert_eq!(database.number(casts).await, 0);
 }
 
-/// With a sequence cache, a session could draw an id that is lower than an id that is already committed.
+/// With a sequence cache, a session could get an id that is lower than the id of a row that is already committed.
 #[tokio::test]
-async fn the_sequence_caches_nothing_and_the_shard_count_is_frozen() {
+async fn id_sequence_has_no_cache_and_the_mapping_of_aggregates_to_shards_is_unchanged() {
     let database = testkit::database(migrations("shop")).await;
     let cache = "select cache_size from pg_sequences where sequencename = 'outbox_id_seq'";
     assert_eq!(database.number(cache).await, 1);
     assert_eq!(database.number("select count(*) from outbox_shard").await, i64::from(outbox::SHARDS));
-    // order-43 has been in this shard since the first version.
+    // `order-43` has hashed to shard 13 since the first version of Brew.
     let shard = "insert into outbox (aggregate_id, topic, payload) values ('order-43', 't', '{}')
                  returning shard::bigint";
     assert_eq!(database.number(shard).await, 13);
@@ -145,14 +145,14 @@ async fn migrations_can_be_repeated_reverted_and_run_concurrently() {
 }
 
 #[tokio::test]
-async fn an_invalid_source_name_is_rejected() {
+async fn migration_rejects_an_invalid_outbox_name() {
     let database = testkit::database(Vec::new()).await;
     let pool = database.pool().await;
     assert!(database::migrate(&pool, migrations("It's mine")).await.is_err());
 }
 
 #[tokio::test]
-async fn functions_use_the_tables_of_their_own_schema() {
+async fn outbox_functions_use_the_tables_of_their_own_schema_whatever_the_search_path() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     client.batch_execute("create schema app; set search_path = app").await.unwrap();
@@ -174,7 +174,7 @@ async fn functions_use_the_tables_of_their_own_schema() {
 }
 
 #[tokio::test]
-async fn schema_sql_matches_the_migrations() {
+async fn schema_sql_creates_the_same_schema_as_the_migrations() {
     let migrated = testkit::database(migrations("unnamed")).await;
     migrated.drop_days().await;
     let written = testkit::database(Vec::new()).await;

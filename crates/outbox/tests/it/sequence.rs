@@ -1,4 +1,4 @@
-//! The watermark and the marks stay correct when an operator changes the id sequence.
+//! Tests that the watermark and the marking of rows stay correct when an operator changes the outbox's id sequence.
 
 use outbox::{ClaimLimits, Session, migrations};
 use testkit::{TestDatabase, session_options, settle_all, until};
@@ -9,7 +9,7 @@ fn append(events: u32) -> String {
     format!("select outbox_append('a', 't', to_jsonb(n)) from generate_series(1, {events}) n")
 }
 
-/// Marks one batch and returns its payloads.
+/// Claims one batch, marks all of its rows and returns their payloads.
 async fn publish(session: &mut Session) -> Vec<String> {
     let claim = session.claim_pending(0, ALL).await.unwrap();
     let payloads = claim.rows().unwrap().iter().map(|row| row.payload.to_owned()).collect();
@@ -17,7 +17,8 @@ async fn publish(session: &mut Session) -> Vec<String> {
     payloads
 }
 
-/// An outbox with six published rows and three rolled-back ids, and a session whose watermark has caught up.
+/// Creates an outbox with six published rows, followed by three ids that a rolled-back transaction used up. Also
+/// returns a session whose watermark has advanced past the published rows.
 async fn published() -> (TestDatabase, Session) {
     let database = testkit::database(migrations("shop")).await;
     let writes = format!("begin; {}; commit; begin; {}; rollback", append(6), append(3));
@@ -34,7 +35,7 @@ async fn published() -> (TestDatabase, Session) {
 }
 
 #[tokio::test]
-async fn order_holds_and_status_counts_every_row_after_the_sequence_is_set_back() {
+async fn new_rows_are_counted_as_pending_and_published_in_order_after_the_sequence_is_set_back() {
     for reset in [
         "select setval('outbox_id_seq', max(id)) from outbox",
         "delete from outbox where id > 3; select setval('outbox_id_seq', 3)",
@@ -55,7 +56,7 @@ async fn order_holds_and_status_counts_every_row_after_the_sequence_is_set_back(
 }
 
 #[tokio::test]
-async fn the_watermark_does_not_pass_ids_that_a_writer_has_cached() {
+async fn watermark_does_not_advance_past_sequence_values_that_a_writer_has_cached() {
     let (database, mut session) = published().await;
     let (slow, fast) = (database.client().await, database.client().await);
     slow.batch_execute("alter sequence outbox_id_seq cache 1000").await.unwrap();
@@ -68,8 +69,8 @@ async fn the_watermark_does_not_pass_ids_that_a_writer_has_cached() {
     }
 }
 
-/// An outbox with two pending rows that share the id 1, and a newer row with the id 2. The second row belongs to
-/// `aggregate`, and the others belong to `a`.
+/// Creates an outbox with three pending rows, whose ids are 1, 1 and 2. The second row belongs to `aggregate`, and the
+/// other two belong to aggregate `a`.
 async fn with_a_shared_id(aggregate: &str) -> (TestDatabase, Session) {
     let database = testkit::database(migrations("shop")).await;
     database.execute("select outbox_append('a', 't', '1'); alter sequence outbox_id_seq restart").await;
@@ -80,7 +81,7 @@ async fn with_a_shared_id(aggregate: &str) -> (TestDatabase, Session) {
 }
 
 #[tokio::test]
-async fn a_mark_spares_another_row_with_the_same_id() {
+async fn marking_a_row_does_not_mark_another_row_with_the_same_id() {
     let (database, mut session) = with_a_shared_id("b").await;
     let shard = database.number("select min(shard)::bigint from outbox where aggregate_id = 'a'").await;
     assert_eq!(settle_all(session.claim(&[shard as i16], 0, ALL).await.unwrap()).await, 2);
@@ -88,7 +89,7 @@ async fn a_mark_spares_another_row_with_the_same_id() {
 }
 
 #[tokio::test]
-async fn a_blocked_aggregate_holds_no_other_row_with_the_same_id() {
+async fn blocked_aggregate_does_not_hold_back_another_aggregates_row_with_the_same_id() {
     let (database, mut session) = with_a_shared_id("b").await;
     let block =
         "insert into outbox (id, aggregate_id, topic, payload, parked_at) values (0, 'a', 't', '0', now());
@@ -102,7 +103,7 @@ async fn a_blocked_aggregate_holds_no_other_row_with_the_same_id() {
 }
 
 #[tokio::test]
-async fn a_batch_that_ends_between_two_rows_with_the_same_id_keeps_their_order() {
+async fn next_claim_fetches_the_second_of_two_rows_with_the_same_id_if_a_batch_ends_between_them() {
     let (_database, mut session) = with_a_shared_id("a").await;
     settle_all(session.claim_pending(0, ClaimLimits { max_rows: 1, ..ALL }).await.unwrap()).await;
     let every_shard: Vec<i16> = (0..64).collect();
@@ -110,7 +111,7 @@ async fn a_batch_that_ends_between_two_rows_with_the_same_id_keeps_their_order()
 }
 
 #[tokio::test]
-async fn an_operator_can_explain_and_redrive_a_parked_row_that_shares_its_id() {
+async fn explain_and_redrive_pick_the_parked_row_when_two_rows_have_the_same_id() {
     let (database, _) = with_a_shared_id("b").await;
     database.execute("update outbox set parked_at = now() where aggregate_id = 'b'").await;
     let (mut client, decider) = (database.client().await, outbox::Decider { who: "a test", why: "" });

@@ -1,13 +1,14 @@
-//! Concurrent operations on the replication slot.
+//! Tests of concurrent operations on the replication slot.
 
 use outbox::{Decider, Mode, SlotState, check_stream, migrations, set_mode, setup_stream};
 use testkit::until;
 
 const DECIDER: Decider<'_> = Decider { who: "a test", why: "to see what happens" };
 
-/// Creating a slot waits for open transactions. Until then, the slot looks as incomplete as one whose creator crashed.
+/// Creating a slot waits for all open transactions to end. During that wait, the slot looks like an incomplete slot
+/// whose creator has crashed, but it must not be dropped.
 #[tokio::test]
-async fn mode_switch_keeps_a_slot_that_another_session_is_creating() {
+async fn switch_to_cdc_keeps_a_replication_slot_that_another_session_is_still_creating() {
     let database = testkit::database(migrations("shop")).await;
     let mut client = database.client().await;
     setup_stream(&client).await.unwrap();

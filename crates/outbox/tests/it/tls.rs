@@ -1,5 +1,5 @@
-//! SQL sessions and the replication connection follow the URL's TLS options. Each test starts its own server, and is
-//! skipped if Postgres is not installed.
+//! Tests that SQL sessions and the replication connection follow the URL's TLS options. Each test starts its own
+//! Postgres server, and is skipped if Postgres is not installed.
 
 use std::path::Path;
 
@@ -17,7 +17,8 @@ fn authority(name: &str) -> Authority {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-/// Returns a certificate and its key. `host` is a host name, or the user name for a client certificate.
+/// Returns a certificate that `authority` has signed, and its private key. `host` is the server's host name, or the
+/// user name for a client certificate.
 fn certificate(authority: &Authority, host: &str) -> (String, String) {
     let mut params = CertificateParams::new([host.to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, host);
@@ -81,7 +82,7 @@ fn write(folder: &Path, name: &str, text: &str) -> String {
 }
 
 #[tokio::test]
-async fn session_and_stream_follow_the_tls_options_in_the_url() {
+async fn sql_session_and_replication_connection_follow_the_tls_options_in_the_url() {
     let Some((_server, database, ours)) = tls_server().await else { return };
     let admin = database.client().await;
     let folder = tempfile::tempdir().unwrap();
@@ -91,8 +92,8 @@ async fn session_and_stream_follow_the_tls_options_in_the_url() {
     let by_address = &database.url;
     let by_name = &by_address.replace("127.0.0.1", "localhost");
     let refused = "outbox database error";
-    // The replication library checks the host name even under `verify-ca`. If that changes, update
-    // docs/design/cdc.md.
+    // Only the replication connection fails with this error, because the replication library checks the host name even
+    // under `verify-ca`. If the library stops doing so, update docs/design/cdc.md.
     let strict = "replication stream";
     for (url, query, expected) in [
         (by_address, "", Ok(true)),
@@ -124,7 +125,7 @@ async fn session_and_stream_follow_the_tls_options_in_the_url() {
 
 /// The server's certificate changes to an untrusted one after the SQL session has connected.
 #[tokio::test]
-async fn a_stream_checks_the_certificate_itself() {
+async fn replication_connection_rejects_an_untrusted_certificate() {
     let Some((_server, database, ours)) = tls_server().await else { return };
     let folder = tempfile::tempdir().unwrap();
     let root = write(folder.path(), "root.crt", &ours.pem());
@@ -142,7 +143,7 @@ async fn a_stream_checks_the_certificate_itself() {
 }
 
 #[tokio::test]
-async fn a_client_certificate_authenticates_session_and_stream() {
+async fn client_certificate_authenticates_the_sql_session_and_the_replication_connection() {
     let Some((_server, database, ours)) = tls_server().await else { return };
     let admin = database.client().await;
     admin.batch_execute("create role barista login superuser").await.unwrap();

@@ -1,4 +1,4 @@
-//! The cost of wake-ups for writers.
+//! Tests what wake-ups cost writers. A wake-up is a NOTIFY that tells a publisher about new outbox rows.
 //!
 //! A NOTIFY holds a server-wide lock until its transaction has committed. A NOTIFY in each business transaction would
 //! therefore serialize all writers, even if no session listens.
@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 const WRITERS: u32 = 64;
 const COMMITS: u32 = 25;
-/// The payload of the last notification, which the test sends itself.
+/// The payload of the final notification, which the test sends to stop the count.
 const END: &str = "end";
 
-/// Counts the notifications that arrive before [`END`].
+/// Starts a task that listens for wake-ups and counts those that arrive before [`END`].
 async fn count_notifications(database: &TestDatabase) -> JoinHandle<u128> {
     let (client, mut connection) = tokio_postgres::connect(&database.url, NoTls).await.unwrap();
     let mut messages = stream::poll_fn(move |context| connection.poll_message(context));
@@ -89,7 +89,7 @@ async fn run(wake_ups: bool) -> (u128, Duration) {
 }
 
 #[tokio::test]
-async fn many_commits_cause_few_notifies_and_none_when_wake_ups_are_off() {
+async fn commits_cause_at_most_one_notify_per_10_ms_and_none_when_wake_ups_are_off() {
     let (received, elapsed) = run(true).await;
     let most = elapsed.as_millis() / 10 + 1;
     assert!((1..=most).contains(&received), "{received} NOTIFYs in {elapsed:?}");

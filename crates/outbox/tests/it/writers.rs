@@ -1,4 +1,4 @@
-//! The recipes in docs/outbox/writers.md, and common mistakes with database drivers.
+//! Tests of the recipes in docs/outbox/writers.md, and of common mistakes that writers make with database drivers.
 
 use futures::{StreamExt, stream};
 use outbox::migrations;
@@ -11,7 +11,7 @@ async fn until_one_waits(database: &TestDatabase) {
 }
 
 #[tokio::test]
-async fn a_payload_that_was_encoded_twice_is_stored_with_a_warning() {
+async fn outbox_append_stores_a_payload_that_was_json_encoded_twice_and_warns_about_it() {
     let database = testkit::database(migrations("shop")).await;
     let (client, mut connection) = tokio_postgres::connect(&database.url, NoTls).await.unwrap();
     let payloads = [r#""{\"a\": 1}""#, "[1]", "null", "7", r#""text""#];
@@ -47,9 +47,10 @@ async fn a_payload_that_was_encoded_twice_is_stored_with_a_warning() {
     );
 }
 
-/// JDBC, Npgsql and SQLAlchemy declare the type of a string parameter.
+/// JDBC, Npgsql and SQLAlchemy declare a string parameter as `varchar` or `text`, which Postgres does not convert to
+/// `jsonb` without a cast.
 #[tokio::test]
-async fn typed_string_parameters_work_with_the_documented_cast() {
+async fn outbox_append_accepts_varchar_and_text_parameters_with_the_documented_cast() {
     let client = testkit::database(migrations("shop")).await.client().await;
     for kind in [Type::VARCHAR, Type::TEXT] {
         let sql = "select outbox_append($1, $2, cast($3 as jsonb), $4, cast($5 as jsonb))";
@@ -80,7 +81,7 @@ async fn a_bulk_append_and_a_single_append_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn a_retry_appends_once_whether_the_first_attempt_commits_or_not() {
+async fn append_once_stores_one_event_on_retry_whether_the_first_attempt_commits_or_rolls_back() {
     let database = testkit::database(migrations("shop")).await;
     let (first, retry) = (database.client().await, database.client().await);
     first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();
