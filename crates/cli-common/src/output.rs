@@ -46,3 +46,8 @@ pub fn verdict(text: &str, good: bool) -> String {
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
+
+/// Prints a labelled value on one line of standard output. The value may be stored text.
+pub fn field(name: &str, value: &str) {
+    line(format_args!("{name:<12} {}", printable(value)));
+}

@@ -25,6 +25,7 @@ pub(crate) async fn a_dead_letter_is_listed_shown_redriven_and_discarded(lab: &L
     assert_eq!(listed(" --of payment-service").await, [] as [serde_json::Value; 0]);
     let at = dead_letter["at"].as_str().unwrap();
     let shown = lab.brew(&format!("dlq show {DLQ_TOPIC} {at}")).await;
+    assert!(!shown.contains('\x1b'), "an escape character must not reach the terminal");
     assert!(shown.contains("payload      {") && shown.contains("event-type: order.created"), "{shown}");
 
     assert!(lab.brew("dlq redrive --all --dry-run").await.starts_with("would redrive "));
@@ -52,7 +53,7 @@ async fn produce_unreadable_record(lab: &Lab) {
         .with(header::OUTBOX_SOURCE, "order-service")
         .with(header::EVENT_ID, "01890a5d-ac96-774b-bcce-b302099a8057")
         .with(header::EVENT_TYPE, "order.created");
-    let record = Record { topic: topic::ORDERS, key: b"order-7", payload: b"{", headers };
+    let record = Record { topic: topic::ORDERS, key: b"order-7", payload: b"{\x1b[2J", headers };
     let mut producer = Producer::connect(&kafka, "test", timeout).await.unwrap();
     let sent = producer.send(vec![record], tokio::time::Instant::now() + timeout).await;
     assert!(sent.acks[0].is_some(), "{sent:?}");

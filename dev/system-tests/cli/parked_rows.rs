@@ -11,7 +11,8 @@ pub(crate) async fn a_parked_row_is_listed_explained_and_resolved(lab: &Lab) {
     let (server, _) = lab.database.rsplit_once('/').unwrap();
     let database = testkit::TestDatabase { url: format!("{server}/order_service") };
     let rows = "insert into outbox (aggregate_id, topic, payload) values
-                    ('order-1', 'no topic', '{}'), ('order-1', 'brew.orders.v1', '{}'), ('order-2', 'no topic', '{}')";
+                    ('order-1', 'no topic', '{}'), ('order-1', 'brew.orders.v1', '{}'),
+                    (E'order-2\\x1b[2J', 'no topic', '{}')";
     database.client().await.batch_execute(rows).await.unwrap();
     lab.brew("lab run-publisher").await;
     let parked =
@@ -20,6 +21,12 @@ pub(crate) async fn a_parked_row_is_listed_explained_and_resolved(lab: &Lab) {
     assert_eq!((found.len(), &found[0]["behind"]), (2, &1.into()), "{found:?}");
     assert!(lab.brew("outbox explain 2").await.contains("row 1 of its aggregate"));
     assert!(lab.brew("outbox parked").await.contains("no topic"));
+    for command in ["outbox parked", "outbox explain 3"] {
+        assert!(
+            lab.brew(command).await.contains("order-2 [2J"),
+            "{command} must replace the escape character"
+        );
+    }
 
     assert_ne!(lab.try_brew("outbox discard 1", None).await.0, Some(0), "without a reason");
     assert!(lab.brew("outbox redrive --all --dry-run").await.contains("would"));

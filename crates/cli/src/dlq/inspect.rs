@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use cli_common::output::{line, note, table};
+use cli_common::output::{field, line, note, printable, table};
 use comfy_table::ContentArrangement;
 use events::header;
 use messaging::{DeadLetter, read_all};
@@ -28,7 +28,10 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
     }
     for queue in &queues {
         for (aggregate, count) in &queue.waiting {
-            note(format_args!("{aggregate} is blocked in {} by {count} dead letter(s)", queue.consumer));
+            note(printable(&format!(
+                "{aggregate} is blocked in {} by {count} dead letter(s)",
+                queue.consumer
+            )));
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -50,7 +53,7 @@ fn show_all(queues: &[Queue]) {
     ]);
     for queue in queues {
         for letter in &queue.letters {
-            table.add_row([
+            let cells = [
                 queue.topic.clone(),
                 position(&letter.received.place()),
                 letter.consumer.clone(),
@@ -60,7 +63,8 @@ fn show_all(queues: &[Queue]) {
                 letter.reason.clone(),
                 letter.at.clone(),
                 position(&letter.origin),
-            ]);
+            ];
+            table.add_row(cells.map(|cell| printable(&cell)));
         }
     }
     line(table);
@@ -103,7 +107,6 @@ pub(super) async fn show(target: &Target, topic: &str, at: &str, json: bool) -> 
         line(serde_json::to_string_pretty(&shown)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let field = |name: &str, value: &str| line(format_args!("{name:<12} {value}"));
     field("dead letter", &format!("{topic} {at}, consumer {}", letter.consumer));
     field("reason", &letter.reason);
     field("failed at", &letter.at);

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
-use cli_common::output::line;
+use cli_common::output::{field, line};
 use serde_json::json;
 
 use super::OutboxSelector;
@@ -23,7 +23,6 @@ pub(super) async fn run(selector: &OutboxSelector, outbox_id: i64, json: bool) -
         line(serde_json::to_string_pretty(&text)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let field = |name: &str, value: &str| line(format_args!("{name:<12} {value}"));
     field("row", &format!("{}, aggregate {}, topic {}", found.outbox_id, found.aggregate_id, found.topic));
     field("state", &format!("{}, age {:.1} s", found.state, found.age_ms as f64 / 1000.0));
     field("shard", &format!("{}; {} row(s) ahead of this one", found.shard, found.before));

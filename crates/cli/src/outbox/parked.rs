@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use ::outbox::{Action, Parked};
 use anyhow::Context;
 use clap::Args;
-use cli_common::output::{line, note, table};
+use cli_common::output::{line, note, printable, table};
 use comfy_table::ContentArrangement;
 use serde_json::json;
 use tokio_postgres::Client;
@@ -53,14 +53,14 @@ pub(super) async fn list(selector: &OutboxSelector, json: bool) -> anyhow::Resul
     for row in &found {
         table.add_row([
             row.outbox_id.to_string(),
-            row.aggregate_id.clone(),
-            row.topic.clone(),
-            row.event_type.clone(),
+            printable(&row.aggregate_id),
+            printable(&row.topic),
+            printable(&row.event_type),
             if row.parked { "parked" } else { "retrying" }.to_owned(),
             format!("{} s", row.age_ms / 1000),
             row.attempts.to_string(),
             row.behind.to_string(),
-            row.reason.clone(),
+            printable(&row.reason),
         ]);
     }
     line(table);
