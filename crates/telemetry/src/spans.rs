@@ -219,8 +219,12 @@ pub struct Send<'a> {
 /// of `traceparent`, and does not validate the rest.
 #[must_use]
 pub fn sampled(carrier: &BTreeMap<String, String>) -> bool {
-    let flag = |parent: &String| parent.as_bytes().last().is_some_and(|flags| (flags & 1) == 1);
-    enabled() && carrier.get("traceparent").is_some_and(flag)
+    enabled() && carrier.get("traceparent").is_some_and(|parent| has_sampled_flag(parent))
+}
+
+/// The sampled flag is the lowest bit of the last hexadecimal digit.
+fn has_sampled_flag(traceparent: &str) -> bool {
+    traceparent.chars().next_back().and_then(|digit| digit.to_digit(16)).is_some_and(|flags| flags & 1 == 1)
 }
 
 /// Records the span of a send that lasted from `began` until now. Call it only for a [`sampled`] trace.
@@ -269,4 +273,15 @@ fn attributes(send: &Send<'_>) -> Vec<KeyValue> {
     }
     attributes.extend(send.error.map(|error| KeyValue::new("error.type", error)));
     attributes
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn sampled_flag_is_read_from_any_hexadecimal_trace_flags() {
+        for flags in 0..=u8::MAX {
+            let traceparent = format!("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-{flags:02x}");
+            assert_eq!(super::has_sampled_flag(&traceparent), flags & 1 == 1, "{traceparent}");
+        }
+    }
 }
