@@ -118,7 +118,7 @@ async fn run_mode(
             (PublishMode::Polling, Delivery::ExactlyOnce) => exactly_once::run(setup, &stop).await,
             (PublishMode::Cdc, Delivery::AtLeastOnce) => Ok(cdc::run(setup, &stop).await),
             (PublishMode::Cdc, Delivery::ExactlyOnce) => {
-                let why = "exactly-once delivery requires polling, but the outbox is in CDC mode: run `brew \
+                let why = "exactly-once delivery requires polling, but the outbox is in CDC mode: run `brewctl \
                      outbox mode polling`";
                 tracing::error!(source = setup.source.name, "{why}");
                 setup.health.not_ready(setup.health_part(), why);
