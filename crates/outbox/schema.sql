@@ -1,9 +1,10 @@
--- The current outbox schema. Install it with the migrations; a test checks that both give the same result.
--- `migrate` runs this file only to restore objects that another tool has dropped (sql/repair.sql).
--- The migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. They and the publisher create
--- the daily partitions, `outbox_YYYYMMDD`.
+-- The current outbox schema. Install an outbox with the migrations, and not with this file. A test checks that both
+-- give the same schema. `migrate` runs this file only to restore objects that another tool has dropped
+-- (sql/repair.sql).
+-- Unlike this file, the migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. The daily
+-- partitions, `outbox_YYYYMMDD`, are created by the migrations and by the publisher.
 
--- The size limit of version 1.0.0. The table no longer uses it.
+-- The row size check of version 1.0.0. The outbox table no longer uses this function.
 create or replace function outbox_can_be_read(published_at timestamptz, payload jsonb, headers jsonb) returns boolean
 language plpgsql immutable as $$
 begin
@@ -16,7 +17,8 @@ create sequence if not exists outbox_id_seq;
 
 -- One row per event. A writer has to supply only aggregate_id, topic and payload.
 create table if not exists outbox (
-    -- The writer gets a transaction id before it draws a row id. The watermark relies on that.
+    -- This default assigns the writer a transaction id before it takes a row id from the sequence. Publishers rely on
+    -- that order to advance the watermark safely.
     id           bigint      not null
         default case when pg_current_xact_id() is not null then nextval('outbox_id_seq') end,
     aggregate_id text        not null,
@@ -25,9 +27,9 @@ create table if not exists outbox (
     created_at   timestamptz not null default now(),
     -- No index covers this column, so marking a row is a HOT update.
     published_at timestamptz null,
-    -- Unique even if a restored database uses an id again.
+    -- The event's id, which stays unique even if a restored database reuses a row id.
     event_id     uuid        not null default gen_random_uuid(),
-    -- If null, the record gets the payload's "type", or "unknown".
+    -- If this is null, the Kafka record's event type is the payload's "type" field, or else "unknown".
     event_type   text        null,
     source       text        not null default 'unnamed',
     headers      jsonb       not null default '{}',
@@ -37,7 +39,7 @@ create table if not exists outbox (
     last_error   text        null,
     parked_at    timestamptz null,
     discarded_at timestamptz null,
-    -- The row waits for its own retry, or behind a rejected row of its aggregate.
+    -- True while the row waits for its own retry, or behind a rejected row of its aggregate. Fetches skip such rows.
     held         boolean     not null default false,
     constraint outbox_pkey primary key (id, created_at),
     constraint outbox_one_state check (num_nonnulls(published_at, parked_at, discarded_at) <= 1),
@@ -48,17 +50,18 @@ alter sequence outbox_id_seq owned by outbox.id;
 create index if not exists outbox_held on outbox (aggregate_id, id) where held;
 create index if not exists outbox_parked on outbox (parked_at) where parked_at is not null;
 
--- Takes the rows that have no daily partition. Every partition leaves half of each page free for the HOT update.
+-- The default partition stores the rows whose day has no partition. Every partition leaves about half of each page
+-- free, so that marking a row can be a HOT update.
 create table if not exists outbox_default partition of outbox (
     constraint outbox_created_at_sane check (created_at >= '2000-01-01' and created_at < '3000-01-01')
 ) default with (fillfactor = 48);
 
--- Publishers lock these rows, and never outbox rows.
+-- One row per shard. Publishers lock these rows instead of the outbox rows.
 create table if not exists outbox_shard (
     shard    smallint primary key constraint outbox_shard_range check (shard between 0 and 63),
-    -- Increases when rows become pending again, which makes a CDC publisher read the table.
+    -- A counter that increases when rows become pending again, which makes a CDC publisher query the outbox table.
     epoch    bigint  not null default 0,
-    -- The shard belongs to the CDC publisher.
+    -- True while the CDC publisher owns the shard. Polling publishers cannot claim it then.
     streamed boolean not null default false
 );
 
@@ -72,7 +75,7 @@ create table if not exists outbox_bound (
     life      bigint      not null default 0
 );
 
--- Requeued rows. They are published regardless of the watermark.
+-- Lists the requeued rows, which have become pending again. Claims fetch them even if they are below the watermark.
 create table if not exists outbox_recalled (
     shard      smallint    not null,
     id         bigint      not null,
@@ -80,7 +83,7 @@ create table if not exists outbox_recalled (
     primary key (shard, id)
 );
 
--- Aggregates whose next row was rejected.
+-- One entry for each aggregate whose next row was rejected. The aggregate's later rows wait until the entry is deleted.
 create table if not exists outbox_blocked (
     aggregate_id text        primary key,
     shard        smallint    not null generated always as ((hashtextextended(aggregate_id, 0) & 63)::smallint) stored,
@@ -90,7 +93,7 @@ create table if not exists outbox_blocked (
     reason       text        not null,
     attempts     integer     not null default 1,
     since        timestamptz not null default clock_timestamp(),
-    -- Null if the row is parked.
+    -- When the rejected row is retried next. Null if the row is parked.
     retry_at     timestamptz null
 );
 create index if not exists outbox_blocked_by_shard on outbox_blocked (shard);
@@ -104,7 +107,7 @@ create unlogged table if not exists outbox_replicas (
     recent_rows numeric     not null
 );
 
--- The pause switch and the publish mode.
+-- One row that stores the outbox's settings, such as whether it is paused and its publish mode.
 create table if not exists outbox_control (
     only_row   boolean     primary key default true constraint outbox_control_one_row check (only_row),
     paused_at  timestamptz null,
@@ -113,7 +116,7 @@ create table if not exists outbox_control (
     mode       text        not null default 'polling' constraint outbox_control_mode check (mode in ('polling', 'cdc')),
     -- Whether outbox_append_bytes may be called.
     binary_payloads boolean not null default false,
-    -- The highest id of an adopted table. No partition with rows up to it is pruned.
+    -- The highest id that was copied from an adopted table. A partition that has rows up to this id is not pruned.
     keep_through_id bigint  null,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
 );
@@ -141,13 +144,15 @@ create table if not exists outbox_prunes (
     rows      bigint      not null
 );
 
--- Exactly-once delivery: the offset after each lane's last progress record whose rows are marked.
+-- For exactly-once delivery, stores the Kafka offset of the next progress record to read for each lane. The rows of all
+-- earlier progress records are marked.
 create table if not exists outbox_lane (
     lane            smallint primary key constraint outbox_lane_range check (lane between 0 and 3),
     progress_offset bigint   not null default 0 constraint outbox_lane_offset check (progress_offset >= 0)
 );
 
--- CDC: the WAL positions up to which rows are marked, and up to which they may have been published from the table.
+-- The WAL positions of CDC. All rows that were committed up to marked_lsn are marked. Rows that were committed up to
+-- swept_lsn may already have been published by querying the table.
 create table if not exists outbox_stream (
     only_row     boolean primary key default true constraint outbox_stream_one_row check (only_row),
     marked_lsn   pg_lsn  null,
@@ -157,7 +162,8 @@ create table if not exists outbox_stream (
 
 -- In each function's search_path, the first entry is the schema that holds the outbox.
 
--- Appends an event. It locks the aggregate before drawing the id, so id order is commit order.
+-- Appends an event. It locks the aggregate before it takes an id from the sequence, so an aggregate's ids are in commit
+-- order.
 create or replace function outbox_append(
     aggregate_id text,
     topic text,
@@ -198,19 +204,21 @@ begin
 end
 $$;
 
--- Locks every aggregate with one lock, until the transaction ends. A plain INSERT of any size then keeps commit order.
+-- Locks all aggregates with a single advisory lock, until the transaction ends. The caller can then add any number of
+-- events with a plain INSERT, and each aggregate's ids stay in commit order.
 create or replace function outbox_lock_all_aggregates() returns void language sql
 set search_path = public, "$user", public, pg_temp as $$
     select pg_advisory_xact_lock(4711003, 'outbox'::regclass::oid::int)
 $$;
 
--- Runs as the owner, because writers have no access to outbox_control.
+-- Returns whether binary payloads are enabled. It is SECURITY DEFINER, because writers cannot read outbox_control.
 create or replace function outbox_binary_enabled() returns boolean language sql stable security definer
 set search_path = public, pg_temp as $$
     select binary_payloads from outbox_control
 $$;
 
--- Appends bytes, or a tombstone if the payload is null. The row holds them as a base64 string, and the publisher decodes it.
+-- Appends an event with a binary payload, or a tombstone if the payload is null. The row stores the bytes as a base64
+-- string, which the publisher decodes.
 create or replace function outbox_append_bytes(
     aggregate_id text,
     topic text,
@@ -257,7 +265,8 @@ set search_path = public, "$user", public, pg_temp as $$
      where d.adrelid = 'outbox'::regclass and a.attname = 'source'
 $$;
 
--- For migrations: alters the outbox and any daily table that is not attached yet.
+-- A helper for migrations. Runs ALTER TABLE with `change` on the outbox, and on any daily table that is not attached
+-- yet.
 create or replace function outbox_alter(change text) returns void language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 declare
@@ -275,7 +284,7 @@ begin
 end
 $$;
 
--- Requeues the held rows of an aggregate when it is unblocked.
+-- When an aggregate is unblocked, adds its held rows to outbox_recalled, so that claims fetch them again.
 create or replace function outbox_recall_waiting() returns trigger language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
@@ -296,8 +305,8 @@ begin
 end
 $$;
 
--- Limits a new row's size, whether or not its values arrive compressed. `#> '{}'` decompresses a value.
--- A jsonb number such as 1e131071 is far longer as text.
+-- Rejects a new row that is too large, whether or not its values arrive compressed. `#> '{}'` decompresses a value.
+-- The size as text is limited too, because a jsonb number such as 1e131071 is far longer as text.
 create or replace function outbox_check_size() returns trigger language plpgsql as $$
 declare
     jsonb_bytes integer := pg_column_size(new.payload #> '{}') + pg_column_size(new.headers #> '{}');
@@ -312,7 +321,7 @@ begin
     return new;
 end
 $$;
--- Attaching a partition copies the trigger, which needs this privilege. Writers do not need it.
+-- Grant EXECUTE, because attaching a partition copies the trigger, which requires it. Writers do not need it.
 grant execute on function outbox_check_size to public;
 
 create or replace trigger outbox_check_size before insert on outbox for each row

@@ -1,4 +1,5 @@
--- The aggregate of row ($1, $2), and whether another row blocks it. This fails if the aggregate id cannot be read.
+-- Returns the aggregate id of the row with id $1 and created_at $2, and whether another row blocks that aggregate. The
+-- query fails if Postgres cannot read the aggregate id.
 select o.aggregate_id,
        exists (select from outbox_blocked b
                 where b.aggregate_id = o.aggregate_id and (b.outbox_id, b.created_at) <> (o.id, o.created_at)) as blocked

@@ -1,4 +1,6 @@
--- Runs after lock_shards.sql with a new snapshot, so it sees the commits of the shards' previous holders.
+-- Returns whether the outbox is paused, whether any aggregate is blocked, and which shards have requeued rows. This
+-- runs after lock_shards.sql with a new snapshot, so it sees the commits of the transactions that held the locks
+-- before.
 select (select paused_at is not null from outbox_control) as paused,
        exists (select from outbox_blocked) as any_blocked,
        case when exists (select from outbox_recalled)

@@ -1,11 +1,11 @@
--- The days that have rows in the default partition, or a table that an earlier run created but did not attach.
--- Returns the oldest 366 days, in case a writer supplies arbitrary values for created_at.
+-- Returns the days that have rows in the default partition, or whose table partition maintenance has created but not
+-- attached. The result is limited to the oldest 366 days, in case a writer supplies arbitrary values for created_at.
 select day
   from (select (created_at at time zone 'UTC')::date as day from outbox_default
          union
         select to_date(right(c.relname, 8), 'YYYYMMDD')
           from pg_class c
-          -- A partition that an operator has detached lacks this constraint.
+          -- This join excludes partitions that an operator has detached, because they lack the `_day` constraint.
           join pg_constraint rule on rule.conrelid = c.oid and rule.conname = c.relname || '_day'
          where c.relname ~ '^outbox_[0-9]{8}$' and not c.relispartition
            and c.relnamespace = (select relnamespace from pg_class where oid = 'outbox'::regclass)) days

@@ -1,4 +1,5 @@
--- The state of row $1, of its aggregate's block and of the pause switch. rows_ahead counts at most 100,000 rows.
+-- Returns the state of the row with id $1, the outbox_blocked entry of its aggregate, and who has paused the outbox.
+-- rows_ahead counts at most 100,000 rows.
 select o.aggregate_id, o.topic, o.shard, o.last_error,
        o.published_at is not null as published, o.parked_at is not null as parked,
        o.discarded_at is not null as discarded, o.attempts > 0 or o.held as retrying,

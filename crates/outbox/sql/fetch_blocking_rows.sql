@@ -1,4 +1,4 @@
--- The keys of the rows that block the aggregates $1.
+-- Returns the primary keys of the rejected rows that block the aggregates $1, so that they can be retried.
 select o.id, o.created_at, o.shard, false as loaded
   from outbox_blocked b
   join outbox o on o.id = b.outbox_id and o.created_at = b.created_at

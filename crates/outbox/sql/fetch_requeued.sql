@@ -1,4 +1,4 @@
--- The keys of up to $2 requeued rows of each locked shard in $1.
+-- Returns the primary keys of up to $2 requeued rows (listed in outbox_recalled) for each locked shard in $1.
 select x.id, x.created_at, x.shard, false as loaded
   from unnest($1::smallint[]) as s(shard)
  cross join lateral (

@@ -1,8 +1,9 @@
--- Gives the outbox tables to the role in `brew.outbox_role`, and DML rights to the role in `brew.service_role`.
--- The role that runs the migrations runs this after them. docs/operations/security.md lists the resulting privileges.
+-- Makes the role in the setting `brew.outbox_role` the owner of the outbox tables, and grants DML privileges to the
+-- role in `brew.service_role`. Run this script after the migrations, as the role that ran them.
+-- docs/operations/security.md lists the resulting privileges.
 --
--- Only a change of owner blocks readers and writers, so a repeated run blocks neither. If a table stays locked, the
--- block fails with lock_not_available, changes nothing and can be retried.
+-- The script blocks readers and writers only while it changes a table's owner, so a repeated run blocks neither. If a
+-- table stays locked, the script fails with lock_not_available, changes nothing and can be retried.
 do $$
 declare
     service regrole := quote_ident(current_setting('brew.service_role'))::regrole;

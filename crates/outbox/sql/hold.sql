@@ -1,4 +1,5 @@
--- Holds rows of blocked aggregates, so that fetches skip them. Takes the same parameters as mark_published.sql.
+-- Flags rows as held behind a rejected row of their aggregate, so that fetches skip them. Takes the same parameters as
+-- mark_published.sql.
 update outbox
    set held = true
  where id = any ($1::bigint[])

@@ -1,4 +1,5 @@
--- The rows with the keys ($1, $2), in that order, up to about $3 bytes but at least one.
+-- Loads the rows with the ids $1 and the created_at values $2, in that order. Stops at about $3 bytes, but returns at
+-- least one row.
 -- Returns the same columns as fetch_pending.sql. `#> '{}'` decompresses a value, which reveals its size.
 with wanted as not materialized (
     select key.position, o.*

@@ -1,5 +1,5 @@
 -- Locks up to $4 of the shards $1, from shard $3 onwards, and skips the shards that another publisher holds.
--- $2: the value of `streamed` that this session may claim. Postgres checks it again on the locked row.
+-- $2: only shards whose `streamed` column has this value are locked. Postgres checks it again after locking the row.
 select shard
   from outbox_shard
  where shard = any ($1::smallint[])

@@ -1,6 +1,7 @@
--- Marks the rows whose primary keys are the pairs in $1 and $4. An id alone is not unique after the sequence was set
--- back. $2 and $3 are the range of created_at, which selects the partitions. IS TRUE keeps the planner from turning the
--- hashed filter into a join. now() is the start of this transaction, and could precede created_at.
+-- Marks the rows with the ids $1 and the created_at values $4. Both are needed, because ids repeat if the sequence is
+-- set back. $2 and $3 are the range of created_at, which lets Postgres skip the other partitions.
+-- IS TRUE makes the planner keep the IN condition as a hashed filter instead of turning it into a join.
+-- published_at uses clock_timestamp(), because now() is the start of this transaction and could precede created_at.
 update outbox
    set published_at = clock_timestamp(), held = false
  where id = any ($1::bigint[])

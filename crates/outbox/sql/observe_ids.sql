@@ -1,19 +1,23 @@
--- Reads the ids from which watermarks are proved (src/claim/watermark.rs). It must run before its transaction has an id,
--- because age() would then count from that id instead of the next one. The subqueries on outbox are uncorrelated,
--- because Postgres may answer a correlated EXISTS by hashing the whole table.
+-- Reads the row ids and transaction ids that are needed to advance the watermarks (src/claim/watermark.rs).
+-- This query must run before its own transaction has an id, because age() would then count from that id instead of from
+-- the next unassigned id.
+-- The subqueries on outbox are uncorrelated, because Postgres may answer a correlated EXISTS by hashing the whole
+-- table.
 -- $1 and $2: the id and created_at of the newest row that this session has seen, or null.
 with sequence as materialized (
     select case when is_called then last_value else last_value - 1 end as drawn from outbox_id_seq)
 select bound.low as stored_watermark,
-       -- The generation changes with TRUNCATE, a restart, a failover and crash recovery, which a pooler can all hide.
+       -- Sessions discard their watermarks when this value changes. It changes after TRUNCATE, a restart, a failover
+       -- and crash recovery. A session behind a pooler might not otherwise notice those events.
        bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
                      * 1000000)::bigint as generation,
        newest.id as newest_id,
        newest.created_at as newest_created_at,
        pg_snapshot_xmin(snapshot)::text::bigint as oldest_xid,
-       -- xmax follows the last completed transaction. Adding its age gives the next unassigned id.
+       -- The snapshot's xmax is one past the last completed transaction. Adding its age gives the next unassigned
+       -- transaction id.
        pg_snapshot_xmax(snapshot)::text::bigint + age(pg_snapshot_xmax(snapshot)::xid) as next_xid,
-       -- The sequence is below an id that was used, or it has reached that id a second time.
+       -- Row id $1 counts as reused if the sequence is now below it, or if a newer row has the same id.
        sequence.drawn < $1::bigint
            or exists (select from outbox o where o.id = $1::bigint and o.created_at > $2::timestamptz)
            as newest_id_reused,

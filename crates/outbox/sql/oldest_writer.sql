@@ -1,6 +1,7 @@
--- The oldest open transaction that may have inserted into the outbox, or else this transaction.
--- A writer holds RowExclusiveLock from before it draws an id. A publisher holds that lock too, and is recognised by its
--- lock on outbox_shard. pg_locks shows transaction ids without their epoch, so they are compared as distances.
+-- Returns the id of the oldest open transaction that may have inserted into the outbox, or else this transaction's id.
+-- A writer takes RowExclusiveLock on the outbox before it gets a row id from the sequence. A publisher takes that lock
+-- too, so transactions that have locked outbox_shard are excluded.
+-- pg_locks shows 32-bit transaction ids that wrap around, so each is compared by its distance from this transaction's.
 select coalesce(min(this.id - own.before) filter (where own.before < 2147483648), this.id) as oldest_xid
   from (select pg_current_xact_id()::text::bigint as id) this
   left join (pg_locks written

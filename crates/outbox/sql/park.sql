@@ -1,4 +1,5 @@
--- Parks row ($1, $2) for the reason $3. If $4 is true, its aggregate is blocked until an operator decides.
+-- Parks the row with id $1 and created_at $2, for the reason $3. If $4 is true, the later rows of its aggregate are
+-- blocked until an operator decides.
 with head as (
     update outbox
        set held = false, parked_at = clock_timestamp(), attempts = least(attempts + 1, 32767)::smallint,

@@ -1,6 +1,8 @@
--- The rows that cannot be sent, oldest first, each with the number of rows held behind it.
+-- Lists the rows that cannot be sent, oldest first, each with the number of later rows of its aggregate that wait
+-- behind it.
 -- $1 and $2: the range of ids. $3: the row limit.
--- The text of an unreadable row is escaped. If such a row blocks its aggregate, the aggregate id is readable.
+-- If a row was parked as unreadable, its aggregate id and topic are escaped, because they may not be valid UTF-8. The
+-- aggregate id needs no escaping if the row has an entry in outbox_blocked, which only readable ids get.
 select o.id,
        case when unreadable and b.aggregate_id is null
             then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end as aggregate_id,

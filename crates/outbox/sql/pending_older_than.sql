@@ -1,5 +1,5 @@
--- Returns a row if a row that is older than $1 seconds waits for a publisher. Rows that wait for an operator do not
--- count.
+-- Returns one result row if an event that is older than $1 seconds is still waiting for a publisher. Events that wait
+-- for an operator's decision do not count.
 select 1
  where statement_timestamp() - make_interval(secs => $1) >= least(
            (select o.created_at

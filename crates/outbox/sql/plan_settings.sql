@@ -1,5 +1,6 @@
--- Pins the plans. By default, the planner may scan the whole table, or keep a plan that it chose for an empty one.
--- A session applies these once on a direct connection, and in each transaction behind a pooler.
+-- Planner settings that force index scans. By default, Postgres may scan the whole table, or keep a plan that it chose
+-- while the table was empty.
+-- A session applies these settings once on a direct connection, and in each transaction behind a pooler.
 set local plan_cache_mode = force_generic_plan;
 set local enable_sort = off;
 set local enable_incremental_sort = off;

@@ -1,5 +1,5 @@
--- Finds the shards that have work. Takes no lock and writes nothing.
--- $1: the watermark of all shards. $2: the value of outbox_shard.streamed that this session may claim.
+-- Finds the shards that have pending rows or a retry that is due. Locks no rows and writes nothing.
+-- $1: the lowest watermark of all shards. $2: only shards whose `streamed` column has this value are returned.
 with sample as materialized (
     select o.id, o.shard
       from outbox o
@@ -19,7 +19,7 @@ retried as materialized (
 select found.oldest_id,
        (select shard from sample where id = found.oldest_id limit 1) as oldest_shard,
        found.many,
-       -- Beyond a full sample, any shard may have rows.
+       -- If the sample reached its limit of 100 rows, return every shard, because any of them may have further rows.
        array(select s.shard
                from outbox_shard s
               where (found.many or s.shard = any (found.shards) or s.shard = any (retried.shards))

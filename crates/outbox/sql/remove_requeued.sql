@@ -1,5 +1,7 @@
--- Removes the rows ($2, $3) of the locked shards $1 from the requeue table, or all their entries if $2 is null.
--- A row that is held meanwhile is requeued again when its aggregate is unblocked.
+-- Deletes the outbox_recalled entries with the ids $2 and the created_at values $3 from the locked shards $1. If $2 is
+-- null, deletes all entries of those shards.
+-- Deleting the entry of a row that is now held behind a rejected row is safe, because unblocking its aggregate requeues
+-- it again.
 delete from outbox_recalled
  where shard = any ($1::smallint[])
    and ($2::bigint[] is null or (id, created_at) in (select * from unnest($2::bigint[], $3::timestamptz[])))

@@ -1,5 +1,6 @@
 
--- Restores the objects and rows that another tool has removed from an outbox of any released version. Changes no event.
+-- Restores the objects and rows that another tool has removed from an outbox of any released version. It does not
+-- change any event.
 -- The result is the current schema, so every outbox migration counts as applied.
 -- src/install/repair.rs replaces the placeholders that start with a colon.
 declare
@@ -31,7 +32,8 @@ begin
             lock table outbox in access exclusive mode;
         end if;
 
-        -- 1. Restore the schema. schema.sql skips existing tables, so first apply their changes since the first release.
+        -- 1. Restore the schema. schema.sql skips existing tables, so first apply the changes that migrations have made
+        --    to those tables since the first release.
         alter table if exists outbox_control
             add column if not exists binary_payloads boolean not null default false,
             add column if not exists keep_through_id bigint null;
@@ -45,7 +47,7 @@ begin
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then
             execute :set_source;
-            -- The name may have changed, and with it the progress topic.
+            -- Reset the lanes' offsets, because the outbox may now have another name, and thus another progress topic.
             update outbox_lane set progress_offset = 0;
         elsif not had_sequence then
             alter table outbox
@@ -53,23 +55,25 @@ begin
             perform setval('outbox_id_seq', max(id)) from outbox;
         end if;
 
-        -- 2. Restore the fixed rows.
+        -- 2. Restore the rows that the migrations insert.
         insert into outbox_shard (shard) select generate_series(0, 63) on conflict do nothing;
         insert into outbox_lane (lane) select generate_series(0, 3) on conflict do nothing;
         insert into outbox_stream default values on conflict do nothing;
-        -- An adopted table's first partition starts in 1999. Its history stays until an operator releases it.
+        -- If the outbox was adopted from an existing table, protect its rows from pruning until an operator allows it.
+        -- Such an outbox is recognised by its first partition, which starts in 1999.
         insert into outbox_control (keep_through_id)
         select max(id) from outbox
          where exists (select from pg_class join pg_partition_tree('outbox') on relid = oid
                         where pg_get_expr(relpartbound, oid) like '%1999%')
             on conflict do nothing;
-        -- Every publisher discards its watermarks, and scans the whole table once.
+        -- Reset the stored watermark, so that every publisher discards its own and scans the whole table once.
         insert into outbox_bound (low, life) values (0, extract(epoch from now()))
             on conflict (only_row) do update set low = 0, life = outbox_bound.life + 1;
         update outbox_shard set epoch = epoch + 1;
 
-        -- 3. Restore the blocks. Without its block, a held row would never be sent, and a parked row would be overtaken.
-        -- A parked row that was overtaken already, as after skip-head, blocks nothing.
+        -- 3. Restore outbox_blocked. Without an entry there, an aggregate's held rows would never be sent, and its
+        --    later rows would overtake a parked row. A parked row gets no entry if a later row of its aggregate is
+        --    already published, as after `brewctl outbox skip-head`.
         insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason, retry_at)
         select distinct on (aggregate_id)
                aggregate_id, id, created_at, topic, coalesce(last_error, ''), case when parked_at is null then now() end

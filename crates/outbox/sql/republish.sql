@@ -1,6 +1,6 @@
--- Makes published rows pending again, and requeues them because they are below the watermark. Records the decision and
--- returns their number. The caller holds every shard.
--- $1: topic, $2: aggregate, $3 and $4: the range of published_at, $7: ids. Null matches any.
+-- Makes published rows pending again, and adds them to outbox_recalled because they are below the watermark. Records
+-- the operator's decision, and returns the number of rows. The caller must have locked every shard.
+-- $1: topic, $2: aggregate, $3 and $4: the range of published_at, $7: ids. A null parameter matches every row.
 -- $5: the operator's name, $6: the reason.
 with pending as (
     update outbox
@@ -11,7 +11,7 @@ with pending as (
     returning shard, id, created_at),
 requeued as (
     insert into outbox_recalled (shard, id, created_at) select shard, id, created_at from pending on conflict do nothing),
--- A CDC publisher polls the table when an epoch changes.
+-- Increment the shards' `epoch`, which tells a CDC publisher to query the table for pending rows.
 announced as (
     update outbox_shard set epoch = epoch + 1 where shard in (select shard from pending)),
 recorded as (

@@ -1,4 +1,5 @@
--- Stores the watermark $1 for other sessions, unless the generation $2 (see observe_ids.sql) has ended.
+-- Stores the watermark $1 for other sessions. Does nothing if ids may have been reused since it was computed, that is,
+-- if $2 is no longer the `generation` that observe_ids.sql returns.
 update outbox_bound
    set low = $1
  where low < $1

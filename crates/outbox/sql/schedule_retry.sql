@@ -1,4 +1,5 @@
--- Blocks the aggregate of row ($1, $2) for the reason $3, and schedules a retry in $4 milliseconds.
+-- Schedules a retry in $4 milliseconds for the row with id $1 and created_at $2, which was rejected for the reason $3.
+-- Blocks the later rows of its aggregate.
 with head as (
     update outbox
        set held = true, attempts = least(attempts + 1, 32767)::smallint, last_error = $3

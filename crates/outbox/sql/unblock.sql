@@ -1,4 +1,5 @@
--- Unblocks the aggregates $1, whose shards the caller holds. A trigger on outbox_blocked requeues their held rows.
+-- Unblocks the aggregates $1. The caller must have locked their shards. A trigger on outbox_blocked requeues the rows
+-- that were held behind the rejected row.
 with unblocked as (
     delete from outbox_blocked where aggregate_id = any ($1::text[]) returning aggregate_id, shard),
 announced as (

@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 use crate::{Error, MAX_PAYLOAD_BYTES};
 
-/// The size limit of all header names and values. Together with [`MAX_PAYLOAD_BYTES`], it fits a broker's default
-/// limit.
+/// The limit on the total size of an event's header names and values. This limit plus [`MAX_PAYLOAD_BYTES`] stays below
+/// a broker's default message size limit.
 const MAX_HEADERS_BYTES: usize = 16_384;
 
 /// An event to publish if the transaction commits.
@@ -28,8 +28,8 @@ pub struct NewEvent {
     pub payload: Json,
     /// Additional record headers.
     ///
-    /// If `telemetry::init` exports spans, appending creates a child span of the `traceparent` header, and stores that
-    /// span's context in its place. Otherwise the header is stored unchanged.
+    /// If `telemetry::init` has enabled span export, appending creates a child of the span in the `traceparent` header.
+    /// The header is then replaced with the child span's context. Otherwise the header is stored unchanged.
     pub headers: BTreeMap<String, String>,
 }
 
@@ -39,9 +39,10 @@ pub struct NewEvent {
 /// usually a `FOR UPDATE` lock on the aggregate's row. An aggregate that `tx` itself has created counts as locked.
 /// The lock makes id order equal commit order. Without it, concurrent writers' events may be published out of order.
 ///
-/// A caller without such a lock must use `brew_outbox::append` or the SQL function `outbox_append`, which take one.
+/// A caller that holds no such lock must use `brew_outbox::append` or the SQL function `outbox_append`. Both take an
+/// advisory lock on the aggregate.
 ///
-/// A connection pool is rejected, because the event would commit separately from the business change:
+/// Passing a connection pool does not compile, because the event would commit separately from the business change:
 ///
 /// ```compile_fail,E0308
 /// async fn dual_write(pool: sea_orm::DatabaseConnection, event: outbox::NewEvent) {
@@ -82,7 +83,7 @@ pub async fn append_already_locked(
         aggregates.push(event.aggregate_id);
         topics.push(event.topic);
         types.push(event.event_type);
-        // `Value::to_string` goes through a formatter, and is twice as slow.
+        // Use `serde_json::to_string`, because `Value::to_string` goes through a formatter and takes twice as long.
         let payload = serde_json::to_string(&event.payload)?;
         if payload.len() > MAX_PAYLOAD_BYTES {
             return Err(Error::TooLarge { bytes: payload.len(), limit: MAX_PAYLOAD_BYTES });
@@ -100,7 +101,8 @@ pub async fn append_already_locked(
     rows.iter().map(|row| Ok(OutboxId(row.try_get_by_index(0)?))).collect()
 }
 
-/// Enforces the rules of the SQL function `outbox_append`, and the limits that consumers expect of an envelope.
+/// Checks `event` against the rules of the SQL function `outbox_append`, and against the size limits that consumers
+/// apply to record headers.
 fn validate(event: &NewEvent) -> Result<(), Error> {
     let headers: usize = event.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let rules = [

@@ -50,7 +50,8 @@ pub use crate::requeue_scan::requeue_late_rows as recall_late;
 #[deprecated(note = "use `append_already_locked`")]
 pub use single_event::append;
 
-/// Only the re-export of `append` is deprecated, so that released programs still compile with `-D warnings`.
+/// Defines `append` in its own module, so that only its re-export is deprecated. Programs that were written for an
+/// earlier release then still compile with `-D warnings`.
 mod single_event {
     use events::OutboxId;
     use sea_orm::{DatabaseTransaction, DbErr};
@@ -136,18 +137,18 @@ impl Leader {
 pub struct Sent {
     /// The rows' ids.
     pub ids: Vec<i64>,
-    /// Their earliest `created_at`.
+    /// The earliest `created_at` of the rows.
     pub first: OffsetDateTime,
-    /// Their latest `created_at`.
+    /// The latest `created_at` of the rows.
     pub last: OffsetDateTime,
 }
 
-/// The size of a claim.
+/// The limits on the size of a claim.
 #[derive(Debug, Clone, Copy)]
 pub struct ClaimLimits {
     /// The maximum number of shards to lock.
     pub max_shards: i64,
-    /// The maximum number of rows to fetch, apart from retries.
+    /// The maximum number of rows to fetch. Rejected rows that are due for a retry do not count towards it.
     pub max_rows: i64,
 }
 
@@ -197,7 +198,7 @@ impl Session {
         self.claim(&shards, start, limits).await
     }
 
-    /// The shards that [`Self::poll`] finds.
+    /// Calls [`Self::poll`], and returns only the shards that may have rows to publish.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -207,7 +208,8 @@ impl Session {
         Ok(pending.shards)
     }
 
-    /// The id below which [`Self::pending_shards`] last found nothing pending, or `None` after a claim.
+    /// Returns an id below which the last call of [`Self::pending_shards`] found no pending row. Returns `None` if
+    /// [`Self::claim`] has been called since.
     #[must_use]
     pub fn oldest_pending(&self) -> Option<i64> {
         self.last_polled_id

@@ -9,7 +9,7 @@ use crate::{Error, SessionOptions, tls};
 
 const OLDEST_POSTGRES: u32 = 14;
 
-/// Connects to a primary as a relay does. The connection ends when the client is dropped.
+/// Connects to the primary server with the timeouts that a relay uses. The connection ends when the client is dropped.
 ///
 /// # Errors
 /// Returns an error if the URL is invalid, or the server is unreachable, read-only or older than Postgres 14.
@@ -38,14 +38,15 @@ pub async fn connect_to_primary(url: &str) -> Result<Client, Error> {
     Ok(client)
 }
 
-/// Runs the connection until its client is dropped. The client sees any error too.
+/// Runs the connection until its client is dropped. A connection error is only logged, because the client's queries
+/// fail too.
 pub(crate) async fn drive(connection: Connection<Socket, TlsStream<Socket>>) {
     if let Err(error) = connection.await {
         tracing::debug!(%error, "outbox session ended");
     }
 }
 
-/// Like [`connect`], but the caller must drive the connection.
+/// Like [`connect`], but spawns no task for the connection. The caller must poll the returned `Connection`.
 pub(crate) async fn connect_undriven(
     options: &SessionOptions,
 ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
@@ -78,8 +79,9 @@ fn check_version(connection: &Connection<Socket, TlsStream<Socket>>) -> Result<(
     Ok(())
 }
 
-/// Connects to `url` (see [`SessionOptions::url`]) after `set` has adjusted the configuration. The caller must drive
-/// the connection. It gets Brew's session settings if its `application_name` starts with `brew`.
+/// Connects to `url` (see [`SessionOptions::url`]) after `set` has adjusted the configuration. The caller must poll the
+/// returned `Connection`. Brew's session settings are applied if `application_name` starts with `brew` and the
+/// connection does not go through a pooler.
 ///
 /// # Errors
 /// Returns an error if the URL is invalid, or the server is unreachable or refuses the connection.
@@ -98,10 +100,11 @@ pub async fn connect_to(
     Ok((client, connection))
 }
 
-/// Whether the server's session belongs to this client alone.
+/// Whether the client is connected directly to Postgres, and not through a pooler.
 ///
-/// Postgres records where each setting came from. Brew sends its `application_name` in the startup packet. A pooler
-/// opens the server connection itself, so it has to drop that name or apply it with `SET`.
+/// The check uses `pg_settings.source`, which records where each setting came from. Brew sends its `application_name`
+/// in the startup packet, so the source is `client` on a direct connection. A pooler opens the server connection
+/// itself, so it has to drop the name or apply it with `SET`.
 ///
 /// # Errors
 /// Returns an error if a query fails.
@@ -111,8 +114,9 @@ pub async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
     client.query_typed_one(sql, &[]).await?.try_get(0)
 }
 
-/// Runs `sql`, whose effect lasts for the session, and returns true. Behind a pooler it does nothing and returns false,
-/// because the pooler's next client would inherit the effect. Every session-level `SET` goes through here.
+/// Runs `sql`, a statement whose effect lasts for the whole session, and returns true. Behind a pooler, it skips `sql`
+/// and returns false, because the pooler's next client would inherit the effect. Every session-level `SET` must use
+/// this function.
 pub(crate) async fn configure_session(client: &Client, sql: &str) -> Result<bool, tokio_postgres::Error> {
     let direct = is_direct(client).await?;
     if direct {

@@ -13,11 +13,11 @@ use crate::{
     connection::configure_session,
 };
 
-/// The number of lanes. It cannot change, because a lane's number is part of the transactional id that fences a
-/// previous publisher.
+/// The number of lanes. It must never change, because a lane's number is part of its Kafka transactional id. A
+/// publisher can fence the lane's previous publisher only by using the same transactional id.
 pub const LANES: i16 = 4;
 
-/// The first key of a lane's advisory lock. The second is the lane's number.
+/// The SQL expression for the first key of a lane's two-key advisory lock. The second key is the lane's number.
 pub(crate) const LOCK_KEY: &str = "
     (select hashtext(concat('brew_outbox_lane', nullif(relnamespace::regnamespace::text, 'public')))
        from pg_class where oid = 'outbox'::regclass)";
@@ -31,14 +31,14 @@ pub fn lane_of(shard: i16) -> i16 {
     shard.rem_euclid(SHARDS) % LANES
 }
 
-/// The value of a progress record, which lists the events of one Kafka transaction.
+/// The value of a progress record, which is a Kafka record that lists the events of one Kafka transaction.
 ///
-/// Any outbox of the same name may have written it, including a copy of this one. It therefore proves only that these
-/// events were sent, and not that these ids were.
+/// Another outbox with the same name, such as a copy of this database, may have written the record. Its row ids may
+/// then belong to different events here. A row therefore counts as sent only if its event id matches too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub(crate) ids: Vec<i64>,
-    /// The range of the rows' `created_at`, in Unix microseconds.
+    /// The earliest `created_at` of the rows, in Unix microseconds. `last_us` is the latest.
     pub(crate) first_us: i64,
     pub(crate) last_us: i64,
     /// The event id of each row in `ids`. Empty in records from publishers before version 1.1.0.
@@ -52,7 +52,7 @@ pub struct Progress {
 pub struct CaughtUp {
     /// The number of rows marked.
     pub marked: u64,
-    /// The number of progress records whose events this outbox does not have.
+    /// The number of progress records that list only events that are not in this outbox.
     pub foreign: u64,
 }
 
@@ -69,8 +69,8 @@ impl Progress {
         from_micros(self.last_us)
     }
 
-    /// Whether the outbox has none of the events. Another outbox sent them, or their rows were pruned or lost in a
-    /// restore.
+    /// Whether the outbox has none of the events that this record lists. In that case, another outbox sent the events,
+    /// or their rows were pruned or were lost in a restore.
     ///
     /// # Errors
     /// Returns an error if a query fails.
@@ -89,7 +89,8 @@ impl Progress {
                 keys.push(key);
             }
         }
-        // Without event ids, each id must match exactly one row, and both ends of the range must match too.
+        // A record without event ids matches only if each of its ids belongs to exactly one row, and the earliest and
+        // latest `created_at` of those rows equal the record's.
         let (ids, created) = RowKey::columns(&keys);
         let is_same_batch = ids.len() == self.ids.len()
             && ids.iter().collect::<HashSet<_>>() == self.ids.iter().collect()
@@ -97,16 +98,18 @@ impl Progress {
         Ok(if !events.is_empty() || is_same_batch { keys } else { Vec::new() })
     }
 
-    /// Whether the record can be distinguished from the record of another outbox. Without event ids, that needs
-    /// timestamps with microseconds, because rounded timestamps could be equal in two outboxes.
+    /// Whether the record has enough detail to distinguish it from a record of another outbox. It needs either event
+    /// ids or timestamps with microsecond precision. Timestamps that are rounded to milliseconds could be equal in two
+    /// outboxes.
     fn identifies_events(&self) -> bool {
         !self.event_ids.is_empty() || self.first_us % 1000 != 0 || self.last_us % 1000 != 0
     }
 }
 
 impl Session {
-    /// Tries to take the lane's advisory lock, which lasts as long as the session. The lock only keeps publishers from
-    /// fencing each other again and again. It does not work behind a pooler in transaction mode.
+    /// Tries to take the lane's advisory lock, which lasts as long as the session. The lock's only purpose is to stop
+    /// publishers from repeatedly fencing each other's Kafka producers. It does not work behind a pooler in transaction
+    /// mode.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -115,7 +118,8 @@ impl Session {
         let lock = format!("select pg_try_advisory_lock({LOCK_KEY}, $1::smallint::int)");
         let locked = self.client.query_one(&lock, &[&lane]).await?.try_get(0)?;
         if locked {
-            // A frozen publisher loses the lane after the same timeout that ends its claim.
+            // Have Postgres end this session when it stays idle, so that a frozen publisher loses the lane's lock. The
+            // timeout is the same as for an idle claim.
             configure_session(
                 &self.client,
                 &format!("set idle_session_timeout = {}", self.idle_timeout.as_millis()),
@@ -125,7 +129,7 @@ impl Session {
         Ok(locked)
     }
 
-    /// The outbox's name, and the offset of the lane's first progress record whose rows may be unmarked.
+    /// Returns the outbox's name, and the Kafka offset of the lane's first progress record whose rows may be unmarked.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -136,10 +140,12 @@ impl Session {
         Ok((row.try_get("source")?, row.try_get("progress_offset")?))
     }
 
-    /// Marks the rows that `records` prove to be sent, and stores `offset` as the lane's next progress record.
+    /// Marks the rows that `records` prove to have been sent. Stores `offset` as the Kafka offset of the next progress
+    /// record to read for the lane.
     ///
     /// # Errors
-    /// Returns an error if a statement fails. The session must then be dropped. The call can be repeated on a new one.
+    /// Returns an error if a statement fails. The session must then be dropped. The call can be repeated on a new
+    /// session.
     pub async fn mark_progress(
         &mut self,
         lane: i16,
@@ -163,7 +169,8 @@ impl Session {
 }
 
 impl Claim<'_> {
-    /// The progress record for the rows at `positions`, or `None` if `positions` is empty.
+    /// Builds the progress record for the rows at `positions` in [`Self::rows`]. Returns `None` if `positions` is
+    /// empty.
     ///
     /// # Errors
     /// Returns an error if the table does not match this crate's migrations.

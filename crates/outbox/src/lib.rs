@@ -1,8 +1,9 @@
 //! The Postgres side of the transactional outbox. This crate does not depend on Kafka.
 //!
 //! A service calls [`append_already_locked`] in the transaction of its business change. A relay opens a [`Session`],
-//! [polls](Session::poll) for work, [locks shards](Session::lock_shards), [fetches](Claim::fetch) their rows and
-//! [settles](Claim::settle) them. [`migrations()`] returns the migrations that create the tables.
+//! [polls](Session::poll) for pending rows, [locks their shards](Session::lock_shards) and [fetches](Claim::fetch) the
+//! rows. After sending them, it [settles](Claim::settle) the claim, which marks the acknowledged rows and commits.
+//! [`migrations()`] returns the migrations that create the tables.
 
 #![allow(unexpected_cfgs, reason = "cargo fuzz sets `fuzzing`")]
 
@@ -55,7 +56,8 @@ pub use requeue_scan::requeue_late_rows;
 pub use session::{Pending, Session, SessionOptions};
 pub use wake::{Wake, WakeOptions, listen, notify, notify_queue_usage};
 
-/// The number of shards. It cannot change, because that would put one aggregate in two shards at once.
+/// The number of shards. It must never change, because an aggregate's old and new rows would then be in different
+/// shards, and could be published out of order.
 pub const SHARDS: i16 = 64;
 
 /// The largest JSON payload that [`append_already_locked`] accepts, in bytes. It leaves space for headers within a
@@ -99,7 +101,7 @@ pub enum Error {
     /// The `sslrootcert` file contains no certificate.
     #[error("no certificate in {}, the sslrootcert of the URL", .0.display())]
     NoCertificate(std::path::PathBuf),
-    /// The row needs no decision, because it is pending, is published or does not exist.
+    /// An operator's decision does not apply to this row, because the row is pending, is published or does not exist.
     #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
     NotParked(i64),
     /// The event is too large for the outbox.
@@ -110,7 +112,7 @@ pub enum Error {
         /// The maximum size.
         limit: usize,
     },
-    /// A value breaks a rule. It may be an event's field, the database URL or a part of the installation.
+    /// A value is invalid. The value may be an event's field, the database URL or a part of the outbox's installation.
     #[error("{field} must {rule}")]
     Invalid {
         /// The name of the invalid value.
@@ -126,7 +128,7 @@ pub enum Error {
         /// How to fix the problem.
         fix: String,
     },
-    /// The replication stream has failed. The next stream starts at the confirmed LSN.
+    /// The replication stream has failed. A new stream will start at the last LSN that was confirmed to the server.
     #[error("the replication stream failed")]
     Stream(#[from] pgwire_replication::PgWireError),
     /// The replication stream has ended.

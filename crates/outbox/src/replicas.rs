@@ -1,11 +1,11 @@
-//! The list of live polling replicas.
+//! Tracks which polling replicas are alive, in the table `outbox_replicas`.
 
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use crate::{Error, Session};
 
-/// A replica that has announced itself in the last ten seconds.
+/// A publisher replica that has updated its row in `outbox_replicas` in the last ten seconds.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Replica {
@@ -20,10 +20,12 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// The rows per second that it has published since an `earlier` reading. `None` if it has not reported since.
+    /// The rows per second that this replica has published since the `earlier` reading of the same replica. `None` if
+    /// the replica has not announced itself since then.
     #[must_use]
     pub fn rate_since(&self, earlier: &Self) -> Option<f64> {
-        // announce_replica.sql halves the count every 30 seconds.
+        // `recent_rows` halves every 30 seconds (see announce_replica.sql), so decay the earlier count before
+        // subtracting it.
         let seconds = self.seen_at_s - earlier.seen_at_s;
         let rows = self.recent_rows - earlier.recent_rows * 0.5_f64.powf(seconds / 30.0);
         (self.id == earlier.id && seconds > 0.0).then(|| rows.max(0.0) / seconds)
@@ -53,7 +55,8 @@ pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
 }
 
 impl Session {
-    /// Announces a replica that has published `rows` since its last announcement. Returns the live [`replicas`].
+    /// Records that the replica `id` is alive, and has published `rows` rows since its last announcement. Returns the
+    /// live [`replicas`].
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -85,8 +88,8 @@ impl Session {
     }
 }
 
-/// Whether `outbox_replicas` exists and this role may use it. Publishing must also work
-/// on the first release's schema and grants.
+/// Whether `outbox_replicas` exists and this role may use it. The table is optional, because publishing must also work
+/// with the first release's schema and grants.
 async fn is_available(client: &Client) -> Result<bool, Error> {
     let sql =
         "select bool_and(has_table_privilege(to_regclass('outbox_replicas'), privilege)) is true as available

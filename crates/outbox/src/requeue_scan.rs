@@ -1,7 +1,9 @@
 //! A background scan for pending rows that no claim would fetch.
 //!
-//! A **late** row is pending below the watermark. It appears only if a writer supplies its own id, or if an operator
-//! resets `published_at` by hand. The scan also repairs `outbox_blocked` after a manual delete.
+//! A **late** row is a pending row below the watermark. Such a row appears only if a writer supplies its own id, or if
+//! an operator resets `published_at` by hand. The scan **requeues** late rows: it lists them in `outbox_recalled`,
+//! which claims read regardless of the watermark. The scan also repairs `outbox_blocked` if an operator has deleted one
+//! of its entries or a parked row.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +14,8 @@ use crate::{Error, claim::RowKey};
 /// Maximum rows to requeue in one statement.
 const MAX_ROWS: i64 = 10_000;
 
-/// The number of pages to read in one query, which is 4 MB and takes about 2 ms. A single query over 600,000 events
-/// occupies every core for 250 ms and delays writers.
+/// The number of table pages to read in one query. 500 pages are 4 MB and take about 2 ms. The scan is split up because
+/// a single query over 600,000 events would occupy every core for 250 ms and delay writers.
 const PAGES_PER_QUERY: i64 = 500;
 
 /// After each query, the scan sleeps for this multiple of the query's duration.
@@ -24,7 +26,8 @@ const RECORD_SCAN: &str = "
     update outbox_bound set looked_at = clock_timestamp()
      where looked_at < clock_timestamp() - $1::float8 * interval '1 second'";
 
-/// Each partition, its size in pages, and whether partition maintenance has indexed its unsettled rows.
+/// Lists each partition with its size in pages, and whether it has the partial index on rows that are neither published
+/// nor discarded.
 const PARTITIONS: &str = "
     select relid::regclass::text as name,
            pg_relation_size(relid) / current_setting('block_size')::bigint as pages,
@@ -36,7 +39,8 @@ const PARTITIONS: &str = "
 /// Requeues the pending rows below the watermark, so that the next claim fetches them. Returns their number. Also
 /// unblocks the aggregates whose parked row was deleted. Does nothing if any publisher has scanned within `interval`.
 ///
-/// The scan sleeps for 95 % of its time, so 600,000 events take about 10 seconds. It is safe to cancel.
+/// To limit its load, the scan sleeps for 95 % of the time, so scanning 600,000 events takes about 10 seconds. It is
+/// safe to cancel.
 ///
 /// # Errors
 /// Returns an error if a query fails. If Postgres refuses the scan of one partition, that is only logged.
@@ -79,7 +83,8 @@ pub async fn requeue_late_rows(client: &mut Client, interval: Duration) -> Resul
     Ok(requeued)
 }
 
-/// Requeues the late rows of `table` that match `page_filter`, which is empty or a condition that ends with `and`.
+/// Requeues the pending rows of `table` that are below the watermark and match `page_filter`. The filter is either
+/// empty or an SQL condition that ends with `and`.
 async fn scan_pages(client: &mut Client, table: &str, page_filter: &str) -> Result<u64, Error> {
     let sql = format!(
         "select id, created_at, shard
@@ -119,12 +124,12 @@ pub(crate) async fn requeue(tx: &Transaction<'_>, keys: &[RowKey]) -> Result<u64
     tx.execute(sql, &[&ids, &created]).await
 }
 
-/// Schedules an immediate retry for each block whose parked row was deleted. The next claim finds no row to retry, and
-/// unblocks the aggregate. No claim would examine such a block otherwise.
+/// Schedules an immediate retry for each entry in `outbox_blocked` whose parked row was deleted. The next claim finds
+/// no row to retry, and unblocks the aggregate. Without a scheduled retry, the aggregate would stay blocked forever.
 async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'").await?;
-    // Lock the shards first, like every transaction that changes blocks.
+    // Lock the shards first, like every transaction that changes `outbox_blocked`.
     let lock = "
         select from outbox_shard
          where shard in (
@@ -137,7 +142,8 @@ async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     if tx.query(lock, &[]).await?.is_empty() {
         return Ok(());
     }
-    // Partition maintenance may be moving the parked row to its daily partition. Wait for that, and then check again.
+    // The parked row may only appear deleted, because partition maintenance is moving it to its daily partition. Take
+    // this lock to wait for the move. The update below then checks for the row again.
     tx.batch_execute("lock table only outbox_default in access share mode").await?;
     let retry_now = "
         update outbox_blocked b set retry_at = clock_timestamp()
@@ -148,7 +154,8 @@ async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     Ok(tx.commit().await?)
 }
 
-/// Gives held rows a block that is due, if theirs was deleted by hand. No claim would ever fetch them otherwise.
+/// Recreates the `outbox_blocked` entries that were deleted by hand while their aggregates still have rows flagged as
+/// `held`. Each new entry is due for a retry at once. Without an entry, no claim would ever fetch the held rows.
 async fn restore_deleted_blocks(client: &mut Client) -> Result<(), Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'; set local enable_seqscan = off").await?;

@@ -1,4 +1,4 @@
-//! A publisher's connection to an outbox, and the poll that finds work.
+//! A publisher's connection to an outbox, and the poll that finds the shards with pending rows.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::{
 /// The connection settings and timeouts of a session.
 #[derive(Clone)]
 pub struct SessionOptions {
-    /// `postgres://user:password@host:port/name`, with `sslmode` (by default `prefer`), `sslrootcert`, `sslcert` and
-    /// `sslkey` (PKCS#8) as in libpq.
+    /// The database URL, such as `postgres://user:password@host:port/name`. It accepts the libpq parameters `sslmode`
+    /// (by default `prefer`), `sslrootcert`, `sslcert` and `sslkey` (PKCS#8).
     pub url: String,
     /// How long connecting may take.
     pub connect_timeout: Duration,
     /// Postgres ends a claim that is idle for this long. See [`Claim::keep_alive`](crate::Claim::keep_alive).
     pub idle_in_transaction_timeout: Duration,
-    /// TCP keepalive detects a vanished server after about this long.
+    /// The approximate time after which TCP keepalive detects that the server has become unreachable.
     pub keepalive: Duration,
     /// Whether statements are prepared once and called by name. Otherwise they are sent as text and planned each time.
     /// Set it to false behind a pooler in transaction mode that loses prepared statements (PgBouncer before 1.21).
     pub prepared: bool,
-    /// Whether `url` is known to lead to a pooler in transaction mode. Settings are then repeated in each transaction.
-    /// The session also detects a pooler by itself.
+    /// Whether `url` is known to point to a pooler in transaction mode. If so, the session applies its Postgres
+    /// settings again in each transaction. The session also detects a pooler by itself if this is false.
     pub pooled: bool,
 }
 
@@ -46,7 +46,7 @@ impl std::fmt::Debug for SessionOptions {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Pending {
-    /// The shards that may have work. Empty while the outbox is paused.
+    /// The shards that may have rows to publish. Empty while the outbox is paused.
     pub shards: Vec<i16>,
     /// The id of the oldest pending row above the watermark.
     pub oldest_id: Option<i64>,
@@ -58,19 +58,19 @@ pub struct Pending {
 pub struct Session {
     pub(crate) client: Client,
     pub(crate) statements: Box<Statements>,
-    /// Begins a transaction. Behind a pooler, it also repeats the session's settings.
+    /// The SQL that begins a transaction. Behind a pooler, it also applies the session's settings with `SET LOCAL`.
     begin_sql: String,
     /// Postgres ends a claim that is idle for this long.
     pub(crate) idle_timeout: Duration,
-    /// A claim's transaction is open.
+    /// Whether a claim's transaction is open.
     pub(crate) in_claim: bool,
     /// The session claims only shards whose `streamed` column has this value. It is false for polling.
     pub(crate) streamed: bool,
     pub(crate) watermarks: Box<Watermarks>,
     pub(crate) fairness: Fairness,
-    /// Estimates how many rows fit into the size limit of a batch.
+    /// An estimate of how many rows fit into the size limit of a batch. It caps the row limit of the next fetch.
     pub(crate) rows_that_fit: i64,
-    /// Used only by [`Self::oldest_pending`].
+    /// The id that [`Self::oldest_pending`] returns. Nothing else uses it.
     pub(crate) last_polled_id: Option<i64>,
 }
 
@@ -84,8 +84,8 @@ impl Session {
         let names_pooler =
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
-        // Commits need not wait for the disk. If a Postgres crash loses a mark, the row is only sent again.
-        // tcp_user_timeout ends the claim of a publisher that freezes while the server is sending it rows.
+        // Turn off synchronous_commit, because a mark that is lost in a Postgres crash only causes a duplicate.
+        // Set tcp_user_timeout to end the claim of a publisher that freezes while the server is sending it rows.
         let local_settings = format!(
             "{}set local synchronous_commit = off;
              set local idle_in_transaction_session_timeout = {timeout}; set local tcp_user_timeout = {timeout};",
@@ -123,7 +123,7 @@ impl Session {
         self
     }
 
-    /// Finds the shards that have work, without locking them.
+    /// Finds the shards that have pending rows or a retry that is due, without locking them.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -148,7 +148,7 @@ impl Session {
         }
     }
 
-    /// Stores the watermark of all shards, so that other sessions can start from it.
+    /// Stores the lowest of this session's shard watermarks, so that other sessions can start from it.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -181,8 +181,9 @@ impl Session {
         Ok(())
     }
 
-    /// Runs queries outside a claim. The transaction carries the settings behind a pooler. Its table locks also keep
-    /// partition maintenance from moving rows between the queries.
+    /// Runs `queries` in a short transaction of their own, outside any claim. Behind a pooler, the transaction is
+    /// needed to apply the session's settings. Its table locks also keep partition maintenance from moving rows between
+    /// the queries.
     ///
     /// tokio-postgres pipelines joined futures: they take one round trip, and run in the order of the arguments.
     pub(crate) async fn in_transaction<T>(
@@ -197,14 +198,15 @@ impl Session {
         self.statements.observe_ids.row(&self.client, &[&id, &created_at]).await
     }
 
-    /// Applies the result of [`Self::observe_ids`]. Returns false if the watermarks were void. An open claim has then
-    /// been rolled back, and the caller must start again.
+    /// Checks the watermarks against `ids`, the result of [`Self::observe_ids`], and updates them. Returns false if
+    /// they had to be discarded, because ids may have been reused. Any open claim has then been rolled back, and the
+    /// caller must start again.
     pub(crate) async fn validate_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
         let observation = Observation::from_row(ids)?;
         if self.watermarks.ids_were_reused(&observation) {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
             self.roll_back_claim().await?;
-            // The new generation makes every session discard its watermarks.
+            // Incrementing `life` makes every session discard its watermarks.
             self.in_transaction(
                 self.client.batch_execute("update outbox_bound set low = 0, life = life + 1"),
             )
@@ -219,7 +221,8 @@ impl Session {
         Ok(same_generation)
     }
 
-    /// Lets the horizon pass long transactions that have not written to the outbox.
+    /// If an open transaction keeps the watermarks from advancing, checks which transactions have written to the
+    /// outbox. The watermarks then no longer wait for long transactions that have not.
     pub(crate) async fn check_open_writers(&mut self) -> Result<(), Error> {
         if self.watermarks.is_held_up() {
             let oldest = self.in_transaction(self.statements.oldest_writer.row(&self.client, &[])).await?;

@@ -12,11 +12,11 @@ use tokio_postgres::{
 pub(crate) struct Query {
     sql: &'static str,
     types: &'static [Type],
-    /// `None` if the statement is sent as text and planned each time.
+    /// The prepared statement, or `None` if the statement is sent as text and planned each time.
     named: Option<Statement>,
 }
 
-/// The parameters of `mark_published.sql`.
+/// The parameter types of `mark_published.sql` and `hold.sql`.
 const KEYS: &[Type] = &[Type::INT8_ARRAY, Type::TIMESTAMPTZ, Type::TIMESTAMPTZ, Type::TIMESTAMPTZ_ARRAY];
 
 type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
@@ -43,7 +43,8 @@ impl Query {
         }
     }
 
-    /// Reads rows up to `max_bytes`, but at least one, and returns whether they all fitted. The rest is discarded.
+    /// Runs the query and reads its rows up to `max_bytes`, but at least one row. Any further rows are discarded.
+    /// Returns the rows, and whether all of them fitted.
     pub(crate) async fn rows_within(
         &self,
         client: &Client,
@@ -73,7 +74,7 @@ impl Query {
         }
     }
 
-    /// Returns the number of rows changed.
+    /// Runs the statement, and returns the number of rows changed.
     pub(crate) async fn execute(&self, client: &Client, parameters: Parameters<'_>) -> Result<u64, Error> {
         match &self.named {
             Some(named) => client.execute(named, parameters).await,
@@ -86,7 +87,7 @@ impl Query {
     }
 }
 
-/// Each field is the file of the same name in `sql/`.
+/// The statements that a session runs. Each field's SQL is in the file of the same name in `sql/`.
 pub(crate) struct Statements {
     pub(crate) observe_ids: Query,
     pub(crate) oldest_writer: Query,

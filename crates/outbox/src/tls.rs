@@ -46,8 +46,8 @@ pub(crate) fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
     Ok((config, tls))
 }
 
-/// A session's TLS connector, or `None` with `sslmode=disable`. Building a connector always loads the system's CA
-/// certificates, which takes tens of milliseconds and permanently uses 2 MB of memory.
+/// A session's TLS connector, or `None` with `sslmode=disable`. An unused connector is avoided because building one
+/// always loads the system's CA certificates. That takes tens of milliseconds and permanently uses 2 MB of memory.
 pub(crate) struct Connector(Option<MakeTlsConnector>);
 
 /// A [`Connector`] for one host.

@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, SessionOptions, connection};
 
-/// The LISTEN and NOTIFY channel. One name is enough, because a database has one outbox.
+/// The LISTEN and NOTIFY channel. A fixed name is enough, because a database has only one outbox.
 const CHANNEL: &str = "brew_outbox";
 
-/// The minimum time between two NOTIFYs. Each NOTIFY takes a server-wide lock when it commits.
+/// The minimum time between two NOTIFYs. They are rate-limited because each takes a server-wide lock when it commits.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How a writer wakes publishers.
@@ -50,7 +50,7 @@ impl Wake {
 }
 
 /// Forwards this process's wake-ups to publishers in other processes, until `shutdown`. The first NOTIFY is sent at
-/// once, and further ones at most every ten milliseconds. Each has its own transaction.
+/// once, and further ones at most every ten milliseconds. Each NOTIFY runs in its own transaction.
 ///
 /// # Errors
 /// This function never returns an error. A failed NOTIFY is dropped, and publishers find the rows at their next poll.
@@ -59,8 +59,9 @@ pub async fn notify(
     wake: Wake,
     shutdown: CancellationToken,
 ) -> Result<(), Infallible> {
-    // A NOTIFY gets a transaction id, so by default its commit waits for the disk. That is unnecessary, because a
-    // wake-up is useless after a crash. Postgres runs both statements of this string in one transaction.
+    // Turn off synchronous_commit, because a wake-up need not survive a crash. A NOTIFY gets a transaction id, so its
+    // commit would otherwise wait for the disk. `set local` takes effect because Postgres runs both statements of this
+    // string in one transaction.
     let notify = format!("set local synchronous_commit = off; notify {CHANNEL}");
     let mut woken = wake.subscribe();
     loop {
@@ -75,8 +76,8 @@ pub async fn notify(
     }
 }
 
-/// Opens a connection and turns its notifications into wake-ups until it closes. Also wakes once after `LISTEN`,
-/// because earlier notifications were missed.
+/// Opens a connection, runs `LISTEN`, and calls [`Wake::wake`] for each notification until the connection closes. Also
+/// wakes the subscribers once right after `LISTEN`, because any earlier notifications were missed.
 ///
 /// # Errors
 /// Returns an error if the connection fails.

@@ -1,4 +1,4 @@
--- The new tables get the owner of the old one.
+-- Creates the staging schema and switches to the old table's owner, so that the new tables get the same owner.
 do $$
 declare
     old pg_class := (select c from pg_class c where oid = 'outbox'::regclass);

@@ -1,4 +1,4 @@
--- The first rows that Brew's table would refuse.
+-- Describes up to ten rows of the old table that Brew's outbox table would reject.
 select format('row %s has %s', id, problem)
   from outbox,
        lateral (select case

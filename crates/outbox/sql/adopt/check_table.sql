@@ -1,5 +1,5 @@
--- Returns one row for each reason why the table cannot be adopted. A dependent object is such a reason, because it
--- would stay with the old table after the swap.
+-- Returns one row for each reason why the table cannot be adopted. One such reason is a dependent object, such as a
+-- view, because it would still refer to the old table after Brew's table has replaced it.
 with old as (select * from pg_class where oid = to_regclass('outbox')),
 expected (name, types) as (values
     ('id', '{bigint}'::regtype[]), ('aggregate_id', '{text, varchar}'),
@@ -23,7 +23,7 @@ select format('column %s is %s instead of %s', name, type, types[1])
 select format('column %s has a default', name)
   from columns join expected using (name) where atthasdef and name not in ('id', 'created_at')
  union all
--- An INSERT without a column list depends on the order.
+-- The column order must match, because a writer's INSERT without a column list depends on it.
 select 'the columns are not in the order id, aggregate_id, topic, payload, created_at, published_at'
   from columns join expected using (name)
 having count(*) = 6 and array_agg(name order by attnum) <> array(select name from expected)
@@ -31,7 +31,8 @@ having count(*) = 6 and array_agg(name order by attnum) <> array(select name fro
 select 'column id does not own a sequence'
   from columns where name = 'id' and pg_get_serial_sequence('outbox', name) is null
  union all
--- Writers that reserve ranges of ids, as Hibernate does, cannot keep id order.
+-- Refuse a sequence that does not increment by 1. It indicates writers that reserve ranges of ids, as Hibernate does,
+-- and their ids do not follow the order of the events.
 select format('its sequence increments by %s', seqincrement)
   from columns, pg_sequence
  where name = 'id' and seqrelid = to_regclass(pg_get_serial_sequence('outbox', name)) and seqincrement <> 1

@@ -1,4 +1,5 @@
--- Runs after the migrations, in their transaction. `outbox` is the old table.
+-- Prepares the copy of the old table, and starts logging changes to its rows. This script runs after the migrations, in
+-- the same transaction. Here, `outbox` without a schema is the old table.
 do $$
 declare
     today date := (now() at time zone 'UTC')::date;
@@ -23,7 +24,7 @@ create table brew_adopt.progress
     (old_table regclass not null, copied_through bigint not null, last_id bigint, first_pending bigint);
 create table brew_adopt.changes (id bigint not null) with (autovacuum_enabled = false);
 
--- Runs as the owner, because writers have no access to this schema.
+-- Logs the ids of the old table's changed rows. It is SECURITY DEFINER, because writers have no access to this schema.
 create function brew_adopt.log_change() returns trigger
     language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 begin
@@ -36,7 +37,7 @@ begin
 end
 $$;
 
--- Replaces the copies of these rows with their current versions in the old table.
+-- Copies the rows with the given ids from the old table, and replaces any earlier copies of them.
 create function brew_adopt.copy_rows(ids bigint[]) returns bigint language plpgsql as $$
 begin
     if (select old_table from brew_adopt.progress for update) <> 'outbox'::regclass then
@@ -75,7 +76,8 @@ begin
 end
 $$;
 
--- This waits for open writers, so each row is either at or below last_id, or logged.
+-- Creating the triggers waits for open writer transactions. Every row therefore either has an id up to last_id, and is
+-- copied in a batch, or is logged by a trigger.
 set local lock_timeout = '500ms';
 create trigger brew_adopt after insert or update or delete on outbox
     for each row execute function brew_adopt.log_change();

@@ -5,7 +5,7 @@ use tokio_postgres::{Client, Transaction};
 
 use crate::{Error, Parked};
 
-/// Runs `update`, and records the decision if it has changed a row. Returns whether it has.
+/// Runs the statement `update`. If it changes a row, records `action` in `outbox_decisions` and returns true.
 pub(crate) async fn audited_update(
     client: &mut Client,
     update: &str,

@@ -26,8 +26,8 @@ pub async fn pause(client: &mut Client, paused: bool, decider: Decider<'_>) -> R
     Ok(changed)
 }
 
-/// Allows binary payloads and tombstones. Every publisher must support them first. Returns false if they were already
-/// allowed.
+/// Allows writers to append binary payloads and tombstones. First upgrade every publisher to a version that supports
+/// them. Returns false if they were already allowed.
 ///
 /// # Errors
 /// Returns an error if a statement fails.

@@ -19,10 +19,10 @@ pub struct Explanation {
     pub state: &'static str,
     /// The milliseconds since the row was published, discarded or parked, or else since it was created.
     pub age_ms: i64,
-    /// Set if the row's shard is locked. Lists the Postgres processes that hold any shard, with their client addresses
-    /// if this role may see them.
+    /// Describes the Postgres processes that have locked any shard, or is `None` if the row's shard is not locked. It
+    /// includes their client addresses if this role may see them.
     pub held_by: Option<String>,
-    /// Set if the outbox is paused. Contains the operator's name and reason.
+    /// The name and reason of the operator who paused the outbox, or `None` if it is not paused.
     pub paused: Option<String>,
     /// The id of the earlier row that blocks this row's aggregate.
     pub waits_for: Option<i64>,
@@ -54,7 +54,8 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
     let blocking_id: Option<i64> = row.try_get("blocking_id")?;
     let own_error: Option<String> = row.try_get("last_error")?;
     let block_reason: Option<String> = row.try_get("block_reason")?;
-    // This probe skips a locked shard and releases a free one at once, so it does not delay publishers.
+    // Test whether the shard is locked by trying to lock it. This does not delay publishers, because the query skips a
+    // locked shard, and the rollback releases the lock at once.
     let tx = database::session::begin(client).await?;
     let try_lock = "select from outbox_shard where shard = $1 for update skip locked";
     let held_by = match tx.query_opt(try_lock, &[&shard]).await? {

@@ -1,6 +1,6 @@
 //! Lists the rows that cannot be sent, and applies an operator's decision to one of them.
 //!
-//! A decision locks the row's shard, so no publisher is sending the row at the same time.
+//! Applying a decision locks the row's shard, so that no publisher can be sending the row at the same time.
 
 use database::Decider;
 use tokio_postgres::{Client, Row, Transaction};
@@ -29,14 +29,15 @@ pub struct Parked {
     pub attempts: i32,
     /// The milliseconds since the first failed attempt, or since the row was parked.
     pub age_ms: i64,
-    /// The number of later rows of the aggregate that are held. Rows that no publisher has fetched yet are not counted.
+    /// The number of later rows of the same aggregate that wait behind this row. Rows that no publisher has fetched yet
+    /// are not counted.
     pub behind: i64,
 }
 
 /// An operator's decision about a row that cannot be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Retry the row now. Its aggregate continues once the row is sent.
+    /// Retry the row now. The later rows of its aggregate are published once this row has been sent.
     Redrive,
     /// Leave the row parked, and publish the later rows of its aggregate.
     SkipHead,
@@ -113,7 +114,8 @@ pub async fn decide(
             if !blocks_aggregate {
                 requeue(&tx, &[key]).await?;
             }
-            // Reset the block's failure history, unless another row blocks the aggregate.
+            // Schedule an immediate retry and reset the attempt count, but only if this is the row that blocks the
+            // aggregate.
             let retry_now = "
                 update outbox_blocked set retry_at = clock_timestamp(), since = clock_timestamp(), attempts = 0
                  where aggregate_id = $1 and outbox_id = $2";
@@ -150,7 +152,8 @@ async fn lock_and_read(tx: &Transaction<'_>, outbox_id: i64) -> Result<Option<Re
     if tx.query(lock, &[&outbox_id]).await?.is_empty() {
         return Ok(None);
     }
-    // A separate statement has a new snapshot, which shows the changes of the shard's previous holder.
+    // Read the row in a separate statement. Its new snapshot includes the changes of the transaction that held the
+    // shard's lock before.
     let row = tx.query_opt(PARKED, &[&outbox_id, &outbox_id, &1_i64]).await?;
     row.as_ref().map(RejectedRow::from_row).transpose()
 }

@@ -32,8 +32,8 @@ const COUNT: &str = "
 
 /// Resets the selected rows to pending and returns their number. With `dry_run`, only counts them.
 ///
-/// The rows keep their ids, so consumers skip the events that they have applied. Publishers wait while this runs, and
-/// then send each aggregate's rows in id order. Writers are not blocked.
+/// The rows keep their ids, so consumers skip the events that they have already applied. Publishers wait while this
+/// function runs, and then send each aggregate's rows in id order. Writers are not blocked.
 ///
 /// # Errors
 /// Returns an error if a statement fails. Nothing has changed then.

@@ -25,8 +25,9 @@ pub struct Status {
 /// The metrics of an outbox.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Gauges {
-    /// The number of rows waiting to be published. Beyond 10,000 sendable rows, it is estimated from their ids. At most
-    /// 100,000 held rows are counted.
+    /// The number of rows waiting to be published. If more than 10,000 rows are ready to send, their number is
+    /// estimated from their ids. Of the rows that wait for a retry or behind a rejected row, at most 100,000 are
+    /// counted.
     pub pending: i64,
     /// The age of the oldest pending row in seconds, or 0 if no row is pending. Rows behind a parked row are ignored.
     pub oldest_pending_age_s: f64,
@@ -46,7 +47,7 @@ pub struct Gauges {
 /// Returns an error if a query fails.
 pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
     let tx = database::session::begin(client).await?;
-    // By default, the planner would read the whole table with a parallel scan.
+    // Apply the planner settings, because Postgres would otherwise read the whole table with a parallel scan.
     tx.batch_execute(include_str!("../../sql/plan_settings.sql")).await?;
     let row = tx.query_one(include_str!("../../sql/gauges.sql"), &[]).await?;
     tx.commit().await?;
@@ -90,7 +91,7 @@ pub async fn has_pending_older_than(db: &DatabaseConnection, age: Duration) -> R
     Ok(found.is_some())
 }
 
-/// The topics whose rows are being retried because the broker's ACLs refuse them.
+/// Returns up to 20 topics whose rows are being retried because the broker's ACLs deny writing to them.
 ///
 /// # Errors
 /// Returns an error if a query fails.

@@ -14,9 +14,11 @@ use super::{
 };
 use crate::{Error, SessionOptions, tls};
 
-/// The number of messages buffered between the connection and [`Changes`]. A full buffer stalls the server.
+/// The number of messages buffered between the connection and [`Changes`]. While the buffer is full, the server has to
+/// wait before it sends more.
 const BUFFER_MESSAGES: usize = 128;
-/// How often to yield to the connection's task without receiving a row before returning a partial batch.
+/// [`Changes::next`] returns a partial batch after yielding this many times to the connection's task without receiving
+/// a row.
 const MAX_YIELDS: u32 = 2;
 /// The size limit of one message. The table's checks keep a row at or below 8 MB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
@@ -25,12 +27,13 @@ const MAX_BATCH_BYTES: usize = 8 << 20;
 /// How often the confirmed LSN is reported to the server.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Rows in commit order.
+/// Rows that were read from the replication stream, in commit order.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// The rows to send.
     pub rows: Vec<Change>,
-    /// The LSN up to which every committed row has now been delivered. `None` in the middle of a large transaction.
+    /// The LSN up to which this batch and the earlier batches contain every committed row. `None` if the whole batch
+    /// comes from the middle of a large transaction.
     pub upto: Option<u64>,
     /// The commit time of the batch's last complete transaction.
     pub committed_at: Option<OffsetDateTime>,
@@ -39,7 +42,8 @@ pub struct Batch {
 /// An open replication stream. The server retains the WAL after the [confirmed](Self::confirm) LSN.
 pub struct Changes {
     client: ReplicationClient,
-    /// The columns of each announced relation, or `None` if the relation is not the outbox.
+    /// The columns of each table that a Relation message has described, by relation id. The value is `None` if the
+    /// table is not the outbox.
     tables: HashMap<u32, Option<Columns>>,
     /// The transaction whose rows are being received.
     open_xid: Option<u32>,
@@ -52,14 +56,15 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Opens a replication connection as the stream does, without creating or reading a slot.
+    /// Tests whether a replication connection can be opened, without creating or reading a slot.
     ///
     /// # Errors
     /// Returns [`Error::NotReadyForCdc`] with the server's reason if the connection fails.
     pub async fn check_connection(options: &SessionOptions) -> Result<(), Error> {
         match Self::open(options, "brew_connection_check", 0).await {
             Ok(changes) => changes.close().await,
-            // undefined_object: the server accepted the login and looked for the slot.
+            // The slot does not exist (undefined_object), as expected. This error shows that the server accepted the
+            // login.
             Err(Error::Stream(PgWireError::Server(reason))) if reason.contains("SQLSTATE 42704") => {}
             Err(error) => {
                 return Err(Error::NotReadyForCdc {
@@ -94,8 +99,8 @@ impl Changes {
         Ok(Self { client, tables, open_xid: None, confirmed: from, batch, batch_bytes: 0, failure: None })
     }
 
-    /// Waits for a message, and returns up to `max_rows` of the rows received. Unless `linger` is zero, it waits up to
-    /// that duration for the batch to fill. This method is cancellation safe.
+    /// Waits for a replication message, and returns up to `max_rows` of the rows received. Unless `linger` is zero, it
+    /// waits up to that duration for the batch to fill. This method is cancellation safe.
     ///
     /// # Errors
     /// Returns an error if the stream has ended or a message cannot be decoded. No row is lost, because the next stream
@@ -119,7 +124,7 @@ impl Changes {
                 if yields > MAX_YIELDS {
                     break;
                 }
-                // The connection's task may have more messages, and may only be waiting to be scheduled.
+                // Yield to the connection's task, which may have more messages and may only be waiting to be scheduled.
                 tokio::task::yield_now().await;
                 continue;
             };
@@ -196,7 +201,8 @@ impl Changes {
                     }
                 }
             }
-            // The publication omits updates and deletes. Type and Origin messages are irrelevant.
+            // Ignore all other messages. The publication omits updates and deletes, and Type and Origin messages are
+            // not needed.
             _ => {}
         }
         Ok(())
@@ -208,7 +214,8 @@ impl Changes {
         self.confirmed
     }
 
-    /// Lets the server remove the WAL up to `lsn`. Every row committed up to `lsn` must be acknowledged and marked.
+    /// Confirms `lsn`, which lets the server remove the WAL up to it. Every row that was committed up to `lsn` must
+    /// already be acknowledged and marked.
     pub fn confirm(&mut self, lsn: u64) {
         if lsn > self.confirmed {
             self.confirmed = lsn;
@@ -216,8 +223,8 @@ impl Changes {
         }
     }
 
-    /// Closes the stream, so that another can start at once. The server may miss the last confirmation. That is
-    /// harmless, because `outbox_stream` stores the position too.
+    /// Closes the replication stream, so that another can start at once. The server may not receive the last confirmed
+    /// LSN. That is harmless, because the table `outbox_stream` stores that LSN too.
     pub async fn close(mut self) {
         if let Err(error) = self.client.shutdown().await {
             tracing::debug!(%error, "failed to close the replication stream");

@@ -17,7 +17,7 @@ pub(super) const POSTGRES_EPOCH: OffsetDateTime = datetime!(2000-01-01 00:00 UTC
 /// One inserted row, decoded from the WAL.
 #[derive(Debug, Clone)]
 pub struct Change {
-    /// The Insert message. The ranges below point into it.
+    /// The raw Insert message. The `Range` fields below are byte ranges within it.
     data: Bytes,
     /// The row's id.
     pub id: i64,
@@ -25,7 +25,8 @@ pub struct Change {
     pub created_at: OffsetDateTime,
     /// The 32-bit id of the transaction that inserted the row.
     pub xid: u32,
-    /// The row was inserted as published, parked or discarded, for example from an archive. It must not be sent.
+    /// Whether the row was already published, parked or discarded when it was inserted, for example from an archive.
+    /// Such a row must not be sent.
     pub(super) settled: bool,
     event_id: Uuid,
     aggregate_id: Range<usize>,
@@ -43,7 +44,7 @@ enum EventType {
 }
 
 impl Change {
-    /// The row in the form that a claim returns.
+    /// Converts the change to a [`PendingRow`], the type that polling also produces.
     #[must_use]
     pub fn row(&self) -> PendingRow<'_> {
         PendingRow {
@@ -73,7 +74,7 @@ impl Change {
     }
 
     fn text(&self, range: &Range<usize>) -> &str {
-        // `insert` has validated the range and its UTF-8.
+        // The empty default is never used, because `insert` has checked that the range is in bounds and is valid UTF-8.
         self.data.get(range.clone()).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
     }
 }
@@ -91,7 +92,7 @@ pub(super) struct Columns {
     source: usize,
     headers: usize,
     event_type: usize,
-    /// A row must not be sent if any of these columns is not null.
+    /// The indexes of `published_at`, `parked_at` and `discarded_at`. A row must not be sent if any of them is set.
     settled: Vec<usize>,
 }
 
@@ -202,7 +203,8 @@ fn value_ranges(data: &Bytes, count: usize) -> Option<Vec<Option<Range<usize>>>>
                 rest = rest.get(length..)?;
                 Some(start..start + length)
             }
-            // The stream does not request text values, and an insert has no unchanged TOAST values.
+            // No other kind of value is expected. The connection requests binary values, and an insert has no unchanged
+            // TOAST values.
             _ => return None,
         });
     }
@@ -216,7 +218,7 @@ fn payload_type(payload: &[u8]) -> String {
         #[serde(rename = "type")]
         name: Option<Box<RawValue>>,
     }
-    // A derived `Deserialize` would also accept an array as the struct.
+    // Check that the payload is a JSON object, because the derived `Deserialize` would also accept an array.
     let object = payload.first() == Some(&b'{');
     match object.then(|| serde_json::from_slice(payload).ok()).flatten().and_then(|typed: Typed| typed.name) {
         None => "unknown".to_owned(),
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn null_event_type_falls_back_to_the_payload_type() {
+    fn decoder_uses_the_type_field_of_the_payload_if_event_type_is_null() {
         let columns = relation(&relation_message("outbox")).unwrap().1.unwrap();
         for (payload, name) in [
             (r#"{"type": "a"}"#, "a"),
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_messages_return_errors() {
+    fn decoder_returns_an_error_for_truncated_relation_and_insert_messages() {
         let (relation_bytes, insert_bytes) = (relation_message("outbox"), insert_message("{}", None));
         let columns = relation(&relation_bytes).unwrap().1.unwrap();
         for length in 0..relation_bytes.len() {
@@ -350,14 +352,14 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_arrives_unchanged(payload in ".*", event_type in ".*") {
+        fn decoder_preserves_any_payload_and_event_type_text(payload in ".*", event_type in ".*") {
             let data = insert_message(&payload, Some(&event_type));
             let change = decode_pair(&relation_message("outbox"), &data).unwrap();
             prop_assert_eq!((change.row().payload, change.row().event_type), (&*payload, &*event_type));
         }
 
         #[test]
-        fn one_damaged_byte_is_refused_or_changes_one_field(at: Index, byte: u8) {
+        fn decoding_an_insert_with_one_corrupt_byte_fails_or_changes_at_most_one_field(at: Index, byte: u8) {
             let mut data = insert_message("{}", Some("order.placed")).to_vec();
             *at.get_mut(&mut data) = byte;
             if let Some(change) = decode_pair(&relation_message("outbox"), &data) {

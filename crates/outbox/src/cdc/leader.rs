@@ -1,4 +1,4 @@
-//! The session that holds the CDC leader lock, starts the stream and hands the shards back to polling.
+//! The session that holds the CDC leader lock, starts the replication stream and hands the shards back to polling.
 
 use std::collections::HashSet;
 
@@ -15,25 +15,27 @@ use crate::{
     connection::{configure_session, connect_undriven, drive},
 };
 
-/// Where a new stream starts.
+/// Where a new replication stream starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamStart {
     /// Resume at the position up to which the previous stream marked its rows, if that position is known.
     ReadOn,
-    /// Publish the table's pending rows first, because the last row sent is unknown.
+    /// Publish the table's pending rows first, because it is not known which row was sent last.
     Anew,
-    /// Like [`Self::Anew`], but also recreate the slot. Its WAL cannot be read, or the publication has changed.
+    /// Like [`Self::Anew`], but also recreate the slot. This is needed if the slot's WAL cannot be read, or if the
+    /// publication has changed.
     NewSlot,
 }
 
-/// The state of the outbox that the replication stream does not carry.
+/// The state that the leader has to query, because the replication stream does not carry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamStatus {
     /// Whether an operator has paused publishing.
     pub paused: bool,
     /// Whether the retry of a rejected row is due.
     pub due: bool,
-    /// The sum of the shards' epochs. It increases when rows become pending again.
+    /// The sum of the counters in `outbox_shard.epoch`. It increases when rows become pending again, for example after
+    /// a redrive.
     pub epochs: i64,
     /// The LSN of the end of the WAL.
     pub end: u64,
@@ -43,11 +45,12 @@ pub struct StreamStatus {
 pub struct StartedStream {
     /// The stream of inserted rows.
     pub changes: Changes,
-    /// Whether the table's pending rows must be published first, because the stream lacks rows from before its start.
+    /// Whether the table's pending rows must be published first, because the replication stream does not deliver the
+    /// rows that were committed before it started.
     pub sweep: bool,
-    /// The LSN up to which rows may already have been published from the table.
+    /// The LSN up to which the stream may deliver rows that were already published by querying the table.
     pub swept: u64,
-    /// The value of [`StreamStatus::epochs`] at the last sweep.
+    /// The value of [`StreamStatus::epochs`] when the table's pending rows were last published.
     pub epochs: i64,
 }
 
@@ -56,7 +59,7 @@ pub struct StartedStream {
 /// Drop the session after any of its methods has failed.
 pub struct Leader {
     client: Client,
-    /// Dropping this closes the connection, even during a query.
+    /// The task that runs the connection. Dropping it closes the connection, even during a query.
     _connection: JoinSet<()>,
     options: SessionOptions,
     /// The prepared `publication_version.sql`, and its result when the stream started.
@@ -74,7 +77,8 @@ impl Leader {
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
         let idle = options.idle_in_transaction_timeout.as_millis();
-        // A failover may lose this session's writes. That is safe, because every stream starts with a sweep.
+        // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. That is safe,
+        // because the leader publishes the table's pending rows whenever it starts a replication stream.
         let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
         configure_session(&client, &settings).await?;
         slot::detect_client_disconnect(&client).await;
@@ -113,8 +117,9 @@ impl Leader {
         })
     }
 
-    /// Takes over the slot, opens the stream, and then assigns all shards to the stream. In this order, every committed
-    /// row is either visible to the following sweep or delivered by the stream.
+    /// Takes over the slot, opens the replication stream, and then assigns all shards to CDC. This order ensures that
+    /// no committed row is missed: the stream delivers it, or the caller finds it when it then publishes the table's
+    /// pending rows.
     ///
     /// # Errors
     /// Returns [`Error::NotReadyForCdc`] if a prerequisite is not met. Also returns an error if a query or the
@@ -139,7 +144,8 @@ impl Leader {
         }
         let (created, confirmed) = slot::ensure_exists(&self.client, &setup).await?;
 
-        // 3. Open the stream. If the slot is ahead of the marks, the previous stream cannot be resumed.
+        // 3. Open the stream. The previous stream can be resumed only if the slot has not advanced beyond `marked_lsn`,
+        //    the LSN up to which rows are marked.
         let stored = self.client.query_one(include_str!("../../sql/cdc/stored_positions.sql"), &[]).await?;
         let marked = stored.try_get::<_, Option<PgLsn>>("marked_lsn")?.map(u64::from);
         let swept = stored.try_get::<_, Option<PgLsn>>("swept_lsn")?.map_or(0, u64::from);
@@ -147,7 +153,7 @@ impl Leader {
             marked.filter(|marked| !created && start == StreamStart::ReadOn && confirmed <= *marked);
         let changes = Changes::open(&self.options, &setup.slot_name, resumed.unwrap_or(confirmed)).await?;
 
-        // 4. Exclude the polling publishers.
+        // 4. Assign the shards to CDC, so that polling publishers can no longer claim them.
         if resumed.is_none() {
             self.take_shards().await?;
         }
@@ -159,7 +165,8 @@ impl Leader {
         })
     }
 
-    /// Whether the publication was altered since [`Self::start_stream`]. The stream may then have omitted rows.
+    /// Whether the Postgres publication was altered since [`Self::start_stream`]. If so, the replication stream may
+    /// have omitted rows.
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -168,8 +175,9 @@ impl Leader {
         Ok(self.client.query_one(query, &[]).await?.try_get::<_, &str>(0)? != version)
     }
 
-    /// Moves the slot to the end of the WAL without publishing anything, after the stream was closed. The next stream
-    /// finds the slot ahead of the marks, and starts by publishing the table.
+    /// Advances the slot to the end of the WAL without publishing anything. Call it after closing the replication
+    /// stream. No row is lost: the next stream sees that the slot is beyond the last marked LSN, and starts by
+    /// publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a query fails.
@@ -182,8 +190,8 @@ impl Leader {
         query_as_login(&self.client, advance, &[&slot_name]).await.map(drop)
     }
 
-    /// Assigns all shards to the stream, after the claims in progress have ended. The next stream starts by publishing
-    /// the table.
+    /// Waits for the open claims to end, and then assigns all shards to CDC. Also clears the stored LSN, so that the
+    /// next replication stream starts by publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a statement fails.
@@ -216,7 +224,7 @@ impl Leader {
         Ok(self.client.query_one(sql, &[&id]).await?.try_get(0)?)
     }
 
-    /// Returns the aggregates that a rejected row blocks.
+    /// Returns the ids of the aggregates whose events wait behind a rejected row.
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -225,8 +233,8 @@ impl Leader {
         rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
     }
 
-    /// Records that a sweep has published the table's pending rows. Returns the LSN up to which the stream may repeat
-    /// those rows.
+    /// Records that the table's pending rows have been published by querying the table, which is called a sweep.
+    /// Returns the LSN up to which the replication stream may deliver those rows again.
     ///
     /// `marked`, if given, is the LSN from which the stream delivers all remaining rows. `epochs` is the value of
     /// [`StreamStatus::epochs`] before the sweep.
@@ -242,8 +250,8 @@ impl Leader {
         Ok(u64::from(row.try_get::<_, PgLsn>("swept_lsn")?))
     }
 
-    /// Returns the ids of the `rows` that are published, parked, discarded or held. An id that several rows share is
-    /// returned only if that is true of each.
+    /// Returns the ids of the `rows` that must not be sent, because they are published, parked, discarded or held for a
+    /// retry or behind a rejected row. If several rows share an id, it is returned only if none of them may be sent.
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -264,7 +272,8 @@ impl Leader {
         marks::invisible_ids(&self.client, rows).await
     }
 
-    /// Writes a logical decoding message to the WAL. It lets the slot of an idle outbox advance on a busy server.
+    /// Writes a logical decoding message to the WAL, so that the slot can advance while the outbox is idle. The slot
+    /// would otherwise retain the WAL that the rest of the server writes.
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -280,7 +289,7 @@ impl Leader {
     /// Returns an error if a statement fails. The hand-over must then be repeated.
     pub async fn hand_over_to_polling(&mut self) -> Result<bool, Error> {
         if !is_streaming(&self.client).await? {
-            // A slot may remain from a switch to CDC that was reverted before a stream started.
+            // Drop any unused slot. One may remain if a switch to CDC was reverted before replication started.
             slot::drop_if_permitted(&self.client, IfActive::Keep).await?;
             return Ok(true);
         }
@@ -289,7 +298,7 @@ impl Leader {
         }
         slot::drop_if_permitted(&self.client, IfActive::Fail).await?;
         let tx = database::session::begin(&mut self.client).await?;
-        // The epochs increase because rows below the watermarks may be pending.
+        // Increment each shard's `epoch`, which signals that rows below the watermarks may be pending.
         tx.batch_execute(
             "update outbox_stream set marked_lsn = null, swept_lsn = null;
              select from outbox_shard order by shard for update;

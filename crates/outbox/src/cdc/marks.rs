@@ -1,4 +1,5 @@
-//! Marks the rows that the stream has sent. The WAL can show a row before the table does, so a mark may have to wait.
+//! Marks the rows that were published from the replication stream. A row can arrive from the WAL before it is visible
+//! in the table, so marking it may have to be retried.
 
 use std::collections::HashSet;
 
@@ -27,7 +28,7 @@ const SNAPSHOT: &str = "
       from pg_current_snapshot() snapshot";
 const SAVE_MARKED_LSN: &str = "update outbox_stream set marked_lsn = $1 where marked_lsn < $1";
 
-/// Identifies a row that the stream has delivered, so that the row can be marked.
+/// Identifies a row that the replication stream has delivered, so that the row can be marked.
 #[derive(Debug, Clone, Copy)]
 pub struct Mark {
     /// The row's id.
@@ -56,7 +57,7 @@ pub struct Marks {
     mark: Query,
     oldest_xid: Statement,
     sent: Vec<Mark>,
-    /// The LSN to store once all of `sent` is marked.
+    /// The LSN to store in `outbox_stream.marked_lsn` once every row in `sent` is marked.
     upto: Option<u64>,
 }
 
@@ -67,8 +68,8 @@ impl Marks {
     /// Returns the same errors as [`connect`].
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
-        // Commits need not wait for the disk. A crash loses a mark together with its LSN, which only causes a
-        // duplicate.
+        // Turn off synchronous_commit. A crash loses a mark together with the LSN that was stored with it, which only
+        // causes a duplicate.
         let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
         configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
         let (mark, oldest_xid) =
@@ -76,7 +77,8 @@ impl Marks {
         Ok(Self { client, mark, oldest_xid, sent: Vec::new(), upto: None })
     }
 
-    /// Queues acknowledged `rows`. `upto`, if given, is an LSN up to which every committed row is now acknowledged.
+    /// Queues the acknowledged `rows` for marking. `upto`, if given, is an LSN up to which every committed row is now
+    /// acknowledged.
     pub fn add(&mut self, rows: &[Mark], upto: Option<u64>) {
         self.sent.extend_from_slice(rows);
         self.upto = self.upto.max(upto);
@@ -94,8 +96,8 @@ impl Marks {
         self.sent.is_empty() && self.upto.is_none()
     }
 
-    /// Marks the queued rows that are visible in the table. The other rows stay queued for the next call. Once none is
-    /// left, stores and returns the LSN that was passed to [`Self::add`].
+    /// Marks the queued rows that are visible in the table. The other rows stay queued for the next call. Once no row
+    /// is left in the queue, stores and returns the highest LSN that was passed to [`Self::add`].
     ///
     /// # Errors
     /// Returns an error if a statement fails. The session must then be dropped. Any row that stays unmarked is sent
@@ -103,7 +105,8 @@ impl Marks {
     pub async fn mark(&mut self) -> Result<Option<u64>, Error> {
         let tx = database::session::begin(&mut self.client).await?;
         let keys: Vec<RowKey> = self.sent.iter().map(Mark::key).collect();
-        // The snapshot is read first. A transaction that had ended by then is visible to the mark, or its row is gone.
+        // Read the oldest open transaction id before the update. If a row's transaction is older than that id, either
+        // the update sees the row or the row has been deleted, so the mark needs no retry.
         let (snapshot, marked) =
             try_join(tx.query_one(&self.oldest_xid, &[]), update_rows(tx.client(), &self.mark, &keys))
                 .await?;
@@ -129,7 +132,8 @@ impl Marks {
     }
 }
 
-/// Finds the `keys` whose rows are published, parked, discarded or held. The set may also contain other keys.
+/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. The result may also contain
+/// other rows that have one of the same ids.
 pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<HashSet<RowKey>, Error> {
     let (ids, created) = RowKey::columns(keys);
     let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;

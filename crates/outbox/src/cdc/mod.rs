@@ -1,12 +1,14 @@
 //! Change data capture (CDC): reads inserted rows from the WAL in commit order, through a replication slot.
 //!
-//! * The outbox's [`Mode`] is the publish mode that an operator has requested. `outbox_shard.streamed` is the mode in
-//!   effect. A polling publisher cannot claim a streamed shard.
+//! * The outbox's [`Mode`] is the publish mode that an operator has requested. The column `outbox_shard.streamed` shows
+//!   the mode in effect. A polling publisher cannot claim a shard whose `streamed` is true.
 //! * The [`Leader`] is the one replica that reads the slot and publishes. The other replicas stand by.
-//! * A **sweep** publishes the pending rows from the table. It covers the rows that the stream does not deliver.
-//! * A shard's **epoch** increases when its rows become pending again. The leader then runs a sweep.
+//! * A **sweep** queries the table for pending rows and publishes them. It covers the rows that the replication stream
+//!   does not deliver.
+//! * A shard's **epoch** is a counter that increases when its rows become pending again. The leader then runs a sweep.
 //!
-//! [`Changes`] reads the stream, and [`Marks`] marks the rows that were sent. `docs/design/cdc.md` has the protocol.
+//! [`Changes`] reads the replication stream, and [`Marks`] marks the rows that were sent. `docs/design/cdc.md`
+//! describes the protocol.
 
 mod changes;
 mod decode;

@@ -44,8 +44,8 @@ pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
     Ok(client.query_one(sql, &[]).await?.try_get(0)?)
 }
 
-/// Returns the mode in which this login can publish the outbox. That is normally the requested [`mode()`]. If CDC is
-/// requested and this login cannot use it, the result is polling, together with the reason.
+/// Returns the mode in which the session's login role can publish the outbox. That is normally the requested
+/// [`mode()`]. If CDC is requested but one of its prerequisites is not met, returns polling together with the reason.
 ///
 /// # Errors
 /// Returns an error if a query fails.
@@ -66,7 +66,8 @@ pub async fn effective_mode(client: &Client) -> Result<(Mode, Option<Error>), Er
 /// error if a query fails.
 pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> Result<bool, Error> {
     if mode == Mode::Cdc {
-        // The operator's login needs no REPLICATION attribute, because publishers may use another login.
+        // Skip the check for the REPLICATION attribute, because publishers may log in with another role than the
+        // operator.
         let setup = check_stream(client).await?;
         CdcSetup { may_replicate: true, ..setup.clone() }.usable()?;
         slot::create_in_advance(client, &setup).await?;
@@ -79,7 +80,7 @@ pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> 
     }
     tx.commit().await?;
     if changed && mode == Mode::Polling && !is_streaming(client).await? {
-        // No stream has started, so there is no leader that would drop the slot.
+        // Drop the slot here. Replication never started, so there is no CDC leader that would drop it.
         slot::drop_if_permitted(client, slot::IfActive::Keep).await?;
     }
     Ok(changed)

@@ -31,7 +31,8 @@ pub struct CdcSetup {
 }
 
 impl CdcSetup {
-    /// Checks that a stream can start. A missing or lost slot is acceptable, because starting the stream creates it.
+    /// Checks that a replication stream can start. A missing or lost slot is acceptable, because the leader creates a
+    /// new slot when it starts the stream.
     ///
     /// # Errors
     /// Returns [`Error::NotReadyForCdc`] with the first problem and its fix.
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn each_unmet_prerequisite_is_reported_with_its_fix() {
+    fn cdc_setup_check_reports_each_unmet_prerequisite_with_its_fix() {
         assert!(good().usable().is_ok());
         let lost = SlotState::Lost("gone".to_owned());
         assert!(CdcSetup { slot: lost, ..good() }.usable().is_ok(), "a lost slot is recreated");

@@ -21,7 +21,7 @@ pub enum SlotState {
         /// The process id of the WAL sender that is reading the slot.
         active_pid: Option<i32>,
     },
-    /// A session is creating the slot. That waits for all transactions that are open on the server.
+    /// A session is still creating the slot. Creation waits for all transactions that are open on the server.
     Making {
         /// The process id of that session.
         pid: i32,
@@ -80,7 +80,8 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
         SlotState::Missing | SlotState::Making { .. } => {}
         SlotState::Foreign(_) => setup.usable()?,
     }
-    // The stored position belongs to the previous slot. In a copied database, it even belongs to another server.
+    // Clear `marked_lsn`, because it belongs to the previous slot. In a copied database, it even comes from another
+    // server's WAL.
     client.batch_execute("update outbox_stream set marked_lsn = null").await?;
     // Postgres 17 can synchronise the slot to a standby, so that it survives a failover.
     let failover = if setup.version >= 170_000 { ", failover => true" } else { "" };
@@ -99,7 +100,7 @@ pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Resu
         return Ok(());
     }
     detect_client_disconnect(client).await;
-    // Two publishers may switch the mode at the same time.
+    // Serialise the slot's creation, because two publishers may switch the mode at the same time.
     client.execute("select pg_advisory_lock(hashtext('brew_outbox_stream'), 1)", &[]).await?;
     let slot = state(client, &setup.slot_name).await?;
     if is_needed(&slot) {
@@ -109,8 +110,9 @@ pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Resu
     Ok(())
 }
 
-/// Has the server end this session if its client disconnects during a query. A session that is creating a slot would
-/// otherwise keep waiting with its locks, and leave an unread slot behind. Some operating systems lack this check.
+/// Tells the server to end this session if its client disconnects during a query. A session that is creating a slot
+/// would otherwise keep waiting with its locks, and leave an unread slot behind. A failure is only logged, because some
+/// operating systems do not support this setting.
 pub(super) async fn detect_client_disconnect(client: &Client) {
     if let Err(error) = configure_session(client, "set client_connection_check_interval = 1000").await {
         tracing::debug!(%error, "failed to set client_connection_check_interval");
@@ -125,7 +127,8 @@ pub(super) async fn drop_slot(client: &Client, if_active: IfActive) -> Result<bo
     Ok(!query_as_login(client, sql, &[&(if_active == IfActive::Keep)]).await?.is_empty())
 }
 
-/// Like [`drop_slot`], but only logs a missing privilege. A login that may not drop the slot can still poll the table.
+/// Like [`drop_slot`], but a missing privilege is logged and not returned as an error. A role that may not drop the
+/// slot can still publish by polling.
 pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> Result<(), Error> {
     match drop_slot(client, if_active).await {
         Err(Error::Session(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -137,8 +140,9 @@ pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> R
     }
 }
 
-/// Runs `sql` as the login role, which also owns the replication connection. A database may switch its sessions to the
-/// role that owns the tables. That role can neither manage slots nor terminate the replication connection.
+/// Runs `sql` as the login role, which is also the role of the replication connection. A database may be configured to
+/// switch every session to the role that owns the tables. The owner role can neither manage slots nor terminate the
+/// replication connection.
 pub(super) async fn query_as_login(
     client: &Client,
     sql: &str,

@@ -1,8 +1,9 @@
-//! Aggregates whose next row was rejected.
+//! Handles the aggregates whose next row could not be sent.
 //!
-//! A rejected row **blocks** its aggregate through an entry in `outbox_blocked`. The row is either retried after a
-//! delay, or **parked** for an operator. A claim that meets later rows of the aggregate flags them as **held**, so that
-//! fetches and the watermark pass them. Unblocking the aggregate requeues them.
+//! A rejected row **blocks** its aggregate through an entry in `outbox_blocked`, which is called a **block**. The row
+//! is either retried after a delay, or **parked** for an operator. A claim that fetches later rows of the aggregate
+//! flags them as **held**. Fetches skip held rows, and the watermark can advance past them. Unblocking the aggregate
+//! requeues the held rows, so that they are fetched even if they are below the watermark.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -19,21 +20,22 @@ use super::{
 };
 use crate::{Session, statements::Statements};
 
-/// The changes to blocks that a fetch has found necessary.
+/// The changes that a claim must write when it commits: rows to hold, aggregates to unblock and rows to park.
 #[derive(Default)]
 pub(super) struct Blocks {
     rows_to_hold: Vec<RowKey>,
-    /// Aggregates whose blocking row is no longer pending.
+    /// The aggregates to unblock, because the row that blocked them is no longer pending.
     obsolete: Vec<String>,
     /// See [`Reader::unreadable`].
     pub(super) unreadable: Vec<(RowKey, String)>,
 }
 
 impl Blocks {
-    /// Removes the rows of blocked aggregates from `rows`, and puts the due retries of `retry_shards` first.
+    /// Removes the rows of blocked aggregates from `rows`. Adds the rejected rows of `retry_shards` whose retry is due
+    /// to the front of `rows`.
     ///
-    /// Shards with requeued rows get no retries. Each successful retry requeues more rows, so a mass recovery would
-    /// otherwise starve new events.
+    /// The caller leaves shards that have requeued rows out of `retry_shards`. Each successful retry requeues more
+    /// rows, so new events would otherwise starve while many aggregates recover at once.
     pub(super) async fn apply(
         &mut self,
         reader: &mut Reader<'_>,
@@ -84,14 +86,15 @@ impl Blocks {
         !self.rows_to_hold.is_empty() || !self.obsolete.is_empty() || !self.unreadable.is_empty()
     }
 
-    /// Schedules retries, parks rows and holds the rows behind them. Returns the aggregates to [`unblock`].
+    /// Schedules retries, parks rows, and flags the later rows of blocked aggregates as held. Returns the aggregates
+    /// that the caller must pass to [`unblock`].
     pub(super) async fn record_rejections(
         self,
         claim: &Claim<'_>,
         settlement: Settlement<'_>,
     ) -> Result<Vec<String>, DbError> {
         let Session { client, statements, .. } = &*claim.session;
-        // Pipelined, because a partition without a leader can reject thousands of rows.
+        // Pipeline these statements, because a Kafka partition without a leader can cause thousands of rejected rows.
         let retries = settlement.waiting.iter().map(|(position, reason, delay)| async move {
             let Some(FetchedRow { key, .. }) = claim.rows.get(*position) else { return Ok(0) };
             let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
@@ -122,7 +125,7 @@ impl Blocks {
     }
 }
 
-/// Parks an unreadable row, or holds it if its aggregate is already blocked.
+/// Parks a row that Postgres cannot read. If another row already blocks its aggregate, flags the row as held instead.
 async fn set_aside(session: &Session, key: RowKey, reason: &str, pass_parked: bool) -> Result<(), DbError> {
     let Session { client, statements, .. } = session;
     let sql = include_str!("../../sql/aggregate_of_row.sql");
@@ -133,7 +136,8 @@ async fn set_aside(session: &Session, key: RowKey, reason: &str, pass_parked: bo
     if aggregate.as_ref().map(|row| row.try_get("blocked")).transpose()? == Some(true) {
         return update_rows(client, &statements.hold, &[key]).await.map(drop);
     }
-    // If the aggregate id is unreadable, so are all its rows. Each is parked, and no block is needed.
+    // If the aggregate id itself is unreadable, every row of that aggregate is unreadable and will be parked too. The
+    // aggregate then needs no entry in `outbox_blocked`.
     let blocks = aggregate.is_some() && !pass_parked;
     statements.park.execute(client, &[&key.id, &key.created_at, &reason, &blocks]).await?;
     tracing::error!(outbox_id = key.id, reason, "row parked: see `brewctl outbox parked`");

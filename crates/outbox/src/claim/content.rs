@@ -1,8 +1,9 @@
 //! Reads the content of a batch's rows, within the batch's size limit.
 //!
-//! A fetch returns small rows whole, and only the keys of the others. A second statement loads as many of those as fit.
-//! That statement runs in a savepoint, because a row can be **unreadable**: its text cannot be converted to UTF-8, or
-//! its TOAST data is damaged. The batch then ends before that row. Once it is the first row, it is parked.
+//! A fetch returns the content of small rows, but only the primary keys of larger rows. A second statement loads as
+//! many of the larger rows as fit. It runs in a savepoint, because a row can be **unreadable**: its text cannot be
+//! converted to UTF-8, or its TOAST data is damaged. The batch then ends before the unreadable row. That row is parked
+//! when it becomes the first row of a later fetch.
 
 use futures::future::join3;
 use tokio_postgres::{Client, Error as DbError, types::ToSql};
@@ -10,19 +11,21 @@ use tokio_postgres::{Client, Error as DbError, types::ToSql};
 use super::{FetchedRow, RowKey};
 use crate::statements::{Query, Statements};
 
-/// `parked.sql` recognises an unreadable row by this start of its `last_error`.
+/// The prefix of an unreadable row's `last_error`. `parked.sql` recognises such rows by this prefix.
 const UNREADABLE: &str = "the row cannot be read";
 
 /// Runs the fetches of one claim.
 pub(super) struct Reader<'s> {
     pub(super) client: &'s Client,
     pub(super) statements: &'s Statements,
-    /// The unreadable rows that no pending row of their aggregate precedes, each with Postgres's error.
+    /// The unreadable rows to park, each with Postgres's error message. A row is listed only if it came first in its
+    /// fetch, so no pending row of its aggregate precedes it.
     pub(super) unreadable: Vec<(RowKey, String)>,
 }
 
 impl Reader<'_> {
-    /// Returns the rows of `query` up to about `max_bytes`, and whether all its rows fitted.
+    /// Runs `query`, and returns its rows with their content, up to about `max_bytes`. The flag is true if no row was
+    /// left out.
     pub(super) async fn fetch(
         &mut self,
         query: &Query,
@@ -53,7 +56,8 @@ impl Reader<'_> {
         Ok((rows, fitted && first_gap.is_none()))
     }
 
-    /// Loads the first of `keys`, and as many further ones as fit and can be read.
+    /// Loads the content of the rows with `keys`, in order, up to about `max_bytes` but at least one row. If a row is
+    /// unreadable, tries again with the first half of the keys. Returns the inner error if the first row is unreadable.
     async fn load(
         &self,
         mut keys: &[RowKey],
@@ -72,8 +76,8 @@ impl Reader<'_> {
     }
 }
 
-/// Runs a query in a savepoint. The inner error is Postgres's message if the data cannot be read. The transaction then
-/// stays usable.
+/// Runs `query` in a savepoint. If Postgres cannot read the stored data, returns its message as the inner error, and
+/// the transaction stays usable.
 pub(super) async fn try_read<T>(
     client: &Client,
     query: impl Future<Output = Result<T, DbError>>,
@@ -82,7 +86,8 @@ pub(super) async fn try_read<T>(
     let (begun, result, ended) = join3(client.batch_execute("savepoint reading"), query, end).await;
     begun.and(ended)?;
     let Err(error) = result else { return result.map(Ok) };
-    // The classes are data exception, program limit exceeded, and internal error, which includes corruption.
+    // These SQLSTATE classes mean that the data is unreadable: 22 (data exception), 54 (program limit exceeded) and XX
+    // (internal error, which includes corruption).
     match error
         .as_db_error()
         .filter(|server| matches!(server.code().code().get(..2), Some("22" | "54" | "XX")))

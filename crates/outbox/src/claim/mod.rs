@@ -1,11 +1,11 @@
 //! A claim is one transaction: [lock shards](Session::lock_shards), [fetch](Claim::fetch) their oldest pending rows,
 //! and [settle](Claim::settle) them once the broker has answered.
 //!
-//! * A **shard** is one of 64 groups of aggregates. Its row in `outbox_shard` is the lock that keeps their events in
-//!   order.
+//! * A **shard** is one of 64 groups of aggregates. A claim locks the shard's row in `outbox_shard`, which keeps the
+//!   events of those aggregates in order.
 //! * A **requeued** row has become pending again, possibly below the watermark. `outbox_recalled` lists those rows.
-//! * [`watermark`] decides where a fetch starts, [`fairness`] divides it among the shards, [`content`] limits its
-//!   size, and [`blocks`] handles aggregates with a rejected row.
+//! * [`watermark`] decides where a fetch starts, [`fairness`] divides the batch among the shards, [`content`] limits
+//!   the batch's size, and [`blocks`] handles aggregates with a rejected row.
 
 mod blocks;
 mod content;
@@ -27,7 +27,8 @@ pub use row::{Blocked, PendingRow};
 pub(crate) use row::{FetchedRow, RowKey, parse_headers, update_rows};
 pub(crate) use watermark::{Observation, Watermarks};
 
-/// The size limit of a batch. A single row may exceed it. The producer holds a second copy of the batch.
+/// The size limit of a batch. A single row may exceed it. A batch uses twice this memory, because the Kafka producer
+/// keeps its own copy.
 const MAX_BYTES: usize = 8 << 20;
 
 /// Locked shards and their fetched rows. If a claim is dropped, nothing is marked, and the locks are released when the
@@ -35,18 +36,20 @@ const MAX_BYTES: usize = 8 << 20;
 pub struct Claim<'s> {
     pub(crate) session: &'s mut Session,
     shards: Vec<i16>,
-    /// The locked shards that have requeued rows. Requeued rows are older, so the claim fetches no other rows there.
+    /// The locked shards that have requeued rows. The claim fetches only requeued rows from these shards, because they
+    /// are older than the other pending rows and must be sent first.
     requeued_shards: Vec<i16>,
     pub(crate) rows: Vec<FetchedRow>,
     scans: Vec<Scan>,
-    /// `None` if no aggregate in the outbox is blocked.
+    /// The changes to blocked aggregates that [`Self::settle`] must write. `None` if no aggregate in the outbox is
+    /// blocked and no unreadable row was found.
     blocks: Option<Blocks>,
     truncated: bool,
     /// The outbox is paused, or no shard was requested.
     pub(crate) idle: bool,
 }
 
-/// One fetch has returned every pending row of `shards` up to the id `through`.
+/// The range that one fetch has covered: it returned every pending row of `shards` up to the id `through`.
 struct Scan {
     shards: Vec<i16>,
     through: i64,
@@ -57,13 +60,13 @@ struct Scan {
 pub struct Settlement<'a> {
     /// Rows that the broker has acknowledged.
     pub acknowledged: &'a [usize],
-    /// Rows to retry, with the reason and the delay. They block their aggregates.
+    /// Rows to retry, each with the reason and the delay. Later rows of their aggregates wait until the retry succeeds.
     pub waiting: &'a [(usize, String, Duration)],
     /// Rows to park for an operator, with the reason.
     pub parked: &'a [(usize, String)],
     /// Whether later rows may overtake a parked row of their aggregate.
     pub pass_parked: bool,
-    /// Arguments for [`Claim::record_progress`]. The relay leaves this `None`.
+    /// A lane and an offset to pass to [`Claim::record_progress`] before the commit. The relay leaves this `None`.
     pub progress: Option<(i16, i64)>,
 }
 
@@ -84,7 +87,7 @@ impl Session {
         let (locked, state) = loop {
             self.in_claim = true;
             let Self { client, statements, streamed, .. } = &*self;
-            // Joined queries take one round trip and run in this order.
+            // tokio-postgres pipelines these four queries, so they take one round trip and run in this order.
             let ((), ids, locked, state) = try_join4(
                 self.begin(),
                 self.observe_ids(),
@@ -113,10 +116,11 @@ impl Session {
 }
 
 impl Claim<'_> {
-    /// Reads about `max_rows` of the oldest pending rows, plus the rejected rows whose retry is due. Call it once.
+    /// Reads about `max_rows` of the oldest pending rows, plus the rejected rows whose retry is due. Call it only once
+    /// per claim.
     ///
-    /// This is a statement of its own, because a snapshot from before the lock could show rows that another publisher
-    /// has just marked.
+    /// The rows are read in a separate statement after the shards are locked. A snapshot from before the lock could
+    /// show rows as pending that another publisher has just marked.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -144,7 +148,7 @@ impl Claim<'_> {
                     .await?;
                 let mut through = i64::MAX;
                 if !fitted || rows.len() as i64 == limit {
-                    // The next row may have the same id as the last one.
+                    // Stop one id short of the last row, because an unfetched row may have the same id.
                     through = rows.last().map_or(0, |last| last.key.id - 1);
                     self.truncated = true;
                     fairness.record(&rows, self.shards.len());
@@ -160,7 +164,7 @@ impl Claim<'_> {
                     .fetch(&statements.fetch_requeued, &[&self.requeued_shards, &per_shard], max_bytes)
                     .await?;
                 if rows.is_empty() && fitted {
-                    // The entries that are left refer to rows that are no longer pending.
+                    // No requeued row is still pending, so delete these shards' stale entries in `outbox_recalled`.
                     statements
                         .remove_requeued
                         .execute(
@@ -173,7 +177,8 @@ impl Claim<'_> {
                 self.truncated = true;
                 self.rows.extend(rows);
             }
-            // The server also sends the keys beyond the size limit, so ask for fewer next time and grow slowly.
+            // If the batch hit its size limit, request fewer rows next time, because the server also sends the keys of
+            // the rows that do not fit. Otherwise raise the row limit by a quarter.
             *rows_that_fit = if all_fitted {
                 rows_that_fit.saturating_add(*rows_that_fit / 4 + 1)
             } else {
@@ -199,7 +204,8 @@ impl Claim<'_> {
         Ok(self.rows.iter().map(FetchedRow::decode).collect::<Result<_, _>>()?)
     }
 
-    /// Runs `work` while sending heartbeats. The idle timeout then ends only the claims of frozen publishers.
+    /// Runs `work` while periodically sending an empty query to Postgres. The idle-in-transaction timeout then ends a
+    /// claim only if its publisher is frozen.
     pub async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
         with_heartbeat(&self.session.client, self.session.idle_timeout, work).await
     }
@@ -223,8 +229,8 @@ impl Claim<'_> {
         }
         let to_unblock = blocks.record_rejections(&self, settlement).await?;
 
-        // Unblocking follows the mark, or it would requeue the row that was just sent. If either fails, Postgres turns
-        // the commit into a rollback.
+        // Unblock the aggregates after marking. In the other order, unblocking would requeue the row that was just
+        // sent. If either statement fails, Postgres turns the commit into a rollback.
         let (marked, (), ()) = try_join3(
             update_rows(client, &statements.mark_published, &acknowledged),
             blocks::unblock(client, statements, &to_unblock),
@@ -233,7 +239,8 @@ impl Claim<'_> {
         .await?;
         self.session.in_claim = false;
 
-        // If any row was not marked, the next fetch reads this range again.
+        // Advance the watermarks only if every fetched row was marked. Otherwise the next fetch must read the same ids
+        // again.
         if marked == self.rows.len() as u64 {
             for Scan { shards, through } in self.scans {
                 self.session.watermarks.advance(shards, through);
@@ -242,7 +249,7 @@ impl Claim<'_> {
         Ok(marked)
     }
 
-    /// The last locked shard. Starting the next claim after it serves every shard in turn.
+    /// The last shard that this claim locked. Start the next claim after it, so that every shard is served in turn.
     #[must_use]
     pub fn last_shard(&self) -> Option<i16> {
         self.shards.last().copied()
@@ -284,7 +291,8 @@ impl Claim<'_> {
         !self.idle && self.shards.is_empty()
     }
 
-    /// Whether settling holds or releases rows of blocked aggregates, which is progress even if nothing is sent.
+    /// Whether [`Self::settle`] will hold rows of a blocked aggregate, unblock an aggregate or park an unreadable row.
+    /// Such a claim makes progress even if it sends nothing.
     #[must_use]
     pub fn updates_blocks(&self) -> bool {
         self.blocks.as_ref().is_some_and(Blocks::has_updates)
@@ -301,8 +309,8 @@ async fn with_heartbeat<T>(client: &Client, idle_timeout: Duration, work: impl F
         if let Ok(done) = tokio::time::timeout(idle_timeout / 5, &mut work).await {
             return done;
         }
-        // The first poll queues the statement. Its reply may be behind a large fetch, and is not needed: a lost claim
-        // fails when it is settled.
+        // Poll the future once, which is enough to send the heartbeat query. Do not wait for the reply, which may be
+        // queued behind a large fetch. If the transaction was lost, `settle` reports the error.
         let _reply = futures::FutureExt::now_or_never(client.batch_execute("select"));
     }
 }

@@ -16,7 +16,7 @@ pub struct Blocked {
     pub attempts: i32,
     /// Why the last attempt failed.
     pub reason: String,
-    /// How long attempts have failed for that reason.
+    /// How long the attempts have been failing with this same `reason`.
     pub age: Duration,
 }
 
@@ -45,7 +45,7 @@ pub struct PendingRow<'c> {
     pub blocked: Option<&'c Blocked>,
 }
 
-/// A row's primary key. Two rows can share an id after the sequence was set back.
+/// A row's primary key. The id alone is not unique, because ids repeat if `outbox_id_seq` is set back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RowKey {
     pub(crate) id: i64,
@@ -67,9 +67,9 @@ impl RowKey {
 pub(crate) struct FetchedRow {
     pub(crate) key: RowKey,
     pub(super) shard: i16,
-    /// Set if this row blocks its aggregate and is being retried.
+    /// The earlier failures, if this row was rejected before and is now being retried.
     pub(super) blocked: Option<Blocked>,
-    /// If false, `columns` has only the key and the shard.
+    /// Whether the row's content was read. If false, `columns` has only the primary key and the shard.
     pub(super) loaded: bool,
     columns: Row,
 }
@@ -114,7 +114,8 @@ impl FetchedRow {
     }
 }
 
-/// Runs an update that takes the parameters of `mark_published.sql`.
+/// Runs `update` on the rows with `keys`, and returns the number of rows changed. `update` must take the same
+/// parameters as `mark_published.sql`.
 pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]) -> Result<u64, DbError> {
     if keys.is_empty() {
         return Ok(0);
@@ -123,8 +124,8 @@ pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]
     update.execute(client, &[&ids, &created.iter().min(), &created.iter().max(), &created]).await
 }
 
-/// Reads the `headers` column. It never fails, because that would hold up the row's whole shard. A null value is
-/// omitted, and any other value that is not a string becomes its JSON text.
+/// Parses the `headers` column. Parsing never fails, because an error would stop publishing for the row's whole shard.
+/// A null value is omitted, and any other value that is not a string becomes its JSON text.
 pub(crate) fn parse_headers(column: Option<&str>) -> BTreeMap<String, String> {
     let Some(column) = column else { return BTreeMap::new() };
     // The common case: every value is a string.
@@ -136,7 +137,7 @@ pub(crate) fn parse_headers(column: Option<&str>) -> BTreeMap<String, String> {
         Ok(Json::Null) => None,
         Ok(Json::String(text)) => Some(text),
         Ok(value) if !has_float(&value) => Some(value.to_string()),
-        // Postgres's own text keeps every digit.
+        // Use the JSON text as Postgres sent it, because converting a number to `f64` could lose digits.
         _ => Some(raw.get().to_owned()),
     };
     parsed.into_iter().filter_map(|(name, raw)| Some((name, text(raw)?))).collect()

@@ -4,7 +4,8 @@
 //! * The **horizon** is an id at or below which no new row can appear.
 //! * A **generation** is a period in which no id is used twice. Watermarks are discarded when it ends.
 //!
-//! Ids commit out of order, so the last published id is not a safe watermark. Two reads prove one:
+//! Ids commit out of order, so the last published id is not a safe watermark. A safe watermark is proved with two
+//! reads:
 //!
 //! 1. The first read notes the newest committed id, and the next transaction id. The default of `outbox.id` gives a
 //!    writer its transaction id before it draws a row id. Once all transactions before the noted one have ended, no
@@ -12,8 +13,9 @@
 //! 2. A later read sees every row up to the horizon. The watermark moves to just below the first row that this read
 //!    leaves pending, and never beyond the horizon.
 //!
-//! `observe_ids.sql` checks the premises before every poll and claim. Rows with explicit ids are outside them, and
-//! [`crate::requeue_late_rows`] finds those.
+//! Before every poll and claim, `observe_ids.sql` checks what the proof assumes: that the sequence ascends and that
+//! `outbox.id` still has its default. The proof does not cover rows whose writer supplies its own id.
+//! [`crate::requeue_late_rows`] finds those rows.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +24,8 @@ use tokio_postgres::{Error as DbError, Row};
 use super::RowKey;
 use crate::SHARDS;
 
-/// How long the horizon waits for all open transactions before the costlier query for writers is used.
+/// How long an open transaction may keep the watermarks from advancing before the session runs `oldest_writer.sql`.
+/// That query is more expensive, but it ignores transactions that have not written to the outbox.
 const WRITER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of `observe_ids.sql`.
@@ -54,17 +57,17 @@ impl Observation {
     }
 }
 
-/// An id that becomes the horizon when all transactions before `next_xid` have ended.
+/// A row id that becomes the horizon (see the module documentation) once all transactions before `next_xid` have ended.
 struct Candidate {
     id: i64,
     next_xid: i64,
     checked_at: Instant,
 }
 
-/// The watermarks that one session has proved.
+/// One session's watermarks for all shards, and the state that it needs to advance them safely.
 pub(crate) struct Watermarks {
     pub(crate) generation: i64,
-    /// The newest row seen. A newer row with the same id shows that the sequence was set back.
+    /// The newest row that this session has seen. A newer row with the same id shows that the sequence was set back.
     pub(crate) newest: Option<RowKey>,
     by_shard: [i64; SHARDS as usize],
     horizon: i64,
@@ -104,7 +107,7 @@ impl Watermarks {
         seen.stored_id_reused || (seen.newest_id_reused && seen.generation == self.generation)
     }
 
-    /// Applies the first read of the proof in the module documentation.
+    /// Updates the horizon from `seen`. This is step 1 of the proof in the module documentation.
     pub(crate) fn observe(&mut self, seen: &Observation) {
         if seen.generation != self.generation {
             *self = Self { generation: seen.generation, ..Self::default() };
@@ -130,7 +133,7 @@ impl Watermarks {
         }
     }
 
-    /// Whether the horizon has been waiting for an open transaction.
+    /// Whether an open transaction has kept the horizon from advancing for longer than [`WRITER_CHECK_INTERVAL`].
     pub(crate) fn is_held_up(&self) -> bool {
         self.candidate
             .as_ref()
@@ -144,16 +147,18 @@ impl Watermarks {
         }
     }
 
-    /// Applies the second read of the proof. That read has left no row of `shards` pending up to the id `through`.
+    /// Raises the watermarks of `shards` to `through`, but not beyond the horizon. This is step 2 of the proof in the
+    /// module documentation. The caller must have found no row of `shards` still pending up to the id `through`.
     pub(crate) fn advance(&mut self, shards: impl IntoIterator<Item = i16>, through: i64) {
         self.raise(shards, through.min(self.horizon));
     }
 
-    /// Applies a poll, which is a second read for all shards. The arguments describe its oldest pending row, if any.
+    /// Moves the watermarks of all shards to just below the oldest pending row that a poll found. The arguments are
+    /// that row's id and shard, or `None` if the poll found no pending row.
     pub(crate) fn polled(&mut self, oldest_id: Option<i64>, oldest_shard: Option<i16>) {
         let through = oldest_id.map_or(i64::MAX, |id| id - 1);
         self.advance(0..SHARDS, through);
-        // A row with an explicit id can appear below its own shard's watermark.
+        // Lower the watermark of the row's shard if necessary. A row whose writer supplied the id can appear below it.
         if let Some(watermark) = oldest_shard.and_then(|shard| self.by_shard.get_mut(shard as usize)) {
             *watermark = through.min(*watermark);
         }
@@ -184,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watermark_waits_for_every_transaction_that_was_open_at_the_first_read() {
+    fn watermark_reaches_an_id_only_after_transactions_open_when_it_was_seen_have_ended() {
         let mut watermarks = Watermarks::default();
         for (observation, expected) in
             [(seen(100, 7, 10), 0), (seen(200, 9, 20), 0), (seen(300, 10, 30), 100)]
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watermark_stays_below_a_pending_row_and_moves_only_for_the_shards_read() {
+    fn watermark_stays_below_a_pending_row_and_advances_only_for_the_fetched_shards() {
         let mut watermarks = Watermarks::default();
         watermarks.observe(&seen(100, 10, 10));
         watermarks.polled(Some(41), Some(3));
@@ -207,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_generation_starts_from_the_stored_watermark() {
+    fn watermarks_reset_to_the_stored_watermark_when_ids_may_have_been_reused() {
         let mut watermarks = Watermarks::default();
         watermarks.observe(&seen(100, 10, 10));
         watermarks.polled(None, None);

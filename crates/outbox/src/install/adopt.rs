@@ -2,9 +2,9 @@
 //!
 //! 1. **Prepare.** Brew's outbox is installed in the staging schema `brew_adopt`. A trigger on the old table starts
 //!    logging the ids of changed rows.
-//! 2. **Copy.** The old rows are copied in batches, then the logged rows again.
-//! 3. **Swap.** One short transaction locks the old table, copies the last logged rows, renames it to
-//!    `outbox_before_adoption` and moves the new tables into its place.
+//! 2. **Copy.** The old rows are copied in batches. The rows that the trigger has logged are then copied again.
+//! 3. **Swap.** One short transaction locks the old table and copies the last logged rows. It then renames the old
+//!    table to `outbox_before_adoption` and moves the new tables into its place.
 //!
 //! Each step commits its progress, so an interrupted run can be repeated. `drop schema brew_adopt cascade` undoes
 //! everything before the swap.
@@ -16,11 +16,12 @@ use super::retry_on_locks;
 use crate::{Decider, Error, admin::audit::audited_update, has_foreign_table, install_sql, migrations};
 
 const BATCH_ROWS: i64 = 20_000;
-/// The swap begins once the change log is shorter than this.
+/// The tables are swapped once fewer than this number of changed rows remain to be copied.
 const SWAP_BELOW_ROWS: i64 = 5_000;
 
-/// Writers wait for at most `statement_timeout`. The new table is locked before the timeouts are set, because that lock
-/// may have to wait for autovacuum. No writer uses the new table yet.
+/// The statements that run before `swap.sql`. Their `statement_timeout` limits how long the swap blocks writers. The
+/// new table is locked before the timeouts are set, because that lock may have to wait for autovacuum. This wait blocks
+/// no writer, because none uses the new table yet.
 const SWAP_PRELUDE: &str = "
     lock table brew_adopt.outbox;
     set local lock_timeout = '500ms';
@@ -44,7 +45,7 @@ pub enum Table {
     Unsuitable(Vec<String>),
 }
 
-/// Examines the table and its rows. Changes nothing.
+/// Checks whether the table named `outbox` and its rows can be adopted. Changes nothing.
 ///
 /// # Errors
 /// Returns an error if a query fails.
@@ -68,8 +69,8 @@ pub async fn inspect(client: &Client) -> Result<Table, Error> {
     Ok(Table::Adoptable { rows: counts.try_get("rows")?, pending: counts.try_get("pending")? })
 }
 
-/// Adopts the table if it is [`Table::Adoptable`], and returns the result of [`inspect`]. `source` names the new
-/// outbox. The table's old relay must be stopped first.
+/// Adopts the table if it is [`Table::Adoptable`], and returns the result of [`inspect`]. `source` is the name of the
+/// new outbox. The program that has published the old table's rows until now must be stopped first.
 ///
 /// # Errors
 /// Returns an error if a statement fails. The old table is then still in use, and the call can be repeated.
@@ -96,7 +97,7 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     }
     client.batch_execute("analyze brew_adopt.outbox").await?;
 
-    // The table may have been altered during the copy.
+    // Inspect the old table again, because it may have been altered during the copy.
     let found = inspect(client).await?;
     if !matches!(found, Table::Adoptable { .. }) {
         return Ok(found);
@@ -110,7 +111,8 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     Ok(found)
 }
 
-/// Lets partition maintenance prune the adopted rows like any others. Returns false if it already could.
+/// Allows partition maintenance to drop the rows that were copied from the adopted table, like any other rows. Returns
+/// false if that was already allowed.
 ///
 /// # Errors
 /// Returns an error if a query fails.

@@ -2,7 +2,7 @@
 
 use database::Migration;
 
-/// The migration `outbox_NAME`, from the files `NAME.up.sql` and `NAME.down.sql` in `migrations/`.
+/// Builds the migration `outbox_NAME` from the files `NAME.up.sql` and `NAME.down.sql` in `migrations/`.
 macro_rules! migration {
     ($name:literal) => {
         Migration::new(

@@ -1,8 +1,9 @@
 //! Installs Brew's tables in a database that belongs to another application.
 //!
 //! The migrations run as one SQL script that skips those already applied. The same script works behind a pooler, and in
-//! Flyway or any other migration tool. It records its history in `outbox_migrations`, because SeaORM stops at entries
-//! in `seaql_migrations` that it does not know. An outbox whose history is already in that table keeps it there.
+//! Flyway or any other migration tool. It records the applied migrations in `outbox_migrations`, because an
+//! application's SeaORM migrator fails on unknown entries in `seaql_migrations`. If the outbox's earlier migrations are
+//! already recorded in `seaql_migrations`, the script keeps using that table.
 
 pub mod adopt;
 pub(crate) mod migrations;
@@ -40,7 +41,8 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     format!("do {};\n", quoted(&body))
 }
 
-/// Returns a script that gives the outbox tables to `outbox_role`, and rights without DDL to `service_role`.
+/// Returns a script that makes `outbox_role` the owner of the outbox tables, and grants `service_role` the privileges
+/// that a service needs, without any DDL rights.
 #[must_use]
 pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
     format!(
@@ -51,7 +53,8 @@ pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
     )
 }
 
-/// Runs [`install_sql`]. Waits two seconds for each lock, and retries for up to five minutes if a table is in use.
+/// Runs the script from [`install_sql`]. Waits at most two seconds for each lock, and retries for up to five minutes if
+/// a table is in use.
 ///
 /// # Errors
 /// Returns an error if a statement fails. Nothing has changed then.
@@ -83,7 +86,7 @@ pub async fn missing_migrations(
         .collect())
 }
 
-/// Repeats `transaction` after each timeout or deadlock.
+/// Runs `transaction`, and retries it after a lock timeout, statement timeout or deadlock, for up to [`RETRY_LIMIT`].
 async fn retry_on_locks<F>(transaction: impl Fn() -> F) -> Result<(), Error>
 where
     F: Future<Output = Result<(), tokio_postgres::Error>>,
@@ -104,7 +107,7 @@ where
     }
 }
 
-/// A dollar-quoted literal, with a tag that `text` does not contain.
+/// Quotes `text` as a dollar-quoted SQL literal, with a tag that `text` does not contain.
 fn quoted(text: &str) -> String {
     let mut tag = "$brew".to_owned();
     while text.contains(&tag) {

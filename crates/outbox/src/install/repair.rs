@@ -1,7 +1,8 @@
 //! Finds and restores the parts of an outbox that another tool has removed.
 //!
-//! A schema-only dump and a test reset leave the tables without their **fixed rows**, such as the 64 shards, and
-//! without the migration history. Schema tools drop the tables that they do not know.
+//! Restoring a schema-only dump, or truncating all tables between tests, removes the migration history and the **fixed
+//! rows**. Those are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. Schema management
+//! tools may also drop the tables that they do not know.
 
 use database::Migration;
 use tokio_postgres::{Client, error::SqlState, types::Type};
@@ -40,7 +41,8 @@ pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
     Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }
 
-/// Checks the fixed rows of the tables that this role may read. A poll finds nothing in a shard whose row is missing.
+/// Checks that the rows that the migrations insert, such as the 64 rows of `outbox_shard`, still exist. A shard whose
+/// row is missing would never be published. Skips the tables that this role may not read.
 ///
 /// # Errors
 /// Returns [`Error::Invalid`] with the name of a table that lacks rows. Also returns an error if a query fails.
@@ -59,7 +61,8 @@ pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// The PL/pgSQL block for `install_sql`. It is empty unless `wanted` includes every outbox migration.
+/// Returns the PL/pgSQL block that `install_sql` uses to repair a damaged outbox. Returns an empty string unless
+/// `wanted` includes every outbox migration.
 pub(super) fn repair_sql(wanted: &[Migration]) -> String {
     let names: Vec<&str> = migrations("any").iter().map(|migration| migration.name).collect();
     let outbox: Vec<&Migration> = wanted.iter().filter(|migration| names.contains(&migration.name)).collect();

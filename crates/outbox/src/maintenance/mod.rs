@@ -2,10 +2,11 @@
 //!
 //! 1. Create the daily partitions in advance, and move their rows out of the default partition.
 //! 2. Index the unsettled rows of past days. A row is **settled** once it is published or discarded.
-//! 3. Drop the partitions whose rows have all been settled for longer than the retention.
+//! 3. Drop the partitions whose rows have all been settled for longer than the retention period.
 //!
 //! A step that locks the table has a lock timeout and a statement timeout. If either expires, the step is postponed to
-//! the next run, and the report gives the reason. No row is lost: it stays in its partition until a run succeeds.
+//! the next run, and the report gives the reason. Postponing loses no rows, because they stay where they are until a
+//! run succeeds.
 
 mod partitions;
 mod prune;
@@ -20,7 +21,8 @@ use tokio_postgres::{
 
 use crate::Error;
 
-/// The SQL condition for an unsettled row. Queries share it with the partial index that serves them.
+/// The SQL condition for a row that is neither published nor discarded. The queries and the partial index use the same
+/// text, so that the planner can use the index.
 const UNSETTLED: &str = "published_at is null and discarded_at is null";
 
 /// The settings of partition maintenance.
@@ -30,7 +32,8 @@ pub struct MaintenanceOptions {
     pub days_ahead: u16,
     /// A partition is dropped once all its rows were published or discarded longer ago than this. `None` drops nothing.
     pub retention: Option<Duration>,
-    /// The longest wait for a lock on the table. Other sessions queue behind that wait.
+    /// The longest time to wait for a lock on the outbox table. Other sessions that use the table are blocked during
+    /// that wait.
     pub lock_timeout: Duration,
     /// The time limit for each statement while the table is locked.
     pub statement_timeout: Duration,
@@ -50,8 +53,8 @@ pub struct MaintenanceReport {
 }
 
 impl MaintenanceReport {
-    /// Returns the value of a step on `table`. If Postgres refused the step, records it as postponed and returns
-    /// `None`, so that the run continues.
+    /// Unwraps the `result` of a maintenance step on `table`. If Postgres rejected the step's statement, records the
+    /// step as postponed and returns `None`, so that the run continues.
     fn ok_or_postpone<T>(&mut self, table: &str, result: Result<T, DbError>) -> Result<Option<T>, DbError> {
         let Err(error) = result else { return result.map(Some) };
         let refusal = error.as_db_error().filter(|server| server.parsed_severity() == Some(Severity::Error));

@@ -11,9 +11,9 @@ use super::{
 };
 use crate::Error;
 
-/// The maximum number of rows to move while writers are locked out.
+/// The maximum number of rows to move while the outbox table is locked against writers.
 const MAX_ROWS_UNDER_LOCK: i64 = 20_000;
-/// The number of settled rows to move in one statement, without locking out writers.
+/// The number of published or discarded rows to move in one statement. These moves do not block writers.
 const CHUNK_ROWS: i64 = 5_000;
 
 const DEFAULT_PARTITION: &str = "outbox_default";
@@ -38,7 +38,8 @@ pub(super) async fn create_missing(
     let attached = daily_partitions(client).await?;
     days.retain(|day| !attached.contains(&partition_name(*day)));
 
-    // 2. Create their tables, and move a large backlog there before writers are locked out.
+    // 2. Create a table for each of these days. If the default partition has many rows, move most of them to the new
+    //    tables now, before step 3 blocks writers.
     for day in days.clone() {
         if report.ok_or_postpone(&partition_name(day), create_table(client, day).await)?.is_none() {
             days.remove(&day);
@@ -50,7 +51,8 @@ pub(super) async fn create_missing(
 
     // 3. Attach the tables.
     match attach(client, options, &days, report).await {
-        // Find the day that is at fault, and attach the others.
+        // The error was not caused by contention, so one of the days is at fault. Attach each day separately, so that
+        // the other days succeed.
         Err(error) if contention(&error).is_none() => {
             for day in days {
                 let result = attach(client, options, &[day].into(), report).await;
@@ -62,7 +64,8 @@ pub(super) async fn create_missing(
     Ok(())
 }
 
-/// Fails if a table of that name exists that partition maintenance did not create, such as a detached partition.
+/// Creates the table for `day`'s partition, without attaching it. Fails if its name is taken by a table that partition
+/// maintenance did not prepare, such as a partition that an operator has detached.
 async fn create_table(client: &Client, day: Date) -> Result<(), DbError> {
     let (table, (from, to)) = (partition_name(day), day_range(day));
     // The check constraint lets Postgres attach the table without scanning it. The fillfactor leaves space in each page
@@ -75,7 +78,8 @@ async fn create_table(client: &Client, day: Date) -> Result<(), DbError> {
     client.batch_execute(&create).await
 }
 
-/// Tries to leave at most [`MAX_ROWS_UNDER_LOCK`] rows of `days` in the default partition. Returns whether it did.
+/// Moves rows of `days` out of the default partition, so that at most [`MAX_ROWS_UNDER_LOCK`] of them remain there.
+/// Returns false if more remain, or if they could not be counted.
 ///
 /// The default partition grows large if no publisher runs for days. Once that backlog is published, its rows are moved
 /// to their daily tables in chunks. They are invisible in `outbox` until those tables are attached.
@@ -107,8 +111,9 @@ async fn shrink_default_partition(
         client.batch_execute("vacuum outbox_default").await?;
     }
 
-    // Count again with the plan that `attach` uses under the lock, and a tenth of its timeout. An old snapshot can keep
-    // the deleted rows from being vacuumed, and the scan under the lock would have to read them too.
+    // Count the rows again as a trial of the scan that `attach` runs under the lock, with the same plan and a tenth of
+    // the timeout. That scan can be slow even if few rows remain, because an old snapshot can keep the deleted rows
+    // from being vacuumed.
     let trial = MaintenanceOptions { statement_timeout: options.statement_timeout / 10, ..options };
     let tx = begin_with_timeouts(client, trial).await?;
     let recount = async {
@@ -126,8 +131,8 @@ async fn shrink_default_partition(
     Ok(rows <= MAX_ROWS_UNDER_LOCK)
 }
 
-/// Moves the settled rows of `day` to its table, and returns their number. Each chunk continues after the previous
-/// chunk's last id, so that it does not scan the deleted rows again.
+/// Moves the published and discarded rows of `day` from the default partition to the day's table, and returns their
+/// number. Each chunk continues after the previous chunk's last id, so that it does not scan the deleted rows again.
 async fn move_settled(client: &Client, day: Date) -> Result<u64, DbError> {
     let (table, (from, to)) = (partition_name(day), day_range(day));
     let move_chunk = format!(
@@ -150,7 +155,7 @@ async fn move_settled(client: &Client, day: Date) -> Result<u64, DbError> {
         let chunk = client.query_one(&move_chunk, &[&last_id, &from, &to, &CHUNK_ROWS]).await?;
         let rows: i64 = chunk.try_get("total")?;
         moved += rows.unsigned_abs();
-        // This loop does not wait for rows that are settled later.
+        // Stop after the first partial chunk. `attach` moves any rows that are published or discarded later.
         if rows < CHUNK_ROWS {
             return Ok(moved);
         }
@@ -171,8 +176,8 @@ async fn attach(
     // marks its rows through the parent table.
     // Lock the parent table against writers. An insert that was already routed to the default partition would fail once
     // its day has a partition.
-    // Readers must wait at the parent too. A poll that was planned with the old partitions would miss the moved rows,
-    // and the watermark could pass them.
+    // Lock the parent table against readers too. A poll that was planned with the old partitions would miss the moved
+    // rows, and the watermark could advance past them.
     tx.batch_execute(
         "set local enable_seqscan = off;
          select from outbox_shard order by shard for update;

@@ -1,7 +1,7 @@
 //! Indexes the partitions of past days, and drops the expired ones.
 //!
-//! A partition is locked first, and then checked in a separate statement. Checking before the lock would lose an event
-//! that commits in between.
+//! Before a partition is dropped, it is locked, and a separate statement then checks that all its rows have expired.
+//! Checking only before the lock would lose an event that commits between the check and the lock.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) async fn index_past_days(
     Ok(())
 }
 
-/// Drops the partitions whose rows have all been settled for longer than `retention`.
+/// Drops the partitions whose rows were all published or discarded longer ago than `retention`.
 pub(super) async fn drop_expired(
     client: &mut Client,
     options: MaintenanceOptions,
@@ -39,7 +39,7 @@ pub(super) async fn drop_expired(
     let now: OffsetDateTime = client.query_one("select clock_timestamp()", &[]).await?.try_get(0)?;
     let cutoff = now - retention;
     for table in daily_partitions(client).await? {
-        // The partition's day must also have ended before the cutoff.
+        // Consider a partition only if its day ended before the cutoff.
         if table < partition_name(cutoff.to_offset(UtcOffset::UTC).date())
             && let Some(Some(rows)) =
                 report.ok_or_postpone(&table, drop_if_settled(client, options, &table, cutoff).await)?
@@ -50,14 +50,15 @@ pub(super) async fn drop_expired(
     Ok(())
 }
 
-/// Drops `table` if all its rows were settled before `cutoff`, and then returns their number.
+/// Drops `table` if all its rows were published or discarded before `cutoff`. Returns the number of rows dropped, or
+/// `None` if the table was kept.
 async fn drop_if_settled(
     client: &mut Client,
     options: MaintenanceOptions,
     table: &str,
     cutoff: OffsetDateTime,
 ) -> Result<Option<i64>, DbError> {
-    // 1. Check without a lock, and build the indexes for the second check.
+    // 1. Check the rows without a lock, and build the indexes that the check in step 3 needs.
     if has_adopted_rows(client, table).await? {
         return Ok(None);
     }
@@ -65,7 +66,8 @@ async fn drop_if_settled(
     index_unsettled(client, options, table).await?;
     ensure_index(client, options, table, "settled", "using brin (published_at, discarded_at)").await?;
 
-    // 2. Lock. Dropping a partition needs the parent's lock. Every session takes that lock before a partition's.
+    // 2. Lock the parent table, which dropping a partition requires, and then the partition. Every session locks them
+    //    in this order.
     let tx = begin_with_timeouts(client, options).await?;
     tx.batch_execute(&format!(
         "set local enable_seqscan = off;
@@ -74,7 +76,7 @@ async fn drop_if_settled(
     ))
     .await?;
 
-    // 3. Check again. Each subquery uses an index, because all readers and writers are waiting now.
+    // 3. Check the rows again. Each subquery must use an index, because the lock now blocks all readers and writers.
     let is_expired = format!(
         "select not exists (select from {table} where {UNSETTLED})
             and not exists (select from {table} where published_at >= $1)
@@ -84,16 +86,18 @@ async fn drop_if_settled(
         return Ok(None);
     }
 
-    // 4. Drop.
+    // 4. Drop the partition, and record it in `outbox_prunes`.
     tx.batch_execute(&format!("drop table {table}")).await?;
     tx.execute("insert into outbox_prunes (partition, rows) values ($1, $2)", &[&table, &rows]).await?;
     tx.commit().await?;
     Ok(Some(rows))
 }
 
-/// Whether `table` has adopted rows that an operator has not yet released for pruning.
+/// Whether `table` has rows that were copied from an adopted table, and that an operator has not yet allowed to be
+/// pruned.
 async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError> {
-    // The column is read through JSON, because a publisher may run before the migration that adds it.
+    // Read `keep_through_id` through `to_jsonb`, so that the query also works before the migration that adds the
+    // column.
     let sql = format!(
         "select from outbox_control c
           where (to_jsonb(c) ->> 'keep_through_id')::bigint >= (select min(id) from {table})"
@@ -101,8 +105,9 @@ async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError>
     Ok(client.query_opt(&sql, &[]).await?.is_some())
 }
 
-/// Returns the number of rows in `table` if all were settled before `cutoff`. This blocks no writer, so it may be slow.
-/// A row that is inserted afterwards is settled after the cutoff, and the check under the lock finds it.
+/// Returns the number of rows in `table` if all were published or discarded before `cutoff`. The count may be slow,
+/// which is acceptable because it blocks no writer. A row that is inserted after the count cannot have been published
+/// before the cutoff, so the second check in [`drop_if_settled`] finds it.
 async fn count_if_settled(
     client: &Client,
     table: &str,
@@ -121,8 +126,8 @@ async fn count_if_settled(
     Ok((total == expired).then_some(total))
 }
 
-/// Creates a partial index that finds the unsettled rows of `table` without a full scan. The index would slow down
-/// marking, so it is created only after the partition's day has ended.
+/// Creates a partial index on the rows of `table` that are neither published nor discarded, so that they can be found
+/// without a full scan. The index would slow down marking, so it is created only after the partition's day has ended.
 async fn index_unsettled(client: &Client, options: MaintenanceOptions, table: &str) -> Result<(), DbError> {
     ensure_index(client, options, table, "unsettled", &format!("(id) where {UNSETTLED}")).await
 }
@@ -141,11 +146,12 @@ async fn ensure_index(
         client.query_opt(sql, &[&name]).await?.map(|row| row.try_get(0)).transpose()?;
     let create = async {
         if is_valid == Some(false) {
-            // An earlier run was interrupted while it built the index.
+            // Drop the invalid index that an interrupted run has left behind.
             let timeout = options.lock_timeout.as_millis();
             client.batch_execute(&format!("set local lock_timeout = {timeout}; drop index {name}")).await?;
         }
-        // A concurrent build blocks no reader or writer, but it waits for every older query on any table.
+        // Allow a long lock timeout. A concurrent index build blocks no reader or writer, but it waits for every older
+        // query on any table.
         configure_session(client, "set lock_timeout = '5min'").await?;
         client.batch_execute(&format!("create index concurrently {name} on {table} {definition}")).await
     };
