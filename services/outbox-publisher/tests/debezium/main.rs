@@ -29,7 +29,8 @@ fn libpq(url: &str) -> [(&'static str, String); 5] {
 }
 
 fn debezium(stage: &Stage, offsets: &str) -> Service {
-    let jars = std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this test with `make test-debezium`");
+    let jars =
+        std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this test with `make test-debezium`");
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
     let file = |name: &str| root.join("deploy/debezium").join(name).display().to_string();
     let listener = format!("http://{}", testkit::free_address());
