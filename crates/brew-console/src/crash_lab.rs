@@ -22,7 +22,7 @@ use crate::{
 };
 
 const DATABASE: &str = "brew_crash_lab";
-/// The name of both the outbox and the consumer.
+/// The name of both the lab's outbox and its consumer.
 const NAME: &str = "crash-lab";
 const ORDERS: i32 = 20;
 const ACKS_BEFORE_CRASH: &str = "5";
@@ -129,7 +129,7 @@ impl CrashLab {
         }
         let client = connect(&self.url).await?;
         let row = match client.query_opt("select topic, steps_done from run", &[]).await {
-            // `reset` was interrupted after it created the database and before it created the tables.
+            // The tables are missing if `reset` was interrupted just after it created the database.
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => None,
             row => row?,
         };

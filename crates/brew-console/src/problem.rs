@@ -101,8 +101,8 @@ impl From<tonic::Status> for Problem {
     }
 }
 
-/// Responds with a plain-text body, as axum does when it rejects a request. `middleware::render_errors` then converts
-/// both kinds of response to JSON or HTML.
+/// Responds with a plain-text body, as axum does when it rejects a request. `middleware::render_errors` can therefore
+/// convert both a `Problem` and axum's rejections to JSON or HTML.
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         (self.status, self.error).into_response()

@@ -47,7 +47,8 @@ pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Prints a labelled value on one line of standard output. The value may be stored text.
+/// Prints a labelled value on one line of standard output. Control characters in the value are replaced with spaces, so
+/// it is safe to pass text from a database or Kafka.
 pub fn field(name: &str, value: &str) {
     line(format_args!("{name:<12} {}", printable(value)));
 }

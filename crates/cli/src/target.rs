@@ -86,8 +86,9 @@ impl Target {
         Ok(Databases::Shop(SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<_>>()?))
     }
 
-    /// Returns the Kafka options. The brokers come from `--config` if it is given, and otherwise from the shop if
-    /// `for_shop` is set. In the remaining case, and as a fallback, they come from `KAFKA_BROKERS`.
+    /// Returns the Kafka options. With `--config`, the brokers come from that file, or else from `KAFKA_BROKERS`.
+    /// Without `--config`, they come from the running shop or from `KAFKA_BROKERS`. If both are available, the shop's
+    /// brokers are used only if `for_shop` is set.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
         let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);

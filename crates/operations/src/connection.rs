@@ -49,7 +49,8 @@ impl Databases {
     }
 
     /// Returns the database called `name`. If `name` is `None`, returns the only database, or order-service's database
-    /// in the shop. `option` names the command-line option or form field in the error message.
+    /// in the shop. `option` is the command-line option or form field that supplies `name`, and is used only in error
+    /// messages.
     pub fn select(&self, name: Option<&str>, option: &str) -> Result<Database> {
         let all = self.all();
         let has_default = self.is_shop() || all.len() == 1;
@@ -64,9 +65,9 @@ pub fn database_url(url: &str, database: &str) -> Result<String> {
     let url = url.trim();
     let parsed: ::database::ConnectionString = url.parse()?;
     let old = format!("/{}", parsed.get("dbname").unwrap_or_default());
-    // Try each way to write the new name, and use the first that parses to the wanted settings. Replacing the URL's
-    // path comes first, because it keeps the URL simple. The other forms append a `dbname` parameter, which overrides
-    // an earlier name in both URL and key=value syntax.
+    // Build several candidate connection strings, and use the first that parses to the original settings with the new
+    // database name. Replacing the URL's path comes first, because it keeps the URL simple. The other candidates append
+    // a `dbname` parameter, which overrides an earlier name in both URL and key=value syntax.
     let forms = [
         url.replace(&old, &format!("/{database}")),
         format!("{url}?dbname={database}"),

@@ -101,8 +101,9 @@ pub async fn subscriptions(
     Ok(found)
 }
 
-/// Lists the consumers in a database's inbox. A consumer that has not applied any event yet has no inbox rows. The
-/// consumer that `filter` names is therefore added to the list, but only if this is the only database (`is_only`).
+/// Lists the consumers in a database's inbox. A consumer that has not applied any event yet has no inbox rows, so the
+/// query misses it. If there is only one database (`is_only`), the consumer that `filter` names must use that database,
+/// and is therefore added to the list.
 async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Result<Vec<String>> {
     let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(Vec::new()),
@@ -199,7 +200,8 @@ impl Queue {
         Ok(expired)
     }
 
-    /// Stops the [expired](Self::expired) dead letter of the record at `position` from blocking its aggregate.
+    /// Stops a dead letter that Kafka has deleted from blocking its aggregate. `position` is one of the positions that
+    /// [`Self::expired`] returns.
     pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
         Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
     }
@@ -209,8 +211,9 @@ impl Queue {
         let remaining: BTreeSet<EventId> =
             self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
         for letter in letters {
-            // An event that was published twice may have a second dead letter. In that case, leave out the event, so
-            // that a discard does not add it to the inbox and the second dead letter can still be redriven.
+            // An event that was published twice may have a second dead letter. In that case, record the decision
+            // without the event. Otherwise a discard would add the event to the inbox, and the consumer would skip a
+            // redrive of the second dead letter as a duplicate.
             let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
             let (place, origin, first_place) =
                 (&letter.received.place(), &letter.origin, &letter.first_place);

@@ -27,8 +27,8 @@ pub(crate) fn hash(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
-/// Stores facts in buckets, in a temporary file. Each bucket is a linked list of chunks, of which only the newest is in
-/// memory. A chunk begins with the byte range of the bucket's previous chunk in the file. That range is empty in a
+/// Stores facts in buckets, in a temporary file. Each bucket is a linked list of chunks, and only its newest chunk is
+/// in memory. A chunk begins with the byte range of the bucket's previous chunk in the file. That range is empty in a
 /// bucket's first chunk.
 pub(crate) struct Spool<F> {
     file: SpooledTempFile,

@@ -92,7 +92,7 @@ impl Reader {
         }
         for url in &options.metrics {
             let builder = telemetry::proxy::client_for(url.as_str());
-            // Building a client blocks while it reads the system's certificates.
+            // Build the HTTP client on a blocking thread, because it reads the system's certificates.
             let client =
                 tokio::task::spawn_blocking(|| builder.build()).await.map_err(Problem::unavailable)?;
             let url = url.join("metrics").map_err(Problem::unavailable)?;

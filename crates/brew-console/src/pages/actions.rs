@@ -1,5 +1,5 @@
-//! Handles the forms of the Failures page. A form to redrive or discard submits the ids of the failures that the
-//! operator saw, so it never affects a failure that occurred after the page was loaded.
+//! Handles the forms of the Failures page. A redrive or discard form submits the ids of the failures that the operator
+//! saw, so the action never affects a failure that occurred after the page was loaded.
 
 use axum::{Extension, Form, response::Redirect};
 use operations::dead_letters::{Queue, all_subscriptions, position};

@@ -75,8 +75,8 @@ impl Source {
         let has_more = failures.len() > OFFERED;
         let mut groups: Vec<(String, Vec<Failure>)> = Vec::new();
         for (cause, failure) in failures.take(OFFERED).map(|failure| (cause(&failure), failure)) {
-            // A record can be dead-lettered only because an earlier dead letter blocks its aggregate. Put it in the
-            // group of that earlier dead letter, so that both are redriven together.
+            // Some records are dead-lettered just because an earlier dead letter blocks their aggregate. Put such a
+            // record in the group of that earlier dead letter, so that both are redriven together.
             let is_head =
                 |other: &Failure| is_blocked_reason(&failure.reason) && other.aggregate == failure.aggregate;
             match groups.iter_mut().find(|(known, group)| *known == cause || group.iter().any(is_head)) {

@@ -26,7 +26,7 @@ struct Page {
     frame: Frame,
     menu: Result<Vec<MenuItem>>,
     recent: Result<OrderPage>,
-    /// Sent back in a hidden form field, so that submitting the form twice places only one order.
+    /// The browser sends this key back in a hidden form field, so that submitting the form twice places only one order.
     idempotency_key: Uuid,
 }
 

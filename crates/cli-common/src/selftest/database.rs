@@ -37,13 +37,13 @@ pub(super) async fn check(url: &str) -> anyhow::Result<Vec<Check>> {
 
 pub(super) async fn open(url: &str) -> anyhow::Result<Client> {
     let client = operations::connect(url).await.context("failed to connect to the outbox (--url)")?;
-    // Brew's own sessions turn `row_security` off. Restore the default, so that the checks are subject to the same
-    // row-level security policies as a real writer.
+    // Brew's Postgres connections turn `row_security` off. Restore the default, so that the checks are subject to the
+    // same row-level security policies as a real writer.
     client.batch_execute("reset row_security").await?;
     Ok(client)
 }
 
-/// Runs `sql` in a transaction, rolls it back, and returns whether it succeeded.
+/// Runs `sql` in a transaction, rolls it back, and returns the error if `sql` failed.
 async fn rolled_back(client: &Client, sql: &str) -> Result<(), Error> {
     client.batch_execute("begin").await?;
     let result = client.batch_execute(sql).await;

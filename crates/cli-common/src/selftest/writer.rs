@@ -2,8 +2,8 @@
 //!
 //! The stored rows do not show whether an aggregate's events were committed in id order. The check therefore runs the
 //! program twice, concurrently, for one aggregate. A deferred trigger, called the **gate**, pauses the first writer
-//! during its commit, when its row already has an id. A correct second writer then waits for the first one, so it does
-//! not reach the gate.
+//! during its commit, when its row already has an id. If the program is correct, the second writer waits for a lock
+//! that the first writer holds, and so does not reach the gate.
 
 use std::{process::Output, time::Duration};
 
@@ -169,7 +169,7 @@ async fn in_order(
     }
     let second = run();
     // Wait until both writers are blocked. A correct second writer blocks on a lock that the first writer holds. An
-    // incorrect one gets as far as its commit, and blocks in the gate trigger.
+    // incorrect second writer reaches its commit, and blocks in the gate trigger.
     let both_wait = poll_until(client, &second, |(_, all)| all == 2).await?;
     let (gate, _) = lock_waits(client).await?;
     client.execute("select pg_advisory_unlock($1)", &[&GATE]).await?;

@@ -38,7 +38,8 @@ impl Decision {
         self.all || self.key.iter().any(is_key) || self.at.contains(&position(&letter.received.place()))
     }
 
-    /// Reads each selected dead letter topic. Returns its selected dead letters, and a `Queue` that holds the rest.
+    /// Reads each selected dead letter topic. For each topic, returns the selected dead letters and a `Queue` with the
+    /// topic's other dead letters.
     async fn open(&self) -> anyhow::Result<Vec<(Vec<DeadLetter>, Queue)>> {
         let queues = self.selector.open().await?.into_iter();
         let selected: Vec<_> =

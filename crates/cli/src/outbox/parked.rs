@@ -83,7 +83,7 @@ pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result
     let ids = if decision.all { failed_ids(&client, action).await? } else { decision.outbox_id.clone() };
     for id in ids {
         match decide_one(&mut client, action, id, &decision).await {
-            // A publisher has sent the row since it was listed.
+            // Skip a row that a publisher has sent since `--all` selected it.
             Err(::outbox::Error::NotParked(_)) if decision.all => {}
             decided => decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?,
         }

@@ -1,4 +1,4 @@
-//! `brewctl outbox republish`, which has published rows sent to Kafka again.
+//! `brewctl outbox republish`, which makes the publishers send already published rows to Kafka again.
 
 use std::{process::ExitCode, time::SystemTime};
 

@@ -1,7 +1,7 @@
 //! Follows events from their outbox rows through Kafka to each consumer.
 //!
-//! The outbox has no index on the aggregate ids or event ids of all rows, because it would slow down every insert. A
-//! search therefore scans a limited range of the newest rows, and reports which range it scanned.
+//! The outbox has no full index on the aggregate id or the event id, because such an index would slow down every
+//! insert. A search therefore scans a limited range of the newest rows, and reports which range it scanned.
 
 mod records;
 mod rows;
@@ -75,8 +75,8 @@ pub struct Verdict {
     /// The consumer's name.
     pub consumer: String,
     /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. A discard is
-    /// recognised by the position of the event's Kafka record. If no record was found, an event in the inbox therefore
-    /// has the outcome `applied or discarded`.
+    /// recognised by the position of the event's Kafka record. If the event is in the inbox but its record was not
+    /// found, the outcome is therefore `applied or discarded`.
     pub outcome: &'static str,
     /// Why the consumer dead-lettered the event, if it did.
     pub reason: Option<String>,

@@ -25,7 +25,7 @@ pub struct Report {
     recovered: Vec<Item>,
     /// Losses that the restore check could not repair.
     unrecoverable: Vec<Item>,
-    /// Orders that another database refers to, but that this one lacks.
+    /// Orders that are missing from this database although another database refers to them.
     pub missing: Vec<Item>,
 }
 
@@ -130,8 +130,8 @@ pub async fn reports(servers: &Servers, since: Option<SystemTime>, wait: Duratio
     Ok(reports)
 }
 
-/// Waits for the service's restore check. If `since` is set, then requests a second check, which reads Kafka from that
-/// time on, and waits for it too.
+/// Waits for the service's restore check. If `since` is set, also requests and awaits a second check, which reads Kafka
+/// from that time on.
 async fn await_check(client: &Client, since: Option<SystemTime>, wait: Duration) -> Result<()> {
     shop::await_restore_check(client, wait).await?;
     if let Some(since) = since {
@@ -148,8 +148,9 @@ async fn items(client: &Client, sql: &str) -> Result<Vec<Item>> {
     rows.iter().map(item).collect()
 }
 
-/// Returns the orders that `peer` refers to and that the `target` database lacks. `peer` is read first, and it learns
-/// of an order only after `target` has stored it, so an order in progress is never reported as missing.
+/// Returns the orders that `peer` refers to and that the `target` database lacks. An order in progress is never
+/// reported as missing, because `target` stores an order before `peer` learns of it, and this function reads `peer`
+/// first.
 async fn find_missing(servers: &Servers, peer: &Peer, client: &Client, target: &Target) -> Result<Vec<Item>> {
     let other = servers.open(peer.database).await?;
     let mut chunks = pin!(other.query_raw(peer.query, [0; 0]).await?.try_chunks(10_000));

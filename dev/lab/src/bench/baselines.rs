@@ -1,5 +1,5 @@
-//! Baselines: the throughput of Postgres alone and of Kafka alone on this machine. A relay has to do the work of both
-//! baselines, while each of them uses only one server.
+//! Baselines: the throughput of Postgres alone and of Kafka alone on this machine. Each baseline uses only one server,
+//! whereas a relay has to do the work of both.
 
 use std::time::Instant;
 
@@ -44,8 +44,8 @@ const BATCH: i64 = 1000;
 /// The maximum number of records that wait for their acks at once.
 const SEND_BATCH: usize = 10_000;
 
-/// The Kafka baseline sends `--events` records this many times per round, because a single pass would finish too
-/// quickly to measure.
+/// The Kafka baseline multiplies `--events` by this factor, because `--events` records alone would finish too quickly
+/// to measure.
 const PRODUCE_FACTOR: u64 = 3;
 
 const WARMUPS: u64 = 6;

@@ -25,8 +25,8 @@ use super::{
     services::migrate,
 };
 
-/// Each round sends `--events` divided by this number, because a consumer needs fewer events than a publisher to show
-/// its rate.
+/// The number of events per round is `--events` divided by this number. A consumer is slower than a publisher, so fewer
+/// events are enough to measure its rate.
 const EVENTS_DIVISOR: u64 = 4;
 
 /// The results of all rounds.
@@ -67,7 +67,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
         let records = build_records(written + 1, events)?;
         vacuum_and_checkpoint(&client).await?;
         wait_for_quiet(env, args.quiet_wait).await?;
-        // Suspend the consumer as briefly as possible, or the group would revoke its partitions.
+        // Suspend the consumer as briefly as possible, because Kafka reassigns the partitions of a consumer that stops
+        // sending heartbeats.
         consumer.signal(Signal::SIGSTOP)?;
         send(&mut producer, &topic, &records).await?;
         written += events;

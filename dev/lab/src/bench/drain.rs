@@ -100,7 +100,7 @@ impl<'e> Drain<'e> {
         self.publisher.signal(Signal::SIGCONT)
     }
 
-    /// Signals the walsender of a CDC publisher. Does nothing unless the benchmark started the Postgres process.
+    /// Signals the walsender of a CDC publisher. Does nothing unless the benchmark started Postgres as a local process.
     async fn signal_walsender(&self, signal: Signal) -> anyhow::Result<()> {
         if self.part != Part::Cdc || self.env.state.postgres_pid().is_none() {
             return Ok(());
@@ -150,9 +150,9 @@ impl<'e> Drain<'e> {
     }
 }
 
-/// Returns the publisher settings that select CDC or exactly-once delivery if `part` measures one of them. These
-/// include long timeouts, which keep a suspended publisher from losing its exactly-once lanes or its replication
-/// connection.
+/// Returns the publisher settings that select CDC or exactly-once delivery if `part` measures one of them. For both,
+/// the settings include long timeouts, which keep a suspended publisher from losing its exactly-once lanes or its
+/// replication connection.
 fn mode_settings(part: Part) -> Vec<(&'static str, String)> {
     let mode = match part {
         Part::Cdc => ("BREW__SOURCES__BENCH__MODE", "cdc".to_owned()),

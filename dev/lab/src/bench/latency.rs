@@ -39,8 +39,8 @@ const AGGREGATES: u64 = 625 * CONNECTIONS;
 /// The number of events published before the load starts, so that the publisher is warm and the outbox is not empty.
 const WARMUP_EVENTS: u64 = 10_000;
 
-/// Transactions scheduled in this first stretch of the load are left out of the latencies. If `--latency` is shorter
-/// than this, the warm-up is shortened to the same length.
+/// The length of the warm-up at the start of the load. Transactions scheduled during the warm-up are left out of the
+/// latencies. If `--latency` is shorter, the warm-up lasts only as long as `--latency`.
 const WARMUP: Duration = Duration::from_secs(3);
 
 /// How long to wait at most, after the load has ended, for the last events to be read from Kafka.

@@ -16,7 +16,8 @@ const QUIET_CORES: f64 = 0.3;
 pub(crate) struct Measurement {
     pub(crate) events: u64,
     pub(crate) seconds: f64,
-    /// CPU seconds of the measured service. In a baseline round, which has no service, those of the benchmark process.
+    /// CPU seconds of the measured service. A baseline round has no service, and reports the CPU seconds of the
+    /// benchmark process instead.
     pub(crate) client_cpu_s: f64,
     /// CPU seconds of Postgres. This field and `kafka_cpu_s` are `None` unless the benchmark started the server as a
     /// local process.
@@ -26,8 +27,8 @@ pub(crate) struct Measurement {
     /// unknown.
     pub(crate) other_cores: Option<f64>,
     pub(crate) wal_bytes: i64,
-    /// The part of `wal_bytes` that is full-page images. Postgres writes one when a page first changes after a
-    /// checkpoint. `None` without the `pg_walinspect` extension.
+    /// The part of `wal_bytes` that is full-page images. Postgres writes such an image when a page first changes after
+    /// a checkpoint. `None` without the `pg_walinspect` extension.
     pub(crate) wal_image_bytes: Option<i64>,
 }
 

@@ -4,8 +4,8 @@
 //! case directly, one order at a time, because the overhead of gRPC would hide the difference.
 //!
 //! The use case always appends its event, so the variant without the row has to be simulated. A trigger discards the
-//! row, which keeps it out of the WAL and the commit. The duration of the outbox insert is then subtracted from the
-//! measured time.
+//! row, which keeps it out of the WAL and the commit. The insert statement still runs, so its duration is subtracted
+//! from the measured time.
 
 use std::time::{Duration, Instant};
 

@@ -26,8 +26,8 @@ use super::{
 };
 
 const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
-/// A link that has fallen behind its rate may make up for this much lost time in a burst. This compensates for sleeps
-/// that last longer than requested because of the timer's resolution.
+/// The maximum delay that a proxy may make up for by briefly exceeding its bandwidth limit. The proxy's sleeps last
+/// longer than requested because of the timer's resolution, which would otherwise lower its bandwidth.
 const BURST: Duration = Duration::from_millis(10);
 /// How long to wait before a drain, so that each replica has registered itself in Postgres and has seen the others.
 const SETTLE: Duration = Duration::from_millis(1500);

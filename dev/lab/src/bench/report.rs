@@ -259,8 +259,9 @@ fn row(name: &str, summary: &Summary, baseline: Option<&Summary>, resident_mb: O
     ]
 }
 
-/// The median figures of a benchmark's rounds. Rounds that other processes disturbed by using the CPU are left out,
-/// unless every round was disturbed. CPU time is in seconds per million events, and WAL is in bytes per event.
+/// The median figures of a benchmark's rounds. A round is disturbed if unrelated processes competed with it for the
+/// CPU. Disturbed rounds are left out, unless every round was disturbed. CPU time is in seconds per million events, and
+/// WAL is in bytes per event.
 #[derive(Serialize)]
 struct Summary {
     per_second: f64,
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_ignores_rounds_run_on_a_busy_machine_unless_there_are_no_others() {
+    fn benchmark_summary_omits_rounds_with_competing_cpu_load_unless_all_rounds_had_it() {
         let summary = Summary::of(&[span(1.0, 0.0), span(10.0, 1.5), span(2.0, 0.1)]);
         assert_eq!((summary.per_second, summary.disturbed), (1000.0, true));
         assert_eq!((summary.client_cpu_s, summary.postgres_cpu_s), (100.0, None));

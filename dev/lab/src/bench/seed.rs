@@ -51,7 +51,7 @@ pub(crate) fn traceparent(sampled: bool) -> String {
     format!("00-{id}-{}-0{}", &id[..16], u8::from(sampled))
 }
 
-/// Returns how many traces there are per sampled trace: 10 for [`Part::TracedTenth`], and otherwise 1.
+/// Returns N such that one in N traces is sampled: 10 for [`Part::TracedTenth`], and otherwise 1.
 fn sampling_interval(part: Part) -> u64 {
     if part == Part::TracedTenth { 10 } else { 1 }
 }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_payload_is_json_of_a_fixed_size_and_contains_the_event_number() {
+    fn generated_payload_is_300_bytes_of_json_that_contain_the_event_number() {
         for number in [0, 7, 9_999_999] {
             let text = payload(number, "bench-9999");
             assert_eq!(text.len(), PAYLOAD_BYTES);

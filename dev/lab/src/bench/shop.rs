@@ -18,7 +18,7 @@ use crate::{
 const LOW_RATE: u32 = 20;
 const FIRST_GUESS: u32 = 500;
 const SLOW_PROVIDER_MS: u16 = 300;
-/// The overload run lasts this many times as long as the other runs.
+/// The duration of the overload run, as a multiple of `--shop-duration`.
 const OVERLOAD_LENGTH: u32 = 6;
 
 #[derive(Serialize)]

@@ -67,8 +67,8 @@ impl Counts {
     }
 }
 
-/// Runs the dual write and the outbox through a crash each, and prints their counts side by side. Exits with 1 if the
-/// counts differ from the expected ones.
+/// Crashes first a dual writer and then an outbox publisher, and prints the resulting counts side by side. Exits with 1
+/// if the counts differ from the expected ones.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let (Some(database), Some(brokers)) = (&args.database, &args.brokers) {
         writer::write_and_abort(args.way, database, brokers).await?;

@@ -1,5 +1,5 @@
-//! Places orders in an open loop: each order is due at a fixed time, however long earlier orders take. Its latency
-//! counts from that time.
+//! Places orders in an open loop: each order is due at a fixed time, however long earlier orders take. An order's
+//! latency is measured from the time at which it was due.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use tonic::{Code, Status};
 
 use crate::sample_orders::{MENU, order_request};
 
-/// The maximum number of orders that await a response at once. Further orders wait until one is answered.
+/// The maximum number of orders that await a response at once. At this limit, the next order waits until a response
+/// arrives.
 const MAX_IN_FLIGHT: usize = 1000;
 /// The time limit for placing one order, including its retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);

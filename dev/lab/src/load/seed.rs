@@ -22,7 +22,8 @@ pub(crate) async fn store_orders(state: &State, count: u32) -> anyhow::Result<()
     note(format_args!("storing {count} completed orders ..."));
     let orders = state.open(ORDERS).await?;
     // The first insert into `orders` after a Postgres restart or restore fires a trigger that may advance the id
-    // sequence. Fire it now with an insert of no rows, so that the sequence does not jump after the ids are reserved.
+    // sequence. Fire the trigger now with an insert of no rows, so that the sequence does not jump after the order ids
+    // are reserved below.
     orders.batch_execute("insert into orders (customer) select '' where false").await?;
     let reserve = format!("select setval('orders_id_seq', nextval('orders_id_seq') + {count} - 1)");
     let last: i64 = orders.query_one(&reserve, &[]).await?.try_get(0)?;

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn java_major_version_is_parsed_from_dotted_plain_early_access_and_legacy_formats() {
+    fn java_version_parser_returns_the_first_number_of_the_quoted_version() {
         assert_eq!(java_major("openjdk version \"17.0.15\" 2025-04-15"), Some(17));
         assert_eq!(java_major("java version \"21\" 2023-09-19 LTS"), Some(21));
         assert_eq!(java_major("openjdk version \"25-ea\""), Some(25));

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn previous_broker_ports_are_reused_only_if_they_are_still_free() {
+    fn restarted_local_kafka_reuses_its_previous_ports_only_if_they_are_still_free() {
         let file = std::env::temp_dir().join(format!("brew-ports-{}", std::process::id()));
         assert_eq!(previous_ports(&file), None);
         let (port, controller) = (free_port().unwrap(), free_port().unwrap());

@@ -1,8 +1,8 @@
 //! Runs Postgres and Kafka on this machine, with or without Docker.
 //!
 //! The servers listen on free loopback ports. A profile is a named set of servers, and its state is kept in one folder.
-//! Server processes are stopped by their recorded process id. The output reports how each server was started, and why
-//! that way was chosen.
+//! Server processes are stopped by their recorded process id. The commands print how each server was started, and why
+//! that method was chosen.
 
 mod broker;
 mod compose;
@@ -88,8 +88,8 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
 pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
     let docker = compose::usable().await;
     let mut state = State::load(profile)?.unwrap_or_default();
-    // Only a server that runs as a local process can be seen to be alive. An external server or a container goes
-    // through `start` every time, which checks that it is available.
+    // Skip `start` only if the server is a local process that is still alive. For an external server or a container,
+    // always call `start`, which checks that the server is available.
     if !state.postgres_process().is_some_and(Process::alive) {
         let postgres = postgres::start(profile, &docker).await?;
         // Refuse a newly configured server that already has the shop's databases. A benchmark skips this check, because

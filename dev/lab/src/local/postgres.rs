@@ -228,8 +228,8 @@ fn as_user(program: &Path, user: Option<&User>) -> Command {
 }
 
 /// Returns the Postgres data directory. It is in the profile's folder if the server's OS user can access that folder,
-/// and otherwise in the system's temporary directory. The latter is needed because other users often cannot enter a
-/// home directory.
+/// and otherwise in the system's temporary directory. The fallback is needed because the profile's folder may be in a
+/// home directory that the server's user cannot enter.
 fn data_folder(profile: &Profile) -> anyhow::Result<PathBuf> {
     if let Some(State { postgres: Some(Postgres { how: PostgresKind::System { data, .. }, .. }), .. }) =
         State::load(profile)?

@@ -113,8 +113,8 @@ fn start_time_from_ps(pid: i32) -> Option<u64> {
 
 /// Reserves a loopback port for a server that has not started yet.
 ///
-/// The port stays bound, without listening, until this process exits. The server can still bind it, but the kernel does
-/// not assign it to another socket that binds port 0.
+/// The port stays bound, without listening, until this process exits. `SO_REUSEADDR` lets the server bind the port
+/// anyway, but the kernel does not assign the port to a socket that asks for any free port.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

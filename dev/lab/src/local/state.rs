@@ -111,7 +111,7 @@ impl State {
     pub(crate) fn save(&self, profile: &Profile) -> anyhow::Result<()> {
         let folder = profile.folder();
         std::fs::create_dir_all(&folder)?;
-        // The file is replaced by a rename, so that a crash leaves either the old state or the new one.
+        // Replace the file by renaming a new one over it, so that a crash leaves either the old state or the new one.
         let (new, file) = (folder.join("state.json.new"), folder.join("state.json"));
         std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
         std::fs::rename(&new, &file).with_context(|| format!("failed to write {}", file.display()))

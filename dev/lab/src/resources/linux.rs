@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_process_reports_growing_cpu_time_and_nonzero_peak_memory() {
+    fn proc_readings_of_a_busy_process_show_growing_cpu_time_and_peak_memory_above_1_mb() {
         let pid = i32::try_from(std::process::id()).unwrap();
         let before = family_cpu_s(pid).unwrap();
         let began = Instant::now();

@@ -155,8 +155,8 @@ async fn place_all(customers: &Customers<'_>, orders: u64) -> anyhow::Result<u64
     Ok(accepted)
 }
 
-/// Kills and restarts one process at a time, on the schedule that `seed` determines. No process is killed again until
-/// all have been killed. Returns the number of kills per service.
+/// Kills and restarts one process at a time, on the schedule that `seed` determines. No process is killed a second time
+/// before every process has been killed once. Returns the number of kills per service.
 async fn kill_some(shop: &Mutex<Shop>, kills: u32, seed: u64) -> anyhow::Result<BTreeMap<&'static str, u32>> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut killed = BTreeMap::new();

@@ -110,8 +110,8 @@ pub(crate) fn order_service(state: &State) -> anyhow::Result<Command> {
         .env("BREW__KAFKA__BROKERS", state.brokers()?)
         // Turn off order-service's background tasks, so that only the user's commands change the data.
         .env("BREW__ORDERS__BACKGROUND", "false")
-        // Let an order wait 10 minutes for its stock and payment results before it is cancelled, so that a shop that is
-        // started later can still complete it.
+        // Let an order wait 10 minutes for its stock and payment results before it is cancelled, so that the order can
+        // still complete if the user starts the whole shop later.
         .env("BREW__ORDERS__ANSWER_TIMEOUT_MS", "600000");
     Ok(command)
 }

@@ -8,8 +8,8 @@ use operations::shop::CONSUMERS;
 use super::jaeger::{Span, Trace};
 
 /// Returns the problems in one order's traces. There must be exactly one trace, with one root span and no span whose
-/// parent is missing. Every event must have a span for its sending, and one for its processing by each consumer of its
-/// topic. Every HTTP request that got a response must have a server span.
+/// parent is missing. Every event must have a `send` span, and a `process` span from each consumer of its topic. Every
+/// HTTP request that got a response must have a server span.
 pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     let trace = match traces {
         [] => return vec!["no trace found".to_owned()],

@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 /// The services whose spans carry an order id.
 const SERVICES: [&str; 4] = ["order-service", "outbox-publisher", "inventory-service", "payment-service"];
 
-/// The maximum number of traces per search. An order should have exactly one.
+/// The maximum number of traces per search. An order should have exactly one trace.
 const LIMIT: &str = "20";
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -145,7 +145,7 @@ fn label(span: &Span) -> String {
 
 /// Returns the tree-drawing characters that precede a row's text. `last` has one entry per tree level, which is true if
 /// the span at that level is its parent's last child. A row that shows a wait gets a vertical line instead of a branch,
-/// because the row of the span that it precedes comes next.
+/// because the branch belongs to the span in the next row.
 fn indent(last: &[bool], is_wait: bool) -> String {
     let Some((own, above)) = last.split_last() else { return String::new() };
     let mut text: String = above.iter().map(|last| if *last { "   " } else { "│  " }).collect();

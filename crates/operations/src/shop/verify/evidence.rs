@@ -125,7 +125,7 @@ impl Fact {
             Self::Row(Row { event_id, .. })
             | Self::Processed { event_id, .. }
             | Self::DeadLetter(event_id) => Some(*event_id),
-            // A record without an event id cannot belong to any outbox row, so put it in a random bucket.
+            // A record without an event id cannot belong to any outbox row, so any bucket will do. Choose a random one.
             Self::Record(record) => Some(record.event_id.unwrap_or_else(Uuid::new_v4)),
             _ => None,
         }

@@ -73,7 +73,8 @@ impl Finding {
     }
 }
 
-/// The valid combinations of final order, reservation and payment status. An empty status means that there is no row.
+/// The valid combinations of final order, reservation and payment status. An empty status means that the order has no
+/// reservation or no payment.
 const FINAL_STATES: [(&str, &str, &[&str]); 4] = [
     ("completed", "committed", &["captured"]),
     ("cancelled", "released", &["voided", "declined", "refunded", "cancelled"]),
@@ -115,7 +116,7 @@ const INVARIANTS: [(&str, &[Check]); 10] = [
     ("drained: no row pending, no call open", &[(ByAggregate, drained)]),
 ];
 
-/// Creates an empty finding for each invariant. [`check_bucket`] adds to them.
+/// Creates an empty finding for each invariant. [`check_bucket`] adds each bucket's results to these findings.
 pub(super) fn unchecked() -> Vec<Finding> {
     INVARIANTS
         .map(|(invariant, _)| Finding { invariant, looked_at: 0, broken: Vec::new(), violations: 0 })
@@ -234,9 +235,9 @@ fn effect_once(evidence: &Evidence) -> Checked {
     Checked::new(looked_at, broken)
 }
 
-/// Checks that no order has two events of the same type. One handler writes each event type, once per order. A second
-/// event therefore shows that the handler ran twice, even if unique keys in the business tables prevented a second row
-/// there.
+/// Checks that no order has two events of the same type. Each event type is written by a single handler, once per
+/// order. A second event therefore shows that the handler ran twice, even if a unique key prevented a second row in the
+/// business tables.
 fn no_repeated_event(evidence: &Evidence) -> Checked {
     let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for row in evidence.rows.iter().filter(|row| row.event_type != "unknown") {

@@ -25,7 +25,8 @@ const OUTBOX: &str = "
       from outbox";
 
 /// Selects the events whose outbox rows were lost in a database restore, and whose effects were then rebuilt from
-/// Kafka. They count as published rows. A database of the first release has no `recovered_events` table.
+/// Kafka. The checks treat these events as published outbox rows. A database of the first release has no
+/// `recovered_events` table.
 const RECOVERED: &str = "
     select source, outbox_id as id, aggregate_id, topic, event_id, event_type, true as published from recovered_events";
 

@@ -16,7 +16,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(500);
 pub struct WaitLimits {
     /// The limit on the total time spent waiting.
     pub whole: Duration,
-    /// The limit on the time without progress, which means that successive audits return the same counts.
+    /// The limit on how long successive audits may return unchanged counts.
     pub quiet: Duration,
 }
 

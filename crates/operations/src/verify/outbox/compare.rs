@@ -88,8 +88,8 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 2. Decide for each row without a record whether it is missing or cannot be checked. This needs the oldest
-    // retained record of each partition, which step 1 has found.
+    // 2. Decide for each row without a record whether it is missing or cannot be checked. The decision depends on the
+    // earliest row whose record each partition still has, which step 1 has found.
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];

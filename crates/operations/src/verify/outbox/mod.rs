@@ -1,8 +1,9 @@
 //! Checks that every marked row of an outbox is in Kafka, with the same key and value.
 //!
-//! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so it
-//! stays correct while publishers are running. `sources` reads the rows and the records, `retention` decides which
-//! records Kafka may have removed, and `compare` builds the report.
+//! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so the
+//! record of every row that it reads has already been sent. It therefore stays correct while publishers are running.
+//! `sources` reads the rows and the records, `retention` decides which records Kafka may have removed, and `compare`
+//! builds the report.
 
 mod compare;
 mod retention;

@@ -23,8 +23,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A topic is read from this long before its oldest row was created. A record's timestamp comes from the publisher's
-/// clock, which may be behind the database's clock.
+/// Reading a topic starts this much earlier than the `created_at` of its oldest outbox row. The margin is needed
+/// because a record's timestamp comes from the publisher's clock, which may be behind the database's clock.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 const TOPICS: &str = "
@@ -98,8 +98,8 @@ pub(super) async fn estimate(
     Ok((rows, records))
 }
 
-/// Sends the rows in `window` to `facts`, followed by the records of their topics. Returns the retention state of each
-/// topic's partitions. A topic that does not exist has no partitions.
+/// Sends the rows in `window` to `facts`, followed by the records of their topics. Returns, for each partition of those
+/// topics, whether retention or compaction may have removed records. A topic that does not exist has no partitions.
 pub(super) async fn read(
     client: &mut Client,
     kafka: &KafkaOptions,

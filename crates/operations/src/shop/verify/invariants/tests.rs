@@ -170,7 +170,7 @@ fn ledger_of<'e>(evidence: &'e mut Evidence, order: &str) -> &'e mut LedgerTotal
 }
 
 #[test]
-fn every_invariant_is_reported_as_broken_when_a_fault_that_violates_it_is_injected() {
+fn shop_verification_reports_the_expected_broken_invariant_for_each_simulated_bug() {
     for (invariant, bug, fault) in FAULTS {
         let broken = broken_by(fault);
         assert!(broken.iter().any(|found| found.starts_with(invariant)), "{bug}: only {broken:?}");
