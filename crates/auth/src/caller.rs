@@ -69,7 +69,8 @@ impl Caller {
     }
 
     /// Returns the customer that a request applies to, given the customer that the request names. An operator may name
-    /// anyone. A customer may name only themselves, and an empty `requested` then defaults to the token's subject.
+    /// anyone. A customer may name only themselves. If a customer leaves `requested` empty, it defaults to the token's
+    /// subject.
     pub fn customer(&self, requested: String) -> Result<String, Denied> {
         if self.acts_for(&requested) {
             Ok(requested)

@@ -17,8 +17,8 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::Denied;
 
-/// The keys are reloaded when they are this old. A key that the issuer has removed is therefore accepted for up to this
-/// long, or for longer if the reload fails.
+/// The keys are reloaded when they are this old. A key that the issuer has removed is therefore accepted until the next
+/// reload that succeeds.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// A token with an unknown key causes a reload only if the last reload was at least this long ago.
 const MIN_AGE: Duration = Duration::from_secs(2);

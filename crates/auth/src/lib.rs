@@ -53,7 +53,7 @@ impl Guard {
         let mut guard =
             Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), certificate: None };
         if options.tls.is_set() {
-            // rustls cannot choose a default crypto provider by itself, because two are linked in. Install one.
+            // rustls cannot choose a default crypto provider by itself, because two are linked in. Install aws-lc-rs.
             let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
             let read =
                 async |setting, path| tokio::fs::read(path).await.map_err(|error| Error::new(setting, error));

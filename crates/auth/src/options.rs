@@ -49,8 +49,8 @@ impl Options {
         settings::load(include_str!("../default.toml"), None, ours)
     }
 
-    /// Fails if `[auth]` or `[tls]` is set. Each service's `settings::load` calls this, because that function is kept
-    /// for compatibility and its return type has no field for these settings. Silently dropping them would leave the
+    /// Fails if `[auth]` or `[tls]` is set. Each service keeps an older `settings::load` function for compatibility,
+    /// which cannot return these settings. It calls this method, because silently dropping the settings would leave the
     /// listener unprotected.
     pub fn require_off(&self) -> Result<(), settings::Error> {
         if self.auth.is_set() || self.tls.is_set() {

@@ -20,7 +20,7 @@ async fn skip(seconds: u64) {
 }
 
 #[tokio::test]
-async fn guard_rejects_invalid_tokens_and_reads_the_operator_scope_from_valid_ones() {
+async fn guard_grants_operator_rights_only_to_a_valid_token_with_the_operator_scope() {
     let issuer = Issuer::new("one");
     let valid = issuer.token(json!({}));
     let rsa_only = guard(&issuer, &[("AUTH__ALGORITHMS", "RS256")]).await.unwrap();
@@ -54,7 +54,7 @@ async fn guard_rejects_invalid_tokens_and_reads_the_operator_scope_from_valid_on
 }
 
 #[tokio::test]
-async fn guard_follows_key_rotation_at_a_url_and_keeps_its_keys_if_a_reload_fails() {
+async fn guard_uses_the_last_key_set_that_it_loaded_successfully_from_the_jwks_url() {
     let (old, new) = (Issuer::new("old"), Issuer::new("new"));
     let (published, current) = tokio::sync::watch::channel(String::new());
     let publish =

@@ -60,8 +60,8 @@ impl Gate {
             return Ok(Permit { _permit: permit });
         }
         let pool = pool.clone();
-        // The task holds the permit until the connection is open. Otherwise connection attempts could outnumber
-        // permits.
+        // The spawned task holds the permit until the connection is open. Otherwise a cancelled request would free its
+        // permit early, and connection attempts could outnumber permits.
         let opening = tokio::spawn(async move { pool.acquire().await.map(|_| Permit { _permit: permit }) });
         match opening.await {
             Ok(opened) => opened.map_err(sqlx_error),

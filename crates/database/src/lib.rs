@@ -90,9 +90,9 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
 /// Like [`connect`], but also applies Brew's [`session`] settings and makes the planner use cached plans with index
 /// scans. Use it only for a service whose queries can all use an index.
 ///
-/// Without these settings, Postgres either plans a batch statement again on every call, or keeps a sequential scan that
-/// it chose while the table was small. Bitmap scans are disabled because they revisit the dead entries of a partial
-/// index every time, until the next vacuum.
+/// Without these settings, Postgres either plans a statement with array parameters again on every call, or keeps a
+/// sequential scan that it chose while the table was small. Bitmap scans are disabled because they revisit the dead
+/// entries of a partial index every time, until the next vacuum.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed.
@@ -119,9 +119,9 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
     let timeout = CONNECT_TIMEOUT.max(Duration::from_millis(options.acquire_timeout_ms));
-    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. A
-    // connection is direct if Postgres received `application_name` in the start-up packet, which a pooler cannot pass
-    // on.
+    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. A pooler
+    // cannot forward the client's start-up packet. A connection is therefore direct if its `application_name` came from
+    // that packet, which `pg_settings` shows as `source = 'client'`.
     let configure = format!(
         "{} and exists (select from pg_settings where name = 'application_name' and source = 'client')",
         session::set_sql(settings, false)
@@ -171,8 +171,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Checks a connection that returns to the pool. Fails if the server does not respond within [`RELEASE_TIMEOUT`], which
 /// makes the pool close the socket.
 ///
-/// sqlx pings each returned connection without a timeout. If the host has vanished, that connection would occupy the
-/// pool until TCP gives up, which takes 15 minutes on Linux.
+/// sqlx pings each returned connection without a timeout. If the server has become unreachable, that connection would
+/// count against the pool's size until TCP gives up, which takes 15 minutes on Linux.
 async fn responds(connection: &mut PgConnection, needs_primary: bool) -> Result<bool, sqlx::Error> {
     // Check again that the server accepts writes. A switchover can make the old primary read-only without ending its
     // sessions.
@@ -182,7 +182,7 @@ async fn responds(connection: &mut PgConnection, needs_primary: bool) -> Result<
     Ok(true)
 }
 
-/// How long [`close`] waits for running statements. Without a limit, it would hang on a server that has vanished.
+/// How long [`close`] waits for running statements. Without a limit, it would hang if the server is unreachable.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Closes a pool, and waits up to 2 seconds for running statements.
@@ -231,7 +231,7 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs `work` with a timeout of one minute. `work` should be at most one transaction.
 ///
 /// Use this in background tasks, which have no caller to cancel them. The driver's sockets have no TCP keepalive, so
-/// the driver does not notice a server that has vanished.
+/// the driver does not notice that the server has become unreachable.
 ///
 /// # Errors
 /// Returns the error of `work`, or a timeout error. After a timeout, the outcome of a commit in progress is unknown.

@@ -43,7 +43,7 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 /// version therefore runs on the later schema.
 ///
 /// If a long query blocks a table lock, the migration retries for up to 5 minutes. Each attempt waits only 2 seconds
-/// for the lock, because writers to that table queue behind it.
+/// for the lock, because writes to that table are blocked while the migration waits.
 ///
 /// # Errors
 /// Returns an error if a statement fails. The database is then unchanged.
@@ -116,8 +116,8 @@ pub async fn migrate_and_grant(
 }
 
 /// Creates the schema that the URL's `schema` parameter names. Fails if Brew's tables already exist in another schema.
-/// That can happen because the first release ignored the parameter, and a second set of tables would hide the existing
-/// data.
+/// The first release ignored the parameter, so it may have created them elsewhere. A second, empty set of tables would
+/// hide their data.
 async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
     let name = format!("\"{}\"", schema.replace('"', "\"\""));
     let exists = async |sql| {

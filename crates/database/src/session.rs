@@ -12,11 +12,11 @@ pub(crate) const SETTINGS: [(&str, &str); 12] = [
     ("default_transaction_isolation", "read committed"),
     // Make a query fail if a row-level security policy could hide rows from it. This setting bypasses no policy.
     ("row_security", "off"),
-    // Triggers must fire, and they do not under `replica`. Only a superuser can change this setting, so any other role
-    // gets an error if its default is not `origin`.
+    // Brew needs its triggers, which do not fire if this setting is `replica`. Only a superuser can change it, so any
+    // other role gets an error unless the value is already `origin`.
     ("session_replication_role", "origin"),
-    // Disable these timeouts, because Brew sets its own. A short default would cancel the same fetch or index build on
-    // every retry.
+    // Disable these timeouts, because Brew sets its own. A short server default would cancel the same fetch or index
+    // build on every retry.
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
     ("transaction_timeout", "0"),
@@ -24,7 +24,7 @@ pub(crate) const SETTINGS: [(&str, &str); 12] = [
     // Brew disables some plan types, which inflates the estimated costs enough to trigger JIT compilation. Compiling
     // such a query takes over a second.
     ("jit", "off"),
-    // Fix the text formats, because Brew converts partition bounds and table names to and from text.
+    // Use fixed text formats, because Brew converts partition bounds and table names to and from text.
     ("datestyle", "ISO, MDY"),
     ("timezone", "UTC"),
     ("standard_conforming_strings", "on"),

@@ -18,8 +18,9 @@ use crate::{Error, KafkaOptions, client_log::LogContext, dead_letter::EXTRA_BYTE
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The `segment.ms` of new topics: one week, which is Apache Kafka's default. It is set explicitly, because a broker
-/// with a longer default could still deliver a record after the inbox has pruned its event id.
+/// The `segment.ms` of new topics: one week, which is Apache Kafka's default. Kafka deletes only whole segments, so a
+/// longer broker default would keep records longer. A record could then be redelivered after the inbox has pruned its
+/// event id, and be applied twice.
 const SEGMENT_MS: &str = "604800000";
 
 /// The configuration of a topic to create.
@@ -277,8 +278,8 @@ async fn metadata(
 }
 
 /// Returns the range from the first offset to the end offset for each partition of `topic`, indexed by partition. The
-/// ranges include open transactions. Retries until `timeout` while a partition has no leader, as happens just after its
-/// creation.
+/// ranges include the records of open transactions. Retries until `timeout` while a partition has no leader, as happens
+/// just after its creation.
 ///
 /// # Errors
 /// Returns an error if the broker is unreachable, or if the topic does not exist or is denied by an ACL.
@@ -361,7 +362,8 @@ pub(crate) fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogCont
 
 fn metadata_client(options: &KafkaOptions) -> Result<BaseConsumer<LogContext>, Error> {
     let mut config = options.client("brew-admin");
-    // End offsets must include open transactions. With `read_committed`, they would stop at the first open one.
+    // End offsets must include open transactions. With `read_committed`, they would stop at the oldest open
+    // transaction.
     config.set("isolation.level", "read_uncommitted");
     config.create_with_context(LogContext).map_err(Error::kafka("failed to create a metadata client"))
 }

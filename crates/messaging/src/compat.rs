@@ -58,7 +58,8 @@ impl Delivery {
 }
 
 impl Tally {
-    /// Calls [`Self::count`] for each event of an applied batch. `new` yields the `new` argument of each call.
+    /// Calls [`Self::count`] for each event of an applied batch. `new` has one entry per event: true if it was applied,
+    /// false if it was a duplicate, and `None` if a dead letter blocks it.
     pub fn applied(&self, batch: &[Arc<Delivery>], new: impl IntoIterator<Item = Option<bool>>, print: bool) {
         for (delivery, new) in batch.iter().zip(new) {
             self.count(&delivery.envelope, &delivery.place, new, print);

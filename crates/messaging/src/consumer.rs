@@ -32,7 +32,7 @@ pub struct ConsumerOptions {
     pub group: String,
     /// The topics to subscribe to.
     pub topics: Vec<String>,
-    /// The number of group members to run. Each has its own partitions and applies one transaction at a time.
+    /// The number of group members to run. Each has its own partitions and applies one batch at a time.
     /// [`ConsumeMode::UntilIdle`] always runs one member.
     pub members: NonZeroUsize,
     /// The maximum number of records to apply in one transaction.
@@ -104,7 +104,7 @@ impl Consumer {
     /// Creates the group members, which start consuming in [`run`](Self::run).
     ///
     /// `name` is the consumer's name in the inbox. Records that cannot be applied go to the topic `<topic>.<name>.dlq`.
-    /// If that topic does not exist, the first such record blocks its partition.
+    /// If that topic does not exist, the member keeps retrying the first such record and consumes nothing else.
     ///
     /// # Errors
     /// Returns an error if librdkafka rejects the settings or the subscription.
@@ -128,7 +128,8 @@ impl Consumer {
         Ok(Self { members, aggregates_wait: options.dead_letter_aggregates_wait, mode })
     }
 
-    /// Consumes batches until `shutdown`, or until the topics are drained in [`ConsumeMode::UntilIdle`].
+    /// Consumes batches until `shutdown`, or until the topics have been read to their end in
+    /// [`ConsumeMode::UntilIdle`].
     ///
     /// `decode` parses a record. If it fails, the record is dead-lettered with that error as the reason. `apply` must
     /// apply all records of a batch or none, in one transaction that also records them as applied. Offsets are
@@ -181,8 +182,8 @@ impl Consumer {
                         total.dead_letters += dead_letters;
                         source.settle(&records);
                     }
-                    // Both results mean shutdown, because a failed dead-letter write is retried until then. The batch's
-                    // offsets stay uncommitted.
+                    // Both results mean that shutdown has begun. A failed dead-letter write is retried, and its error
+                    // is returned only at shutdown. The batch's offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
                     Err(error) => return Err(error),
                 }

@@ -93,7 +93,7 @@ pub struct Committed {
 pub struct Group {
     client: Arc<BaseConsumer<LogContext>>,
     /// Dropping this sender makes a background task close the client on a blocking thread. It must stay the last field,
-    /// so that `client` is dropped first and the task holds the last reference.
+    /// so that `client` is dropped first and that task is left with the last reference to the client.
     _alive: tokio::sync::oneshot::Sender<()>,
 }
 

@@ -36,7 +36,8 @@ const FIXED: &str = "
     test.mock.num.brokers";
 
 /// Translates a `kafka.client` key into its librdkafka property name. Returns `None` if the property is in [`FIXED`].
-/// An alias is translated to the name that Brew itself uses, so that it replaces Brew's default.
+/// Some properties have two names. This returns the name that Brew itself sets, so that the user's value replaces
+/// Brew's default.
 fn property(key: &str) -> Option<String> {
     let name = key.replace('_', ".");
     match name.trim_start_matches("topic.") {
@@ -132,8 +133,8 @@ impl KafkaOptions {
         config
     }
 
-    /// Builds the producer's configuration. `docs/design/producer.md` explains how these settings prevent reordering,
-    /// and acks for records that were never stored.
+    /// Builds the producer's configuration. `docs/design/producer.md` explains how these settings keep records in order
+    /// and prevent acks for records that were never stored.
     pub(crate) fn producer(&self, client_id: &str) -> ClientConfig {
         let mut config = self.client(client_id);
         let fixed: BTreeMap<&str, String> = BTreeMap::from([
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn kafka_client_settings_are_applied_but_reserved_or_invalid_ones_are_rejected() {
+    fn kafka_client_accepts_only_valid_librdkafka_properties_that_brew_does_not_reserve() {
         let checked = |key: &str, value: &str| -> Result<_, value::Error> {
             checked_properties(BTreeMap::from([(key, value)]).into_deserializer())
         };

@@ -1,7 +1,7 @@
 //! Maps a key to its partition with murmur2, like Kafka's Java client and librdkafka's `murmur2_random`.
 
-/// Returns the partition of `key` in a topic with `partitions` partitions. librdkafka chooses the same partition, which
-/// the producer verifies with every ack.
+/// Returns the partition of `key` in a topic with `partitions` partitions. librdkafka chooses the same partition. The
+/// producer verifies this against the partition in every ack.
 ///
 /// The algorithm is MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and
 /// `toPositive`.

@@ -20,9 +20,9 @@ static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catal
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
 static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::CONSUMER_BATCH));
 
-/// The time limit for applying one batch. Without it, the database driver would wait indefinitely for a server that has
-/// become unreachable, because its sockets have no TCP keepalive. The limit is well below `max.poll.interval.ms` (five
-/// minutes), after which the group reassigns the partitions.
+/// The time limit for applying one batch. The database driver's sockets have no TCP keepalive, so without a limit it
+/// would wait indefinitely for an unreachable server. The limit is well below `max.poll.interval.ms` (five minutes),
+/// after which the group reassigns the partitions.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One attempt to apply a batch.

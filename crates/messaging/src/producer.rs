@@ -1,14 +1,14 @@
 //! A Kafka producer with two guarantees: an acknowledged record is stored, and no record is written after an earlier
 //! record with the same key has failed.
 //!
-//! librdkafka guarantees neither by default. A broker accepts any first sequence number from a new producer, so a later
-//! request can succeed after the first one failed, and librdkafka then reports both as written. Brew prevents this with
-//! the settings in `KafkaOptions::producer` and four rules:
+//! librdkafka guarantees neither by default. A broker accepts any first sequence number from a new producer, so the
+//! second produce request can succeed after the first request failed. librdkafka then reports the records of both as
+//! written. Brew prevents this with the settings in `KafkaOptions::producer` and four rules:
 //!
 //! 1. The first record for each partition is sent alone, and is acknowledged before the next one is sent. A batch is
 //!    therefore sent in **phases**, each of which waits for its acks.
 //! 2. Only one batch is in flight at a time.
-//! 3. The caller's deadline replaces librdkafka's message timeout.
+//! 3. The deadline passed to [`Producer::send`] limits the wait for acks, instead of librdkafka's message timeout.
 //! 4. After any failure, the caller closes the producer with [`Producer::retire`] and creates a new one.
 //!
 //! `docs/design/producer.md` has the details.
@@ -231,9 +231,9 @@ impl Producer {
         outcome
     }
 
-    /// Waits for all delivery reports, the first error or `deadline`. If `ack_timeout` is given, it returns `Ok` early
-    /// once the partitions that have not responded count as unresponsive. That timeout is capped at three quarters of
-    /// the time until `deadline`.
+    /// Waits for all delivery reports, the first error or `deadline`. If `ack_timeout` is given, this also returns `Ok`
+    /// when it expires, so that the caller can skip the partitions that have not responded. `ack_timeout` is capped at
+    /// three quarters of the time until `deadline`.
     async fn wait_for_acks(
         &mut self,
         deadline: Instant,
@@ -269,8 +269,8 @@ impl Producer {
         }
     }
 
-    /// Purges the queue after an error and waits briefly for the requests in flight. Records that are acknowledged
-    /// meanwhile need not be sent again.
+    /// Discards the records in librdkafka's queue after an error, and waits up to [`DRAIN_TIMEOUT`] for the requests in
+    /// flight. Records that are acknowledged meanwhile need not be sent again.
     async fn drain_in_flight(&self, deadline: Instant) {
         self.client.purge(PurgeConfig::default().queue().non_blocking());
         let until = deadline.min(Instant::now() + DRAIN_TIMEOUT);
@@ -337,9 +337,9 @@ impl Producer {
     }
 
     /// Records which partitions have acknowledged a record, and returns the failure of the phase that just ended, if
-    /// any. Besides `failure`, it checks for two more. One is a fatal error that no delivery report carried. The other
-    /// is an ack from an unexpected partition, which means that a partition's first record may not have been sent
-    /// alone.
+    /// any. The result is `failure`, a fatal librdkafka error that no delivery report carried, or `PartitionsChanged`
+    /// for an ack from an unexpected partition. Such an ack means that the producer computed the wrong partitions, so
+    /// it may not have sent each partition's first record alone.
     fn check_phase(
         &mut self,
         targets: &[Option<TopicPartition>],
@@ -347,7 +347,7 @@ impl Producer {
         mut failure: Option<ProducerFailure>,
     ) -> Option<ProducerFailure> {
         if let Some((code, reason)) = self.client.client().fatal_error()
-            // Do not replace a rejection with the fatal error that it causes, because the rejection is more specific.
+            // A rejected request also causes a fatal error. Report the rejection, because it is more specific.
             && !matches!(failure, Some(ProducerFailure::BadRecord(_) | ProducerFailure::Unauthorized(_)))
         {
             failure = Some(ProducerFailure::Fatal(format!("{code:?}: {reason}")));

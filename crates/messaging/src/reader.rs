@@ -199,8 +199,8 @@ fn assigned_consumer(
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
     // If retention deletes the start offset before it is read, continue at the oldest remaining record.
     config.set("auto.offset.reset", "earliest");
-    // Keep the prefetch queue small. The services also use this reader, and the default of 64 MB would exceed their
-    // memory limits.
+    // Keep the prefetch queue small. The shop's services use this reader for the restore check, and the default of 64
+    // MB would exceed their memory limits.
     config
         .set("queued.max.messages.kbytes", "2048")
         .set("fetch.message.max.bytes", "131072")

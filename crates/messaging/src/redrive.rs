@@ -75,9 +75,9 @@ impl DeadLetter {
 /// Reads the dead letters in `topic` that have not been redriven or discarded, ordered by the original position of
 /// their records.
 ///
-/// If a record has several dead letters, only the latest counts. The earlier ones are duplicates, or were redriven
-/// before the record failed again. `settled` lists the dead letters that were already redriven or discarded. Each entry
-/// is a pair of the dead letter's position in `topic` and its [`origin`](DeadLetter::origin).
+/// If a record has several dead letters, only the latest counts. Its earlier dead letters are duplicates, or were
+/// redriven before the record failed again. `settled` lists the dead letters that were already redriven or discarded.
+/// Each entry is a pair of the dead letter's position in `topic` and its [`origin`](DeadLetter::origin).
 ///
 /// # Errors
 /// Returns the errors of [`read_all`].

@@ -68,8 +68,8 @@ pub enum Error {
     /// while it ran.
     #[error("the restore check was superseded")]
     Superseded,
-    /// A dump with an older schema was restored over the database and left the `restore_check` table in place. The
-    /// checkpoint in that table is newer than the restored data, so it cannot be trusted.
+    /// A dump from before the `restore_check` table existed was restored over the database, and left that table in
+    /// place. The checkpoint in that table is newer than the restored data, so it cannot be trusted.
     #[error(
         "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
     )]

@@ -1,8 +1,8 @@
 //! Checks that events are flowing through the whole shop.
 //!
 //! By itself, order-service cannot distinguish an unresponsive payment provider from a stalled consumer or outbox in
-//! another service. Each service that replies to order events therefore runs [`report`]. Once a second, it reports the
-//! offsets up to which the service has consumed the orders topic and published its replies.
+//! another service. Each service that replies to order events therefore runs [`report`]. Once a second, it reports
+//! offsets in the orders topic. The service has consumed all events below them and has published its replies.
 //!
 //! A report is an offset commit in the consumer group `brew.answered.<service>`, which has no members. Reports
 //! therefore need no topic of their own, and no consumer ever sees them. Each commit carries a random id as its
@@ -22,8 +22,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a probe waits for each stage: the service's own outbox, each other service, and its own consumer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// While the committed offsets are behind the end offsets, one poll in this many reads the topics to check whether any
-/// records really remain.
+/// While the committed offsets are behind the end offsets, one poll in this many reads the topics to check whether the
+/// gap holds any records. See [`Stages::has_records`].
 const READ_EVERY: u64 = 10;
 
 fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
@@ -83,8 +83,8 @@ impl Probe {
         Ok(Self { stages: Stages::new(service)?, peers })
     }
 
-    /// Waits until every peer has consumed all events that this service has appended so far, and this service has
-    /// applied the replies that the peers have published so far.
+    /// Waits until every peer has consumed all events that this service has written to its outbox so far, and this
+    /// service has applied the replies that the peers have published so far.
     ///
     /// # Errors
     /// Returns an error if Postgres or Kafka is unreachable, if the restore check is pending, or if a stage takes more
@@ -113,8 +113,8 @@ impl Probe {
     }
 }
 
-/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. Giving up lets the next probe start with
-/// fresh target offsets.
+/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. The next probe then fetches new end
+/// offsets to wait for.
 async fn wait_for<T>(stage: &'static str, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     tokio::time::timeout(STAGE_TIMEOUT, wait).await.map_err(|_| Error::Stalled(stage))?
 }

@@ -64,8 +64,8 @@ pub fn arm_from_env() -> Result<(), Error> {
         // Leak the `FailScenario`, because dropping it would disable the fail points.
         std::mem::forget(fail::FailScenario::setup());
     }
-    // This must come after `FailScenario::setup`, which clears all fail points, including those that enable seeded
-    // bugs.
+    // This must come after `FailScenario::setup`, which clears all fail points, including those that enable the
+    // deliberate bugs in `seeded`.
     seeded::arm_from_env()?;
     let all = [CrashPoint::AfterAckBeforeMark, CrashPoint::AfterCommitBeforeOffset];
     let point = match std::env::var(VARIABLE) {

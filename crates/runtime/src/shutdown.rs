@@ -19,8 +19,9 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
     listen(drains, None)
 }
 
-/// Like [`shutdown_token`], but with a deadline. If the process is still running shortly before `grace` has passed
-/// since the signal, it exits with status 0.
+/// Like [`shutdown_token`], but with a deadline. The signal starts the grace period `grace`. If the process is still
+/// running one second before that period ends, it exits with status 0. For a `grace` under 5 seconds, the margin is a
+/// fifth of `grace` instead.
 ///
 /// Draining, closing clients and flushing spans can each wait for an unreachable dependency. Abandoning them is safe:
 /// Postgres rolls back open transactions, and unmarked rows and uncommitted offsets are processed again.

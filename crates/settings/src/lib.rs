@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn environment_variables_override_defaults_and_are_converted_to_the_defaults_type() {
+    fn environment_variable_is_converted_to_the_type_of_the_default_that_it_overrides() {
         let loaded = load_value(&[
             ("BREW__DATABASE__MAX_CONNECTIONS", "3"),
             ("BREW__NAME", "42"),

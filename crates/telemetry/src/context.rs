@@ -44,7 +44,7 @@ pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<Spa
 
 /// Parses the trace context from the headers in `carrier`. If they contain none, the result's span context is invalid.
 pub(crate) fn extract(carrier: &BTreeMap<String, String>) -> Context {
-    // Start from an empty context, so that a malformed carrier does not yield the caller's span as the parent.
+    // Start from an empty context, because otherwise malformed headers would make the current span the parent.
     let empty = Context::new();
     global::get_text_map_propagator(|propagator| propagator.extract_with_context(&empty, &Headers(carrier)))
 }

@@ -127,7 +127,8 @@ impl trace::SpanExporter for Exporter {
                 tracing::warn!(%error, "failed to export spans; this is logged at most once a minute");
             }
         }
-        // Report success even after a failure. The SDK would log every error, and it does not retry the export.
+        // Report success even after a failure. Returning the error would only make the SDK log every failure, because
+        // it never retries an export.
         Ok(())
     }
 

@@ -83,8 +83,8 @@ pub fn flush_spans() {
 /// the trace id and span id.
 ///
 /// Traces are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set.
-/// `OTEL_EXPORTER_OTLP_PROTOCOL` selects gRPC (the default) or HTTP. Without an endpoint, no trace is sampled, so that
-/// other services do not refer to parent spans that were never exported.
+/// `OTEL_EXPORTER_OTLP_PROTOCOL` selects gRPC (the default) or HTTP. Without an endpoint, no trace is marked as
+/// sampled. Otherwise other services would export children of spans that this process never exports.
 ///
 /// # Errors
 /// Returns an error if an environment variable is invalid, or on a second call in the same process.

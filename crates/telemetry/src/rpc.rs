@@ -176,8 +176,8 @@ fn rpc(kind: &'static str, method: &str) -> Span {
     )
 }
 
-/// Returns the gRPC status in the response headers. A call that fails at once has its status there. A response without
-/// a status counts as `OK`.
+/// Returns the gRPC status in the response headers. Only a call that fails before it sends a message has its status
+/// there. Other calls send it in the trailers, which are not read, and count as `OK`.
 fn status(headers: &HeaderMap) -> &'static str {
     const CODES: [&str; 17] = [
         "OK",
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlong_grpc_method_name_is_recorded_as_a_placeholder() {
+    fn grpc_method_name_over_the_length_limit_is_recorded_as_a_placeholder() {
         let method_of = |path: &str| method(&Request::builder().uri(path).body(()).unwrap());
         assert_eq!(
             method_of("/brew.order.v1.OrderService/PlaceOrder"),

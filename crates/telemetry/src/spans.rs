@@ -26,7 +26,8 @@ static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 /// Enables span export through `tracer`. Only the first call has an effect.
 pub(crate) fn set_tracer(tracer: SdkTracer) {
-    // Ignore the error from a second call. A second initialization fails anyway when it installs the subscriber.
+    // Ignore the error from a second call. A second `init` reports its own error when it tries to install the `tracing`
+    // subscriber.
     let _ = TRACER.set(tracer);
 }
 
@@ -278,7 +279,7 @@ fn attributes(send: &Send<'_>) -> Vec<KeyValue> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn sampled_flag_is_read_from_any_hexadecimal_trace_flags() {
+    fn traceparent_is_sampled_exactly_if_the_lowest_bit_of_its_flags_is_set() {
         for flags in 0..=u8::MAX {
             let traceparent = format!("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-{flags:02x}");
             assert_eq!(super::has_sampled_flag(&traceparent), flags & 1 == 1, "{traceparent}");

@@ -1,8 +1,8 @@
 //! Parses Postgres connection strings. This parser configures all three of Brew's Postgres clients (sqlx,
 //! tokio-postgres and the replication client), so a string works either in all of them or in none.
 //!
-//! It follows [libpq](https://www.postgresql.org/docs/current/libpq-connect.html), and also accepts the spellings of
-//! Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
+//! It follows [libpq](https://www.postgresql.org/docs/current/libpq-connect.html), and also accepts the URL schemes and
+//! parameter names of Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
 
 mod syntax;
 
@@ -146,8 +146,8 @@ impl ConnectionString {
         if config.get_hosts().len() > 1 && self.needs_primary() {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
-        // Put only the configured schema on the search path. Otherwise a missing table could resolve to the table of
-        // another outbox in another schema.
+        // Put only the configured schema on the search path. Otherwise, if that schema lacks a table, a query could use
+        // a table of the same name that belongs to an outbox in a different schema.
         if let Some(options) = self.options_with_search_path("") {
             config.options(options);
         }
@@ -339,7 +339,7 @@ mod tests {
         }
 
         #[test]
-        fn any_url_is_usable_or_is_refused_without_its_password(rest in r"([:@/?&=%,' \[\]é5h]|sslmode=|port=){0,12}") {
+        fn url_parse_error_never_contains_the_password(rest in r"([:@/?&=%,' \[\]é5h]|sslmode=|port=){0,12}") {
             match format!("postgres://u:Secret9{rest}").parse::<ConnectionString>() {
                 Ok(parsed) => prop_assert!(parsed.tokio_postgres().is_ok()),
                 Err(error) => prop_assert!(!error.to_string().contains("Secret9")),

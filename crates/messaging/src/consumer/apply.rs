@@ -81,7 +81,7 @@ where
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
                 // If the attempt timed out, retry it in two halves, because it may be too large for a slow handler.
-                // Otherwise retry it whole.
+                // Otherwise retry it whole, in which case `first` is empty.
                 let (first, rest) =
                     part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
                 parts.extend([rest, first]);
@@ -114,7 +114,7 @@ impl BatchIo<'_> {
     /// applied until it has succeeded. Returns true if shutdown interrupted the retries.
     ///
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
-    /// causes only a harmless duplicate. In the opposite order, it could leave a blocked aggregate without a dead
+    /// causes only a duplicate dead letter. In the opposite order, it could leave a blocked aggregate without a dead
     /// letter for an operator to redrive.
     async fn dead_letter<G, H>(
         &mut self,
@@ -141,7 +141,7 @@ impl BatchIo<'_> {
     }
 
     /// Writes dead letters, and retries until it succeeds or shutdown begins. The member keeps its partitions
-    /// meanwhile, because another member would fail at the same record.
+    /// meanwhile, because another member could not write these dead letters either.
     async fn write(&mut self, mut letters: Vec<(&Received, String)>) -> Result<(), Error> {
         let mut delays = backoff();
         while let Err(error) = self.writer.write(&mut letters).await {

@@ -22,8 +22,8 @@ use crate::client_log;
 
 static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
 
-/// The lag of each consumer group member in this process, by group and topic. The gauge reports the sum over the
-/// members, because the process exports only one series per group and topic.
+/// The lag of each consumer group member in this process, keyed by group and topic and then by member id. The gauge
+/// reports the sum over the members, because the process exports only one series per group and topic.
 static MEMBER_LAGS: Mutex<BTreeMap<(String, String), BTreeMap<usize, i64>>> = Mutex::new(BTreeMap::new());
 static NEXT_MEMBER_ID: AtomicUsize = AtomicUsize::new(0);
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_counts_only_fetched_partitions_and_prefers_stored_to_committed_offsets() {
+    fn consumer_lag_sums_fetched_partitions_from_their_stored_or_else_committed_offset() {
         let partitions = [
             partition("active", 3, 9),
             partition("active", -1, 5),

@@ -22,9 +22,9 @@ use super::{ConsumeMode, ConsumerOptions, context::MemberContext};
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Scales the wait for more records with the load. The wait is this duration times the number of records by which the
-/// average recent batch exceeded [`QUIET_BATCH`], up to `batch_wait_ms`. A lightly loaded consumer therefore does not
-/// wait, and a busy one spreads the cost of a transaction over more records.
+/// After a batch's first record, a member waits `WAIT_PER_RECORD * (average batch size - QUIET_BATCH)` for more
+/// records, up to `batch_wait_ms`. A lightly loaded consumer therefore does not wait, and a busy one spreads the cost
+/// of a transaction over more records.
 const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
 const QUIET_BATCH: f32 = 2.0;
 
@@ -54,20 +54,21 @@ impl Source {
             .set("enable.auto.offset.store", "false")
             .set("enable.auto.commit", "true")
             // Commit only once a second, because commits and heartbeats share a connection. If commits came faster than
-            // a busy cluster replicates them, the heartbeats would queue behind them until the session expired.
+            // a busy cluster replicates them, the heartbeats would queue behind them until the member's group session
+            // timed out.
             .set("auto.commit.interval.ms", "1000")
             .set("auto.offset.reset", "earliest")
             .set("partition.assignment.strategy", "cooperative-sticky")
-            // The partitions of a killed member go unread for this long before they are reassigned. The default is 45
-            // s.
+            // Shorten the session timeout from its default of 45 s, because a killed member's partitions go unread
+            // until it expires.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "3000")
             .set("isolation.level", "read_committed")
             .set("check.crcs", "true")
             // Keep the prefetch queue and the fetch size small to limit memory, because fetched data is many times
             // larger once it is decompressed. The limits are checked before a fetch, so a record that exceeds them
-            // still arrives. The short backoff resumes fetching soon after the queue was full. Otherwise a queue this
-            // small would run empty.
+            // still arrives. librdkafka stops fetching for `fetch.queue.backoff.ms` when the queue is full. Keep that
+            // pause short, or the small queue would run empty.
             .set("queued.max.messages.kbytes", "1024")
             .set("fetch.message.max.bytes", "32768")
             .set("fetch.queue.backoff.ms", "5")

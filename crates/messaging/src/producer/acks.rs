@@ -1,4 +1,4 @@
-//! Collects a batch's delivery reports in one shared table, which avoids a future per record.
+//! Collects a batch's delivery reports in one shared list, which avoids a future per record.
 
 use std::{
     collections::BTreeSet,

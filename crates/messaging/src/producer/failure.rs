@@ -35,7 +35,8 @@ pub enum RefusedReason {
 /// A failure of the producer as a whole. The caller must close the producer and create a new one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerFailure {
-    /// Some acks did not arrive before the deadline. Their records may or may not have been written.
+    /// Some acks did not arrive before the deadline that was passed to `send`. Their records may or may not have been
+    /// written.
     #[error("not all records were acknowledged in time")]
     Deadline,
     /// One partition did not respond while others did. Its records were refused, and the other records were sent.

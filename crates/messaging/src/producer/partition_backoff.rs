@@ -1,7 +1,8 @@
 //! Skips a partition that accepts no writes, so that it does not delay the other partitions.
 //!
 //! A partition is **unresponsive** if the ack for its first record is missing after the [`AckTimeout`]. The producer
-//! then **backs off**: it refuses that partition's records for a while. An authorization failure also starts a backoff.
+//! then **backs off**: it refuses that partition's records for [`BACKOFF_FACTOR`] times that timeout. An authorization
+//! failure also starts a backoff.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -10,13 +11,14 @@ use tokio::time::Instant;
 
 use super::{Producer, TopicPartition};
 
-/// How long to wait for a partition's first ack if other partitions have responded. The timeout doubles each time the
-/// partition is skipped, so that a partition that is merely slow can recover.
+/// How long to wait for a partition's first ack if other partitions have responded. The timeout doubles with each
+/// backoff of the partition, up to [`MAX_ACK_TIMEOUT`], so that a partition that is merely slow can recover.
 const INITIAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A partition counts as unresponsive only after it has also taken this many times as long as the other partitions.
-/// That keeps a busy machine or broker, which slows all partitions, from causing a backoff.
+/// A partition counts as unresponsive only once the wait for its ack is also this many times as long as the wait for
+/// the slowest partition that did respond. That keeps a busy machine or broker, which slows all partitions, from
+/// causing a backoff.
 pub(super) const SLOWDOWN_FACTOR: u32 = 5;
 
 /// An unresponsive partition is skipped for this many times its ack timeout.
@@ -65,9 +67,9 @@ impl Producer {
         self.backoffs = avoided.backoffs;
     }
 
-    /// Keeps skipping the partitions whose backoff has expired but that have no leader, because sending to one would
-    /// delay the whole batch by the ack timeout. The leaders are fetched only if one of `targets` has an expired
-    /// backoff.
+    /// Keeps skipping the partitions whose backoff has expired but that have no leader, because sending to such a
+    /// partition would delay the whole batch by the ack timeout. The metadata is fetched only if one of `targets` has
+    /// an expired backoff.
     pub(super) async fn extend_leaderless_backoff(&mut self, targets: &[Option<TopicPartition>]) {
         let now = Instant::now();
         let has_expired = |target: &TopicPartition| {
@@ -115,7 +117,8 @@ impl Producer {
         AckTimeout { duration, all_backed_off }
     }
 
-    /// Starts skipping the partition `target`. If it has been skipped before, the duration doubles, up to a limit.
+    /// Starts skipping the partition `target`. If it has been skipped before, its ack timeout doubles, up to
+    /// [`MAX_ACK_TIMEOUT`], and the backoff grows with it.
     pub(super) fn back_off(&mut self, target: TopicPartition, reason: &'static str) {
         let index = self.backoff_index(target);
         let ack_timeout =

@@ -23,9 +23,10 @@ pub(super) struct Phase {
 }
 
 impl Producer {
-    /// Chooses the records to send next. A partition is **cold** if this producer has had no recent ack from it, and
-    /// **warm** otherwise. The first record of each cold partition is sent alone. All other records follow once no
-    /// partition is cold. After a record is refused, no later record with its key is sent, even to another topic.
+    /// Chooses the records to send next. A partition is **cold** if this producer has had no ack from it in the last
+    /// hour, and **warm** otherwise. The first record of each cold partition is sent alone. All other records follow
+    /// once no partition is cold. After a record is refused, no later record with its key is sent, even to another
+    /// topic.
     pub(super) fn next_phase(
         &self,
         records: &[Record<'_>],
@@ -62,8 +63,9 @@ impl Producer {
         if !first.is_empty() {
             return Phase { positions: first, alone: true, refused };
         }
-        // Sort the records by partition. Otherwise librdkafka would start with a small request to each partition.
-        // Records with the same key stay in order, because the sort is stable and a key has one partition per topic.
+        // Sort the records by partition. librdkafka starts sending while records are still being enqueued, so with
+        // interleaved partitions the first request to each would be small. Records with the same key stay in order,
+        // because the sort is stable and a key has one partition per topic.
         rest.sort_by_key(|position| targets.get(*position));
         Phase { positions: rest, alone: false, refused }
     }

@@ -8,7 +8,8 @@ use super::Ack;
 use crate::partition_of;
 
 /// If a partition has sent no ack for this long, its next record is sent alone again, as if it were the first. The
-/// reason is that the broker forgets an idle producer after `producer.id.expiration.ms`, which is one day by default.
+/// reason is that the broker forgets an idle producer after `producer.id.expiration.ms`, which is one day by default,
+/// and then accepts any sequence number from it.
 const WARM_FOR: Duration = Duration::from_secs(3600);
 
 /// A partition of a topic. `topic` is an index, so the value is valid only for the [`Topics`] that returned it.

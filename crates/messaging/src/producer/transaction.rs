@@ -30,7 +30,7 @@ impl Producer {
             .set("transactional.id", transactional_id)
             .set("transaction.timeout.ms", &transaction_ms)
             // librdkafka requires the message timeout not to exceed the transaction timeout. The deadline that the
-            // caller passes to `send` is shorter, so it expires first.
+            // caller passes to `send` is shorter, so it expires before the message timeout.
             .set("message.timeout.ms", &transaction_ms);
         let mut producer = Self::create(options, &config)?;
         let initialized = producer

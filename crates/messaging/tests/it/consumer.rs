@@ -164,7 +164,7 @@ async fn consumer_stopped_during_a_database_outage_commits_no_offset() {
 /// With `dead_letter_aggregates_wait`, the records after a bad record are dead-lettered too. `on_dead_letter` must
 /// succeed before `apply` receives those later records.
 #[tokio::test]
-async fn consumer_records_a_dead_letter_before_it_handles_later_records_of_the_aggregate() {
+async fn consumer_completes_on_dead_letter_before_it_handles_later_records_of_the_aggregate() {
     let topic = topic_with(&["a", "bad", "b", "unreadable", "c"]).await;
     let (recorded, applied, attempts) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
     let apply = |batch: Vec<Arc<String>>| {

@@ -105,7 +105,6 @@ async fn redriven_record_that_is_dead_lettered_again_keeps_its_original_position
     assert_eq!(open_dead_letters(&topic, &settled).await, []);
 }
 
-/// A record without a key has no fixed partition, but it can still be dead-lettered.
 #[tokio::test]
 async fn record_without_a_key_can_be_dead_lettered_and_redriven() {
     let topic = testkit::topic(&testkit::kafka(), Some(NAME)).await;

@@ -1,6 +1,6 @@
 //! Tests for false acks, in which librdkafka reports success for records that the broker never stored (see
-//! `docs/design/producer.md`). The mock cluster reproduces this every time with a plain idempotent producer, and never
-//! with Brew's producer.
+//! `docs/design/producer.md`). The mock cluster reproduces false acks with a plain idempotent producer, and never with
+//! Brew's producer.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ async fn plain_idempotent_producer_acks_lost_records() {
 }
 
 #[tokio::test]
-async fn producer_acks_only_stored_records_and_keeps_their_order_if_the_first_request_fails() {
+async fn producer_delivers_all_records_in_order_even_if_its_first_produce_request_fails() {
     for round in 0..20 {
         let (cluster, options) = mock_cluster(TOPIC);
         let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();

@@ -150,7 +150,7 @@ async fn member_that_leaves_the_group_does_not_rewind_the_offsets_of_another_mem
 /// A member pauses its partitions while its database is unavailable. If such a partition is revoked and later assigned
 /// again, the member must resume reading it.
 #[tokio::test]
-async fn partitions_revoked_while_paused_are_consumed_when_reassigned() {
+async fn member_resumes_a_paused_partition_that_is_revoked_and_later_assigned_to_it_again() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     let group = Group::of(&topic);
     let (first_state, second_state) = (Arc::<MemberState>::default(), Arc::<MemberState>::default());
@@ -209,8 +209,8 @@ async fn two_group_members_apply_batches_concurrently_and_keep_each_key_in_order
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     let (applying, overlap, shutdown) = (AtomicUsize::new(0), Notify::new(), CancellationToken::new());
     let have_overlapped = AtomicBool::new(false);
-    // Wait only briefly for the other member to start a batch. A member that stopped polling Kafka would never hand
-    // over any partitions to the other one.
+    // Wait at most `OVERLAP_WAIT` for the other member to start a batch. A member does not poll Kafka while it waits
+    // here, so without a limit it would never hand over any partitions.
     let before_batch = async || {
         if applying.fetch_add(1, Relaxed) == 1 {
             have_overlapped.store(true, Relaxed);
@@ -247,7 +247,7 @@ async fn two_group_members_apply_batches_concurrently_and_keep_each_key_in_order
 }
 
 #[tokio::test]
-async fn until_idle_consumer_configured_with_two_members_reads_all_records_and_stops() {
+async fn consumer_in_until_idle_mode_reads_all_records_even_if_two_members_are_configured() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     produce(&topic).await;
     let seen = consume(&topic, ConsumeMode::UntilIdle, async || {}, CancellationToken::new()).await;

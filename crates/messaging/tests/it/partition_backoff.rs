@@ -73,7 +73,7 @@ async fn producer_skips_a_leaderless_partition_and_still_sends_to_the_others() {
 /// After an authorization failure, the producer must be replaced. The new producer takes over the list of skipped
 /// partitions, and sends nothing to the partition that denied the write.
 #[tokio::test]
-async fn replacement_producer_skips_a_partition_that_denied_authorization() {
+async fn replacement_producer_skips_a_partition_where_the_previous_write_was_unauthorized() {
     let (cluster, options) = mock_cluster(TOPIC);
     let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
     cluster.request_errors(RDKafkaApiKey::Produce, &[error]);

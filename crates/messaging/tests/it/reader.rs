@@ -26,8 +26,9 @@ async fn write(topic: &str, numbers: std::ops::Range<u32>) {
     testkit::send(&kafka(), records).await;
 }
 
+/// Also checks that `Ends` and `fold` count all records, including the earlier ones.
 #[tokio::test]
-async fn follow_receives_only_new_records_while_end_offsets_and_fold_count_all_records() {
+async fn topic_follower_receives_only_the_records_written_after_it_started() {
     let topic = topic(&kafka(), None).await;
     let ends = Ends::of(&kafka(), &topic, TIMEOUT).await.unwrap();
     assert_eq!(ends.sum().await.unwrap(), 0);
@@ -53,7 +54,7 @@ async fn follow_receives_only_new_records_while_end_offsets_and_fold_count_all_r
 }
 
 #[tokio::test]
-async fn read_from_returns_all_records_of_a_partition_in_chunks_limited_by_size() {
+async fn partition_reader_ends_each_chunk_at_the_record_that_reaches_max_bytes() {
     let topic = topic(&kafka(), None).await;
     write(&topic, 0..100).await;
     let all = read_all(&kafka(), &topic, TIMEOUT).await.unwrap();
@@ -73,7 +74,7 @@ async fn read_from_returns_all_records_of_a_partition_in_chunks_limited_by_size(
 
 /// A reader gets an error when its connection is lost, and must continue once the broker is back.
 #[tokio::test]
-async fn follow_and_read_all_continue_after_a_broker_outage() {
+async fn topic_readers_continue_after_a_broker_outage() {
     let (cluster, kafka) = mock_cluster("t");
     let write = async || {
         let mut producer = Producer::connect(&kafka, "test", TIMEOUT).await.unwrap();

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use messaging::{Error, KafkaOptions, admin};
 
+/// Also checks that the password appears neither in an error message nor in the `Debug` output of the settings.
 #[tokio::test]
-async fn sasl_login_succeeds_only_with_valid_credentials_and_never_prints_the_password() {
+async fn kafka_client_connects_to_a_sasl_listener_only_with_valid_credentials() {
     let broker = testkit::Broker::start().await;
     let (_second, guarded) = broker.guarded().await;
     let anonymous = KafkaOptions::new(guarded);

@@ -59,7 +59,8 @@ impl<R: Rebuild> Check<'_, R> {
     }
 
     /// Returns the offsets at which the check starts reading, because the database may lack the effect of any record
-    /// from there on. If Kafka has already deleted some of those records, it records that for an operator.
+    /// from there on. If Kafka has already deleted some of those records, this records a finding for `brewctl
+    /// reconcile`.
     async fn first_unchecked(
         &self,
         topics: &[String],
@@ -159,8 +160,8 @@ impl<R: Rebuild> Check<'_, R> {
                     continue;
                 };
                 self.block_aggregate(&tx, record).await?;
-                // Report the record only if the consumer group is already past it. Otherwise the consumer will still
-                // read the record and dead-letter it.
+                // Record a finding only if the consumer group has committed an offset past the record. Otherwise the
+                // consumer will still read the record and dead-letter it.
                 if record.offset < committed.get(&record.topic, record.partition) {
                     let finding = format!("cannot replay the record: {}", reason.escape_debug());
                     record_finding(&tx, &record.place().to_string(), &finding).await?;

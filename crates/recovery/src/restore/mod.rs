@@ -6,15 +6,16 @@
 //! * A transaction that acts on stored state is started with [`Fence::begin`], which fails until the current
 //!   incarnation has passed the check. This also protects a service that keeps running through a failover.
 //! * The **checkpoint** is a set of Kafka offsets that is stored in the database. The database contains the effect of
-//!   every record below those offsets. Restoring a backup also restores the checkpoint from when it was taken.
+//!   every record below those offsets. Restoring a backup also restores the checkpoint that was current when the backup
+//!   was taken.
 //!
 //! The check reads Kafka from the checkpoint in two passes:
 //!
-//! 1. It **adopts** the events that are on the service's output topic but missing from its outbox: it writes the
-//!    decisions that they announced back into the database. Other services have acted on those decisions, so they are
-//!    restored as they were and never made again.
-//! 2. It **replays** the service's input topics through the inbox. The service then makes only those decisions again
-//!    whose events never reached Kafka.
+//! 1. It restores the events that are on the service's output topic but missing from its outbox. [`Rebuild::adopt`]
+//!    writes the decision that each event announced, such as a stock reservation, back into the database. Other
+//!    services have acted on those decisions, so they are restored as they were and never made again.
+//! 2. It **replays** the service's input topics through the inbox. The service makes a decision again only if the
+//!    decision's event never reached Kafka.
 //!
 //! Both passes are idempotent. A check can be interrupted, and several replicas can run it at once.
 
@@ -53,8 +54,8 @@ pub trait Rebuild: Send + Sync {
     const HAS_OUTSIDE_EFFECTS: bool = false;
 
     /// Writes back the state change announced by `lost`, an event that this service published but whose outbox row is
-    /// missing. It must not append an event. Returns false if the tables already contain the change, as they do when
-    /// the outbox row was merely pruned.
+    /// missing. It must not write to the outbox. Returns false if the tables already contain the change, as they do
+    /// when the outbox row was merely pruned.
     fn adopt(
         &self,
         tx: &DatabaseTransaction,
@@ -135,10 +136,11 @@ impl Monitor {
         metrics::gauge(&catalogue::RESTORE_CHECK).record(f64::from(!state.passed), &label);
         metrics::gauge(&catalogue::RESTORE_FINDINGS).record(state.open_findings as f64, &label);
         if !state.passed {
-            // Normally replay the input topics to their end and not only to the committed offsets. A running consumer
-            // can be ahead of its committed offsets, and an operator can reset them. There are two exceptions, which
-            // leave the unread records to the consumer group: a new database, and `ConsumeMode::UntilIdle`, which the
-            // lab tutorial uses. Neither applies to a service with effects outside its database.
+            // Normally replay the input topics to their end and not only to the committed offsets. The database may
+            // have lost the effects of later records too, because a running consumer can be ahead of its committed
+            // offsets and an operator can reset them. The replay stops at the committed offsets only for a new database
+            // and in `ConsumeMode::UntilIdle`, which the lab tutorial uses. A service with `HAS_OUTSIDE_EFFECTS`
+            // replays to the end even in those two cases.
             let is_new =
                 state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
             let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
@@ -152,7 +154,8 @@ impl Monitor {
             // transactions that have committed, so any backup that contains the checkpoint contains their effects too.
             let consumed = group.committed(&service.consumer.topics).await?.offsets;
             // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past
-            // trailing transaction markers, so retention can overtake a committed offset although no record was missed.
+            // trailing transaction markers. Once retention deletes those markers, the next check would otherwise report
+            // them as missed records.
             let consumed = consumed.zip(&group.starts(&service.consumer.topics).await?, i64::max);
             let published = group.ends(service.output()).await?;
             let checkpoint = consumed.iter().chain(published.iter()).collect();

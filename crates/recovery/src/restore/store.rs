@@ -80,8 +80,8 @@ pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<Stat
                (select count(*) from restore_findings where acknowledged_at is null) as open_findings,
                exists (select from seaql_migrations where version like 'recovery%') as migrated
           from restore_check";
-    // A database from an older release has no checkpoint, so its first check reads the topics from the time of the last
-    // inbox entry. It starts an hour earlier to allow for consumer lag and clock skew.
+    // A database from an older release has no checkpoint, so its first check starts reading the topics one hour before
+    // the last inbox entry. The hour allows for consumer lag and clock skew.
     let create = "
         insert into restore_check (read_since)
         select max(processed_at) - interval '1 hour' from processed_outbox_ids where consumer = $1
