@@ -15,7 +15,7 @@ pub use shop::{
     StockReserved,
 };
 
-/// Topic names: the names that Brew derives for any application, and the [shop's](crate::shop::topic).
+/// The names of Brew's dead-letter and progress topics, and of the [shop's topics](crate::shop::topic).
 pub mod topic {
     pub use crate::envelope::topic::{PROGRESS_PARTITIONS, dead_letter, is_name, progress};
     pub use crate::shop::topic::{ALL, INVENTORY, ORDERS, PAYMENTS};

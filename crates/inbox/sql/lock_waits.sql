@@ -1,5 +1,5 @@
--- Locks and returns the dead letters that block the given aggregates for consumer $1.
--- The fixed lock order prevents deadlocks between batches.
+-- Locks and returns consumer $1's `dead_letter_waits` rows for the given aggregates. The fixed lock order prevents
+-- deadlocks between batches.
 select w.topic, w.aggregate_id, w.partition, w.record_offset, w.outbox_id
   from dead_letter_waits w
  where w.consumer = $1

@@ -85,7 +85,7 @@ pub async fn record_dead_letter(
     rows.insert(db, consumer).await.map_err(Error::Waits)
 }
 
-/// Locks and returns the dead letters of the aggregates in `batch`.
+/// Locks the `dead_letter_waits` rows of the aggregates in `batch`, and returns them grouped by aggregate.
 async fn lock_dead_letters(
     tx: &DatabaseTransaction,
     consumer: &str,

@@ -52,7 +52,8 @@ pub async fn decided_dead_letters(client: &Client, topic: &str) -> Result<BTreeS
     let mut found = BTreeSet::new();
     for row in client.query(sql, &[&topic]).await? {
         let origin: &str = row.try_get("origin")?;
-        // Skip a value that does not parse. Brew writes only valid positions, so it cannot refer to a dead letter.
+        // Skip a row whose `origin` does not parse. Brew writes only valid positions, so such a row cannot refer to a
+        // dead letter.
         let Ok(origin) = origin.parse() else { continue };
         found.insert((position(topic, &row)?, origin));
     }
@@ -65,7 +66,8 @@ pub async fn decided_dead_letters(client: &Client, topic: &str) -> Result<BTreeS
 /// and this call, the redrive is repeated later and the inbox filters out the duplicate.
 ///
 /// A discarded dead letter no longer blocks its aggregate. Its event is also recorded as processed, so that `consumer`
-/// skips it if it is delivered again. That happens when another consumer's dead letter for the same event is redriven.
+/// skips it if it is delivered again. Such a redelivery happens when an operator redrives another consumer's dead
+/// letter for the same event.
 ///
 /// # Errors
 /// Returns an error if the transaction fails. Nothing is changed in that case.

@@ -117,8 +117,8 @@ impl Accepted {
     }
 }
 
-/// The start of a blocked event's dead-letter reason. It must not change, because existing dead letters store it in a
-/// header.
+/// The start of a blocked event's dead-letter reason. This text must not change, because [`is_blocked_reason`] looks
+/// for it in the headers of existing dead letters.
 const BLOCKED_REASON: &str = "waits behind";
 
 /// Whether a dead letter's reason comes from [`Accepted::blocked_reason`], which means that the record was

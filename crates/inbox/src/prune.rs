@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Options {
     /// How long the inbox retains the row of an applied event. 0 disables pruning.
     pub retention_ms: u64,
-    /// How long after Kafka has deleted an event a replay or a redrive may still deliver it.
+    /// How long a replay or a redrive may still deliver an event after Kafka has deleted the original record.
     pub longest_replay_ms: u64,
     /// The interval between pruning runs.
     pub prune_every_ms: NonZeroU64,
@@ -74,8 +74,8 @@ where
 
 /// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with [`check_retention`].
 ///
-/// Pass true for `checked` if the retention check has already passed. Once the check has passed, a later failure of it
-/// only skips the pruning, so that a change to a topic's retention does not stop the service.
+/// Pass true for `checked` if the retention check has already passed. Once the check has passed, a later failed check
+/// only skips that run's pruning, so that a change to a topic's retention does not stop the service.
 ///
 /// # Errors
 /// Returns [`Error::Forgets`] if the retention check fails and has never passed.

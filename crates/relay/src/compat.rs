@@ -41,7 +41,7 @@ impl Worker {
         self.0.has_scheduled_retries().await
     }
 
-    /// Closes the producer and the session.
+    /// Closes the Kafka producer and the Postgres connection.
     pub async fn close(self) {
         self.0.close().await;
     }

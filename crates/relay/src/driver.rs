@@ -16,12 +16,11 @@ const MODE_INTERVAL: Duration = Duration::from_secs(1);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. A batch
-/// in progress is finished first. Failures are logged and retried after 50 ms to 5 s.
+/// in progress is finished first. Failures are logged and retried, with a backoff that grows from 50 ms to 5 s.
 ///
 /// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
 ///
-/// # Errors
-/// Returns an error if the options are invalid, which is checked before connecting, or if a worker panics.
+/// # Errors Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
 pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
     let Setup { source, options, .. } = &setup;
     options.validate()?;

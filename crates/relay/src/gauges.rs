@@ -10,9 +10,11 @@ use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
-/// The minimum wait between two status checks. Each check opens its own connection.
+/// The minimum wait between two checks of the outbox's status, which update the gauges. Each check opens its own
+/// connection.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
-/// The interval between searches for pending rows below the watermark. All replicas share one schedule.
+/// The interval between searches for pending rows below the watermark. It applies to all replicas together, not to each
+/// replica.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// The wait after a status check is at least this multiple of the check's duration. This limits the load on Postgres,
 /// because the check keeps getting slower while another session holds an old snapshot and prevents vacuuming.
@@ -20,8 +22,9 @@ const STATUS_WAIT_FACTOR: u32 = 20;
 
 /// Updates the gauges and requeues rows below the watermark, until `shutdown`.
 ///
-/// Reports the relay as not ready while an ACL denies a topic, or while a row that the schema requires is missing. If
-/// Postgres is unreachable, the gauges keep their last values, and the workers report the failure.
+/// Reports the relay as not ready while a Kafka ACL denies writes to a topic, or while a row that the migrations
+/// inserted, such as a shard's row in `outbox_shard`, is missing. If Postgres is unreachable, the gauges keep their
+/// last values, and the workers report the failure.
 pub(crate) async fn run(
     source: String,
     session: SessionOptions,
@@ -127,8 +130,8 @@ impl StreamGauges {
         self.lag_seconds.record(0.0, &self.label);
     }
 
-    /// Records that this replica is reading the WAL, and its lag. `committed_at` is the commit time of the newest
-    /// transaction received.
+    /// Records that this replica is reading the WAL, and how far it lags behind the end of the WAL. `committed_at` is
+    /// the commit time of the newest transaction received.
     pub(crate) fn record_active(
         &self,
         wal_end: u64,

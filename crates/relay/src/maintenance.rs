@@ -21,7 +21,8 @@ pub struct UpkeepOptions {
     /// A partition is dropped once all its rows were published or discarded more than this many hours ago. 0 disables
     /// dropping.
     pub retention_hours: u64,
-    /// How long to wait for a table lock. Other sessions queue behind the waiting lock request.
+    /// How long to wait for a table lock. Keep it short, because other queries on the table queue behind the waiting
+    /// lock request.
     pub lock_timeout_ms: u64,
     /// How long a maintenance statement may run while it holds a table lock.
     pub statement_timeout_ms: u64,
@@ -71,8 +72,7 @@ impl UpkeepOptions {
 /// Any number of processes may run this, because a lock lets only one of them maintain partitions at a time. Failures
 /// are logged and retried. Publishing does not depend on maintenance.
 ///
-/// # Errors
-/// Never fails. The `Result` lets a supervisor spawn it directly.
+/// # Errors Never fails. It returns a `Result` only because `runtime::Supervisor` requires one from its tasks.
 pub async fn upkeep(
     source: Source,
     relay: Options,

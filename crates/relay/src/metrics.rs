@@ -28,7 +28,7 @@ static CLAIMS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&cat
 /// The most common value of the `outcome` label.
 const MOVED: &str = "moved";
 
-/// The number of rows per batch whose waiting time is sampled.
+/// The maximum number of rows per batch for which the time from creation to ack is recorded.
 const SAMPLED_ROWS: usize = 100;
 
 /// The metric instruments of one worker. They are bound to their labels once, because looking up the labels on every

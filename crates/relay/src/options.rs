@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::Error;
 
-/// The time allowed for marking rows and committing, in addition to the send.
+/// The time that a claim may need after its send, to mark the rows and commit.
 const MARGIN_MS: u64 = 5_000;
 
 /// Batch sizes and timeouts, shared by all outboxes of a publisher. outbox-publisher has the same defaults.
@@ -17,17 +17,18 @@ const MARGIN_MS: u64 = 5_000;
 pub struct Options {
     /// The maximum number of rows in one batch.
     pub batch_size: usize,
-    /// The maximum number of shards in one batch. Below 64, replicas never stand by, even at low load.
+    /// The maximum number of shards in one batch. If it is below 64, the total number of shards, replicas never stand
+    /// by, even at low load.
     pub max_shards: usize,
     /// The minimum time between the starts of two batches, so that more rows accumulate. It does not apply if the last
     /// batch left pending rows behind.
     pub gather_ms: u64,
-    /// The initial wait before polling an empty outbox again. It doubles up to `poll_max_ms`.
+    /// The initial wait before polling an empty outbox again. It doubles after each empty poll, up to `poll_max_ms`.
     pub poll_min_ms: u64,
     /// The longest wait between two polls of an empty outbox.
     pub poll_max_ms: u64,
-    /// How long Kafka may take to acknowledge a batch. After a timeout, the deadline doubles and the batch size is
-    /// halved.
+    /// How long Kafka may take to acknowledge a batch. After a timeout, the next batch has half as many rows and twice
+    /// as much time, up to `send_deadline_cap_ms`.
     pub send_deadline_ms: u64,
     /// The upper limit for the doubled `send_deadline_ms`.
     pub send_deadline_cap_ms: u64,
@@ -116,7 +117,8 @@ pub struct Source {
     pub stands_by: bool,
     /// Whether to use prepared statements. See [`SessionOptions`].
     pub prepared: bool,
-    /// The number of workers, each with its own connection and producer. All but the first run only under a backlog.
+    /// The number of workers, each with its own connection and producer. Only the first worker runs at low load. The
+    /// others join it under a backlog.
     pub workers: usize,
     /// The delivery guarantee. [`Delivery::ExactlyOnce`] runs one worker per lane and ignores `workers`.
     pub delivery: Delivery,
@@ -157,11 +159,11 @@ impl Source {
 impl Options {
     /// Checks the ranges of the settings, and that the timeouts are consistent.
     ///
-    /// A claim's idle timeout must exceed the longest send. Otherwise Postgres would release the shards during a batch.
-    /// Postgres must also end a frozen claim before TCP keepalive drops the connection.
+    /// `idle_in_transaction_timeout_ms` must exceed the longest send, `send_deadline_cap_ms`. Otherwise Postgres would
+    /// release the shards during a batch. The idle timeout must also be below `keepalive_ms`, so that Postgres ends a
+    /// frozen publisher's claim before TCP keepalive drops the connection.
     ///
-    /// # Errors
-    /// Returns an error that lists every violated rule with its keys.
+    /// # Errors Returns an error that lists every violated rule and names the settings involved.
     pub fn validate(&self) -> Result<(), Error> {
         let rules = [
             (self.batch_size >= 1 && self.batch_size <= 50_000, "batch_size must be 1 to 50000"),
@@ -213,7 +215,7 @@ impl Options {
     }
 
     /// The time limit for one iteration. TCP keepalive is not enough, because a pooler answers keepalives even after
-    /// its server has vanished.
+    /// the Postgres server behind it has vanished.
     pub(crate) fn iteration_timeout(&self) -> Duration {
         Duration::from_millis(self.send_deadline_cap_ms + 2 * self.keepalive_ms)
     }

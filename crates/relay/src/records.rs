@@ -9,7 +9,8 @@ use time::format_description::well_known::Rfc3339;
 /// The SQL function `outbox_append_bytes` adds this key to a row's `headers`, to show that the payload is binary.
 const BINARY_CONTENT_TYPE: &str = "outbox-binary-content-type";
 
-/// A row's `headers` cannot set these names, because an event's identity comes only from the row's columns.
+/// The relay ignores these names in a row's `headers` column, because an event's identity comes only from the row's
+/// columns.
 const RESERVED: [&str; 7] = [
     BINARY_CONTENT_TYPE,
     header::OUTBOX_ID,

@@ -1,4 +1,5 @@
-//! Tracks the results of iterations, and derives the run's totals, the relay's readiness and the delay before a retry.
+//! Tracks the results of iterations, and derives from them the relay's [`Report`], its readiness and the delay before a
+//! retry.
 
 use std::time::Duration;
 

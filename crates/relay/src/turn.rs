@@ -27,7 +27,8 @@ pub enum Turn {
     Idle,
     /// Rows may be pending, but other workers are publishing them.
     Elsewhere,
-    /// Rows are pending, but another replica owns their lane. It keeps the lane for as long as its session lasts.
+    /// Rows are pending, but another replica owns their lane. That replica keeps the lane until its Postgres connection
+    /// closes.
     Standby,
     /// Rows were fetched, but none could be sent, scheduled for a retry or parked.
     Held,

@@ -14,7 +14,7 @@ use crate::service::Service;
 
 /// The service-specific part of the consumer, which applies the shop's events to the service's database.
 pub trait Apply: Send + Sync + 'static {
-    /// The consumer's name in the inbox and in its dead letter topics.
+    /// The consumer's name in the inbox and in the names of its dead-letter topics.
     const NAME: &'static str;
 
     /// Whether the service can do its main job before its consumer has started. If so, it reports ready even while the
@@ -57,9 +57,8 @@ pub struct Subscription {
 impl Service {
     /// Starts the consumer and the task that prunes its inbox.
     ///
-    /// # Errors
-    /// Returns an error if the inbox retention is too short, so that the inbox would prune the ids of events that the
-    /// topics can still deliver.
+    /// # Errors Returns an error if the inbox retention is so short that the inbox would prune the ids of events that
+    /// the topics can still deliver.
     pub async fn consume<A: Apply>(
         &mut self,
         Subscription { kafka, consumer, inbox, mode }: Subscription,

@@ -36,7 +36,7 @@ enum Command {
     Healthcheck,
 }
 
-/// A service's executable, described by the settings that its subcommands need.
+/// The settings that a service's executable needs to run its subcommands.
 pub struct Program {
     /// The service's name in logs, traces and metrics.
     pub name: &'static str,

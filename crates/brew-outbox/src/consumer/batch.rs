@@ -179,7 +179,8 @@ impl Consumer {
             );
             if H::MAY_IGNORE_ERRORS {
                 // Run an empty query, which fails if the handler ignored an error that aborted the transaction. The
-                // commit would not reveal this, because Postgres then rolls back without an error.
+                // commit would not fail, because Postgres silently turns the commit of an aborted transaction into a
+                // rollback.
                 sea_orm::ConnectionTrait::execute_unprepared(&tx, "select").await?;
             }
         }

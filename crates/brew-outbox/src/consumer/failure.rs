@@ -1,4 +1,4 @@
-//! The error that a handler returns, which decides whether the event is retried or becomes a dead letter.
+//! The error that a handler returns. Its kind decides whether the event is retried or becomes a dead letter.
 
 use std::fmt::Display;
 

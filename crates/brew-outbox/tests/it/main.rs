@@ -98,7 +98,7 @@ async fn consumer_skips_duplicates_retries_temporary_failures_and_dead_letters_b
 /// The handler's first attempt fails because of a concurrent update. Its second attempt writes the transaction's
 /// isolation level to a table, where the test checks it.
 #[tokio::test]
-async fn handler_runs_at_the_databases_isolation_level_and_is_retried_after_a_serialization_failure() {
+async fn consumer_retries_its_handler_after_a_serialization_failure_under_repeatable_read() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&database.url, "library").await.unwrap();
@@ -133,7 +133,7 @@ fn append_only_build_needs_at_most_15_crates_besides_the_database_driver() {
 }
 
 #[test]
-fn rust_guide_contains_the_current_library_example() {
+fn rust_library_guide_contains_an_exact_copy_of_the_example_program() {
     let example = include_str!("../../examples/library.rs");
     assert!(example.lines().count() <= 50);
     assert!(include_str!("../../../../docs/outbox/rust.md").contains(example));

@@ -14,7 +14,8 @@ pub const EVENT_ID: &str = "event-id";
 pub const EVENT_TYPE: &str = "event-type";
 /// The outbox row's `created_at`, in RFC 3339. The record's own timestamp is the time of publishing.
 pub const CREATED_AT: &str = "outbox-created-at";
-/// Present on a record whose value is null. It distinguishes a tombstone from an empty value, even on a dead letter.
+/// Present on a record whose value is null. It distinguishes a tombstone from an empty value. A dead letter keeps this
+/// header.
 pub const TOMBSTONE: &str = "outbox-tombstone";
 /// The payload's content type: [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
@@ -24,8 +25,8 @@ pub const TRACEPARENT: &str = "traceparent";
 pub const TRACESTATE: &str = "tracestate";
 
 /// Collects the trace context headers. `header` returns a header's value by name, or `None` if the header is missing or
-/// is not text. A header for which it returns `None` is left out, so a broken trace context never causes the event to
-/// be rejected.
+/// is not text. Missing and non-text headers are left out, so a broken trace context never causes the event to be
+/// rejected.
 pub fn trace<'a>(header: impl Fn(&str) -> Option<&'a str>) -> BTreeMap<String, String> {
     let found = |name: &str| Some((name.to_owned(), header(name)?.to_owned()));
     [TRACEPARENT, TRACESTATE].into_iter().filter_map(found).collect()

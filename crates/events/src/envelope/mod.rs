@@ -94,8 +94,8 @@ impl Envelope {
 fn required<'a>(by_name: &BTreeMap<&str, &'a [u8]>, name: &'static str) -> Result<&'a str, DecodeError> {
     let bytes = by_name.get(name).ok_or(DecodeError::MissingHeader(name))?;
     let text = std::str::from_utf8(bytes).map_err(|_| bad_header(name, "not UTF-8"))?;
-    // Restrict the values, because the inbox uses them as keys. Postgres rejects U+0000 in text, and limits the size of
-    // an index entry.
+    // Restrict the header values, because the inbox stores some of them in indexed columns. Postgres rejects U+0000 in
+    // text, and limits the size of an index entry.
     match text {
         "" => Err(bad_header(name, "empty")),
         _ if text.len() > 1024 => Err(bad_header(name, "longer than 1024 bytes")),
@@ -155,7 +155,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn envelope_keeps_a_valid_header_and_names_a_bad_one(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
+        fn aggregate_id_header_needs_1_to_1024_bytes_and_no_nul(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
             let id_text = id.to_string();
             let own = [(header::OUTBOX_ID, id_text.as_bytes()), (header::AGGREGATE_ID, key.as_bytes())];
             let read = Envelope::from_headers(own.into_iter().chain(VALID));

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn deeply_nested_payload_is_rejected() {
+    fn decode_rejects_a_payload_nested_beyond_the_json_recursion_limit() {
         let payload = format!(r#"{{"type": "stock.reserved", "x": {}"#, "[".repeat(100_000));
         let error = envelope_of("stock.reserved").decode(payload.as_bytes()).unwrap_err();
         assert!(format!("{error:?}").contains("recursion limit"), "{error:?}");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_currencies_and_overflowing_amounts_are_rejected() {
+    fn event_deserialization_rejects_unknown_currencies_and_amounts_that_are_not_an_i64() {
         let good = r#"{"type":"payment.captured","order_id":"order-7","version":1,"amount_minor":1,"currency":"EUR"}"#;
         assert!(serde_json::from_str::<Event>(good).is_ok());
         for code in ["", "eur", "EURO", "QQQ", "€"] {
@@ -256,7 +256,7 @@ mod tests {
 
     /// For example, an `order.created` event from an older version of order-service has no payment token.
     #[test]
-    fn deserialization_defaults_fields_that_were_added_later_and_ignores_unknown_fields() {
+    fn events_from_older_and_newer_versions_deserialize_despite_missing_or_unknown_fields() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],
                       "total_minor":1,"currency":"EUR"}"#;
         let Event::OrderCreated(event) = serde_json::from_str(old).unwrap() else {

@@ -60,7 +60,7 @@ async fn dead_letter_blocks_only_the_later_records_of_its_aggregate() {
     assert_eq!(database.number("select count(*) from processed_outbox_ids").await, 1);
 }
 
-/// A new record that arrives between two redriven records must not be applied before either of them.
+/// A new record that arrives between two redriven records must be applied after both of them.
 #[tokio::test]
 async fn redriven_records_are_applied_in_order_before_newer_records() {
     let (database, pool) = open().await;
@@ -78,7 +78,7 @@ async fn redriven_records_are_applied_in_order_before_newer_records() {
 }
 
 #[tokio::test]
-async fn aggregate_stays_blocked_if_the_redriven_record_is_rolled_back() {
+async fn aggregate_stays_blocked_if_the_transaction_that_applies_its_redriven_record_rolls_back() {
     let (_database, pool) = open().await;
     block_at(&pool, 5).await;
     let (event, first) = (envelope(5, "a", 5), place(5));
@@ -117,7 +117,7 @@ async fn dead_letter_does_not_block_other_aggregates_topics_partitions_or_consum
 }
 
 #[tokio::test]
-async fn redrive_and_discard_are_both_recorded_but_only_discard_unblocks_the_aggregate() {
+async fn recording_a_discard_unblocks_the_aggregate_but_recording_a_redrive_does_not() {
     let (database, pool) = open().await;
     let mut client = database.client().await;
     block_at(&pool, 5).await;

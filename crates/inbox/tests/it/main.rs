@@ -68,7 +68,6 @@ async fn inbox_accepts_an_event_as_new_again_after_a_rollback() {
     }
 }
 
-/// The two batches have the same events in opposite order.
 #[tokio::test]
 async fn concurrent_batches_with_the_same_events_in_opposite_order_do_not_deadlock() {
     let database = testkit::database(migrations()).await;

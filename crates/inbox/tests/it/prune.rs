@@ -36,7 +36,7 @@ fn options() -> Options {
 }
 
 #[tokio::test]
-async fn prune_deletes_only_old_rows_of_one_consumer_in_chunks() {
+async fn prune_deletes_only_the_given_consumers_rows_from_before_the_retention_cutoff() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     insert_processed(&database, "c", 1, 25, 8).await;
@@ -60,13 +60,14 @@ async fn prune_deletes_only_old_rows_of_one_consumer_in_chunks() {
     assert_eq!(database.number("select count(*) from processed_outbox_ids where consumer = 'd'").await, 7);
     assert_eq!(prune(&pool, "c", 7 * DAY, 10).await.unwrap(), 0);
 
-    // A retained event is still a duplicate. A pruned event is new again, which is the reason for the retention check.
+    // A retained event is still a duplicate. A pruned event counts as new again, so the retention check must ensure
+    // that Kafka can no longer deliver it.
     let tx = pool.begin().await.unwrap();
     assert_eq!(accept(&tx, "c", &[&envelope(101, "a", 101), &envelope(1, "a", 1)]).await, [false, true]);
 }
 
 #[tokio::test]
-async fn concurrent_pruners_delete_each_row_once_and_skip_locked_rows() {
+async fn concurrent_pruners_skip_locked_rows_instead_of_waiting_for_them() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     insert_processed(&database, "c", 1, 1000, 8).await;
@@ -134,7 +135,7 @@ fn retention_stub(
 }
 
 #[tokio::test]
-async fn nothing_is_pruned_until_the_retention_check_passes() {
+async fn pruner_deletes_no_inbox_rows_until_the_retention_check_passes() {
     let database = testkit::database(migrations()).await;
     insert_processed(&database, "c", 1, 25, 8).await;
     let left = "select count(*) from processed_outbox_ids";

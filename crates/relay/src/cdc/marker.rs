@@ -1,4 +1,4 @@
-//! Marks the rows that CDC has sent as published. A background task does this, so that the next batch does not have to
+//! Marks rows after CDC has sent them. A background task does the marking, so that the next batch does not have to
 //! wait.
 
 use std::time::Duration;
@@ -57,8 +57,8 @@ impl Marker {
         Ok(())
     }
 
-    /// Marks the queued rows that become visible within [`CLOSE_GRACE`], and stops the task. Returns the marked LSN and
-    /// the task's result.
+    /// Marks the queued rows that become visible within [`CLOSE_GRACE`], and stops the task. Returns the LSN up to
+    /// which all sent rows are marked, and the task's result.
     pub(crate) async fn close(self) -> (u64, Result<(), outbox::Error>) {
         let Self { commands, marked_lsn, task } = self;
         drop(commands);

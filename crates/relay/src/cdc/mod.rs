@@ -1,15 +1,15 @@
 //! Change data capture (CDC): publishes new rows from the WAL. See `docs/design/cdc.md`.
 //!
-//! The **leader** is the replica whose [`Leader`] session holds the advisory lock. Only the leader reads the WAL. The
-//! other replicas stand by.
+//! The **leader** is the replica that holds the leader lock, an advisory lock that [`Leader`] takes. Only the leader
+//! reads the WAL. The other replicas stand by.
 //!
 //! The **stream** is the leader's logical replication stream. Each row from the stream gets one attempt to be sent. If
 //! that fails, the row stays pending. A **sweep** publishes such rows by reading the outbox table, with the ordinary
 //! publish loop.
 //!
-//! Every stream starts with a sweep, because only the table shows every pending row. A sweep also runs when the stream
-//! has skipped or missed rows, when a retry is due, and when published or parked rows have been requeued, which makes
-//! them pending again.
+//! Every stream starts with a sweep, because only the table shows every pending row. A sweep also runs when rows from
+//! the stream were left unsent, when the stream has missed a row, when a retry is due, and when published or parked
+//! rows have been made pending again.
 
 mod handover;
 mod marker;
@@ -47,8 +47,8 @@ const BUSY_BATCH_ROWS: usize = 100;
 /// How long a batch waits for more rows if the previous batch had at least [`BUSY_BATCH_ROWS`]. Larger batches cost
 /// less per row.
 const BATCH_LINGER: Duration = Duration::from_millis(15);
-/// How long to wait until the rows that arrived from the WAL are visible to queries. Rows that are still invisible then
-/// are skipped, and are later published from the table.
+/// How long to wait until the rows that arrived from the WAL are visible to queries. Rows that are still invisible
+/// after this wait are skipped, and are later published from the table.
 const VISIBILITY_WAIT: Duration = Duration::from_millis(100);
 /// The time limit for closing the replication connection cleanly.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,7 +110,7 @@ struct Stream<'s> {
     setup: &'s Setup,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
-    /// The session that a standby replica reuses for its next attempt to take the leader lock.
+    /// The Postgres connection that a standby replica reuses for its next attempt to take the leader lock.
     leader: Option<Leader>,
     /// Kafka partitions that recently refused writes. They are kept here so that a replacement producer avoids them
     /// too.
@@ -136,7 +136,8 @@ struct StreamState {
     unswept: Vec<(Mark, String)>,
     /// The LSN to which the replication slot may advance once `unswept` is empty.
     deferred_lsn: Option<u64>,
-    /// Rows that were committed up to this LSN may already have been published from the table by [`Stream::sweep`].
+    /// [`Stream::sweep`] may already have published the rows that were committed up to this LSN. Such rows are looked
+    /// up in the table before they are sent from the WAL.
     swept_lsn: u64,
     /// The sum of `outbox_shard.epoch` over all shards, read before the last [`Stream::sweep`]. The sum grows when rows
     /// become pending again, so a change means that the table must be read again.
@@ -187,7 +188,8 @@ impl Stream<'_> {
         let StreamState { mut changes, producer, marker, .. } = state;
         let (marked, marker_result) = marker.close().await;
         changes.confirm(marked);
-        // Close with a timeout, because closing can hang on a partly received message if the server has vanished.
+        // Close with a timeout. If the server has vanished in the middle of a message, closing would wait for the rest
+        // of that message.
         let _closed = tokio::time::timeout(CLOSE_TIMEOUT, changes.close()).await;
         self.avoided = producer.avoided();
         producer.retire().await;
@@ -204,12 +206,13 @@ impl Stream<'_> {
                 source = self.setup.source.name,
                 "the publication has changed; restarting the stream"
             );
-            // Recreate the replication slot. Its creation waits for all open transactions, which may have written rows
-            // that the changed publication would omit.
+            // Recreate the replication slot. Open transactions may have written rows that the changed publication omits
+            // from the stream. Creating a slot waits for those transactions, so the next sweep finds their rows in the
+            // table.
             self.next_start = StreamStart::NewSlot;
         }
-        // In this mode, rows are published only from the table, and the replication slot is never read. Advance the
-        // slot explicitly, or it would retain WAL indefinitely.
+        // In `Mode::UntilDrained`, rows are published only from the table, and the replication slot is never read.
+        // Advance the slot explicitly, or it would retain WAL indefinitely.
         if self.setup.mode == Mode::UntilDrained {
             stop.run_until_cancelled(leader.advance_slot()).await.transpose()?;
         }

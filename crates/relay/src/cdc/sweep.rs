@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How often the leader writes a heartbeat to the WAL, so that the replication slot can advance. Otherwise the slot of
-/// an idle outbox would retain all the WAL that a busy server writes.
+/// an idle outbox would never advance, and would retain the WAL of all other writes on the server.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the leader polls the table to detect a row that the replication stream has missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ impl Stream<'_> {
 
     /// Checks for changes that the replication stream does not report: a paused outbox, retries that are due, and rows
     /// that an operator has made pending again. Writes the WAL heartbeat if it is due, and calls [`Self::sweep`] if
-    /// rows must be published from the table. Returns false if the leader should stop.
+    /// rows must be published from the table. Returns false if `stop` is cancelled.
     pub(super) async fn check_outbox(
         &mut self,
         leader: &Leader,
@@ -137,7 +137,7 @@ impl Stream<'_> {
         Ok(is_stuck)
     }
 
-    /// Publishes from the table until no sendable row is pending up to the highest id allocated before this call.
+    /// Publishes the table's pending rows, except held rows, up to the highest id that was allocated before this call.
     /// Returns false if `stop` is cancelled, or if the outbox is paused in [`Mode::UntilDrained`].
     pub(super) async fn sweep(
         &mut self,
@@ -166,9 +166,10 @@ impl Stream<'_> {
                 return Ok(false);
             }
             let retries = drains && self.sweeper.has_scheduled_retries().await;
-            // Always run one iteration, which validates the watermark and sends the retries that are due. Do not wait
-            // for all retries here, because with thousands of blocked aggregates some retry is always due. The next
-            // `check_outbox` handles the remaining ones.
+            // Run at least one iteration even if no row seems pending, because the iteration checks that the watermark
+            // is still valid and sends the retries that are due. Do not wait for all retries here, because with
+            // thousands of blocked aggregates some retry is always due. The next `check_outbox` handles the remaining
+            // retries.
             if tried && !retries && !leader.has_pending_up_to(highest).await? {
                 break;
             }

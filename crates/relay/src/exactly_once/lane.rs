@@ -14,8 +14,8 @@ use crate::{Setup, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
-/// Progress records are read and applied in chunks of this size. After a database restore, several days of them may
-/// have to be read again.
+/// Progress records are read and applied in chunks of this size. After a database restore, several days of progress
+/// records may have to be read again.
 const CHUNK_BYTES: usize = 4 << 20;
 
 /// A worker's state for its lane.
@@ -105,8 +105,9 @@ impl Lane {
     }
 
     /// Commits the Kafka transaction with a progress record for `sent`, and returns the offset after that record.
-    /// Aborts the transaction if `sent` is `None`. If the commit fails or its outcome is unknown, this clears the acks
-    /// in `outcome` and sets `outcome.failure`, so that no row is marked.
+    /// Aborts the transaction if `sent` is `None`. Neither commits nor aborts if `outcome.failure` is already set.
+    /// After that earlier failure, or a commit or abort that is not confirmed, `outcome` has a failure and no acks, so
+    /// no row is marked.
     pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,

@@ -4,8 +4,9 @@
 //! Each transaction also contains a **progress record** that identifies its events.
 //!
 //! A new producer first fences the lane's previous producer, which makes the broker commit or abort any open
-//! transaction. The worker then reads the progress records and marks the rows that they list. Only then does it claim
-//! pending rows. A row is therefore sent again only if its record never became visible to `read_committed` consumers.
+//! transaction. The worker then reads the progress records and marks the rows that they list. It claims pending rows
+//! only after that marking. A row is therefore sent again only if its record never became visible to `read_committed`
+//! consumers.
 
 mod lane;
 
@@ -37,7 +38,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Repor
 
 struct ExactlyOnce {
     lane: Lane,
-    /// Whether this worker's session holds the lane's advisory lock.
+    /// Whether this worker's `Session` holds the lane's advisory lock.
     owned: bool,
 }
 

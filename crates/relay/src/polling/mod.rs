@@ -6,7 +6,7 @@
 //! * **Under a backlog, every worker claims its own slice of the shards.** See [`replica`]. One worker can then fetch
 //!   while another produces or marks.
 //! * **If the oldest pending row stays the same for 200 ms, a worker claims any unlocked shard with pending rows.**
-//!   That covers a replica that has died, and replicas that disagree about the slices.
+//!   Rows are therefore published even if a replica has died, or if replicas disagree about the slices.
 
 mod replica;
 
@@ -22,7 +22,8 @@ use crate::{
 };
 use replica::Replica;
 
-/// This many pending rows count as a backlog. With fewer, dividing the shards among workers costs more than it saves.
+/// The minimum number of pending rows that counts as a backlog. With fewer, dividing the shards among workers costs
+/// more than it saves.
 const BACKLOG_ROWS: i64 = 1000;
 /// How long the oldest pending row may stay unpublished before a worker takes over shards from other workers. This must
 /// exceed the duration of a full batch, which can be 150 ms on a slow machine.
@@ -65,8 +66,8 @@ enum Role {
 enum State {
     /// The load is low, and this worker claims every shard that has pending rows.
     Active,
-    /// The load is low, and another replica is publishing. A standby holds no locks, so it cannot push the last active
-    /// replica into standby too.
+    /// The load is low, and another replica is publishing. A replica stands by only when it finds the shards locked. A
+    /// standby holds no locks, so at least one replica stays active.
     Standby,
     /// There is a backlog, and this worker claims only its own slice of the shards.
     Backlog,
@@ -149,8 +150,9 @@ impl Strategy for Polling {
 
     async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         let mut options = setup.options.session(&setup.source);
-        // Cut the idle timeout to a third, which is 10 s by default. It may be shorter than a send, because the worker
-        // sends heartbeats to Postgres while it waits for Kafka.
+        // Cut the idle timeout to a third, 10 s by default, so that a frozen publisher loses its shard locks sooner. A
+        // longer send does not trigger the timeout, because the worker sends heartbeats to Postgres while it waits for
+        // Kafka.
         options.idle_in_transaction_timeout /= 3;
         Session::connect(&options).await
     }
@@ -159,8 +161,8 @@ impl Strategy for Polling {
         let was_woken = self.wake_ups.borrow_and_update().has_changed();
         if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
             self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
-            // Do not announce this replica while its lead worker is failing, so that other replicas take over its
-            // shards.
+            // Do not record this replica as alive while its lead worker is failing, so that other replicas take over
+            // its shards.
             if !self.replica.is_failing(self.index) {
                 self.replica.announce(session).await?;
             }
@@ -200,7 +202,8 @@ impl Strategy for Polling {
 
     fn claimed(&mut self, claim: &Claim<'_>) {
         if self.state != State::Backlog {
-            // Do not stand by just after a backlog, because this replica's own workers may still hold the shard locks.
+            // Do not stand by within `BACKLOG_TAIL` of a backlog, because the shard locks may belong to this replica's
+            // own workers and not to another replica.
             let locked_by_other_replica =
                 claim.is_shut_out() && self.backlog_seen_at.is_none_or(|seen| seen.elapsed() > BACKLOG_TAIL);
             self.state =

@@ -1,7 +1,7 @@
 //! Divides the shards among the live replicas, and each replica's part among its workers.
 //!
-//! A worker keeps the same slice of the shards from batch to batch. Each session tracks its own watermarks, so a worker
-//! that changed shards would rescan rows that another worker has just published.
+//! A worker keeps the same slice of the shards from batch to batch. Each worker's `Session` tracks its own watermarks,
+//! so a worker that changed shards would rescan rows that another worker has just published.
 
 use std::{
     ops::Range,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn dividing_the_shards_covers_all_of_them_and_overlaps_only_with_more_than_64_parts() {
+    fn shard_slices_cover_all_64_shards_and_overlap_only_if_there_are_more_than_64_slices() {
         for count in 1..200 {
             let mut shards: Vec<usize> =
                 (0..count).flat_map(|index| part(&ALL_SHARDS, index, count)).collect();

@@ -21,8 +21,8 @@ const ACL_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct KafkaLink {
     options: Options,
-    /// The producer is taken out of this field during a batch. A cancelled send therefore drops it, and the next batch
-    /// gets a new one.
+    /// The producer is taken out of this field during a batch. A cancelled send therefore drops the producer, and the
+    /// next batch connects a new producer.
     producer: Option<Producer>,
     /// Kafka partitions that refused writes. They are kept here so that a replacement producer avoids them too.
     avoided: Avoided,
@@ -113,7 +113,7 @@ impl KafkaLink {
         self.denials.iter().filter(|(_, (denied, _))| *denied).map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Ends a batch, and adapts the batch size and the deadline to its outcome. After any failure the producer is
+    /// Ends a batch, and adapts the batch size and the send deadline to its outcome. After any failure the producer is
     /// closed, so that later records cannot overtake the failed ones.
     pub(super) async fn finish_batch(
         &mut self,

@@ -1,6 +1,6 @@
 //! The publish loop: lock shards, fetch, produce, mark, commit.
 //!
-//! A **worker** has one Postgres session and one Kafka producer, and handles one batch at a time. Its [`Strategy`]
+//! A **worker** has one Postgres `Session` and one Kafka producer, and handles one batch at a time. Its [`Strategy`]
 //! chooses which shards to try. Event order does not depend on that choice. A shard's lock is held from the fetch to
 //! the commit, so the shard's next batch cannot start before the previous claim has ended.
 //!
@@ -30,8 +30,8 @@ pub(crate) use strategy::{Batch, Choice, Strategy};
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
 const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The wait after [`Turn::Elsewhere`]. It is short, because a new row may have arrived after the worker that holds the
-/// shard's lock fetched its batch.
+/// The wait after [`Turn::Elsewhere`]. It is short, because the other worker's batch does not include rows that were
+/// committed after its fetch.
 const CONTENDED_WAIT: Duration = Duration::from_millis(10);
 /// The wait after [`Turn::Standby`], when another replica owns the lane. Only exactly-once delivery has lanes.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
@@ -39,8 +39,8 @@ const STANDBY_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct Worker<S> {
     setup: Setup,
     strategy: S,
-    /// The session is taken out of this field during an iteration, so that a database error or a cancellation drops and
-    /// closes it.
+    /// The `Session` is taken out of this field during an iteration, so that a database error or a cancellation drops
+    /// it and closes its connection.
     session: Option<Session>,
     kafka: KafkaLink,
     deferred: DeferredRejections,
@@ -77,8 +77,9 @@ impl<S: Strategy> Worker<S> {
     ) -> Result<Turn, TurnError> {
         let Setup { source, options, .. } = &self.setup;
 
-        // 1. Lock shards, but no more shards than the batch may have rows. If failures have shrunk the batch,
-        //    successive claims then rotate through the shards, and get past one whose first row keeps failing.
+        // 1. Lock at most `max_rows` shards, starting after the previous claim's last shard. When failures have reduced
+        //    `max_rows`, successive claims lock different shards. A shard whose first row keeps failing therefore
+        //    cannot block the others.
         let max_rows = self.kafka.max_rows();
         let mut claim =
             session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;
@@ -183,8 +184,8 @@ impl<S: Strategy> Worker<S> {
                 Ok(Turn::Idle) if setup.mode == Mode::UntilDrained && !self.has_scheduled_retries().await => {
                     break;
                 }
-                // A writer has recently woken this worker, and will do so again after its next commit. Polling can
-                // therefore use the longest interval.
+                // A writer has recently woken this worker, and will do so again after its next commit. Frequent polls
+                // are therefore unnecessary, so wait for `poll_max`.
                 Ok(Turn::Idle) if woken_at.is_some_and(|at| at.elapsed() < TRUST_WAKE_UPS_FOR) => poll_max,
                 Ok(Turn::Idle | Turn::Held) => {
                     let next = (poll_interval * 2).min(poll_max);
@@ -212,7 +213,7 @@ impl<S: Strategy> Worker<S> {
         tracker.report
     }
 
-    /// Runs `work` with a connected session, and keeps the session unless it has become unusable.
+    /// Runs `work` with a connected `Session`, and keeps the `Session` for the next call unless it has become unusable.
     pub(crate) async fn with_session<T>(
         &mut self,
         work: impl AsyncFnOnce(&mut Self, &mut Session) -> Result<T, TurnError>,
@@ -237,7 +238,8 @@ impl<S: Strategy> Worker<S> {
             self.session = is_usable.then_some(session);
             result
         };
-        // TCP keepalive cannot replace this timeout, because a pooler answers keepalives after its server has vanished.
+        // TCP keepalive cannot replace this timeout, because a pooler answers keepalives after the Postgres server
+        // behind it has vanished.
         timeout(limit, connected).await.unwrap_or(Err(outbox::Error::Silent(limit).into()))
     }
 

@@ -124,8 +124,8 @@ fn unknown_topic(
     let is_denied = denied_topics.iter().any(|topic| topic == row.topic);
     let state = if is_denied { "not authorized by the ACLs" } else { "unknown to the broker" };
     let waits = format!("topic {} is {state}", row.topic);
-    // Only the time spent retrying this topic counts towards the grace period. Capping the age by the number of
-    // attempts excludes periods in which no publisher was running.
+    // Only the time spent retrying this topic counts towards the grace period. Count at most `MAX_RETRY_DELAY` per
+    // attempt, to exclude periods in which no publisher was running.
     let age = row.blocked.filter(|blocked| blocked.reason == waits).map_or(Duration::ZERO, |blocked| {
         blocked.age.min(MAX_RETRY_DELAY * u32::try_from(blocked.attempts).unwrap_or_default())
     });

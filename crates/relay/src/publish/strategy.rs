@@ -39,8 +39,9 @@ impl Batch<'_> {
 
 /// Adapts the publish loop to one mode. The methods are listed in the order in which an iteration calls them.
 pub(crate) trait Strategy {
-    /// Whether the session holds an exclusive lock between batches. If so, the session and the producer are replaced
-    /// together. That releases the lock, so another replica can take over when this one cannot reach Kafka.
+    /// Whether the `Session` holds an exclusive lock between batches, such as a lane's lock. If so, the `Session` and
+    /// the producer are replaced together. A replica that cannot reach Kafka therefore releases the lock, and another
+    /// replica can take over.
     const EXCLUSIVE: bool = false;
 
     /// Waits until this worker is needed for another iteration. Returns false to stop this worker.

@@ -45,7 +45,7 @@ impl Fixture {
 
 /// An out-of-order sequence error is fatal for a librdkafka producer, so the relay must create a new one.
 #[tokio::test]
-async fn relay_replaces_its_producer_after_a_fatal_error_and_marks_only_acknowledged_rows() {
+async fn relay_resends_the_unacknowledged_rows_with_a_new_producer_after_a_fatal_producer_error() {
     let fixture = Fixture::new().await;
     let target = Target { kafka: fixture.kafka.clone(), declared: BTreeMap::new() };
     let options = Options { max_shards: 64, batch_size: 1000, ..relay_options() };
@@ -70,10 +70,10 @@ async fn relay_replaces_its_producer_after_a_fatal_error_and_marks_only_acknowle
     assert_eq!((delivered.ids.len(), delivered.out_of_order().len()), (400, 0));
 }
 
-/// A slow broker must not burden the database. Each relay holds at most one transaction, and writers do not wait. If
-/// Postgres terminates a session during a claim, no event is lost or reordered.
+/// The test also checks that writers are not blocked. It terminates relay sessions during their claims, and checks that
+/// no event is lost or reordered.
 #[tokio::test]
-async fn relay_holds_at_most_one_transaction_and_blocks_no_writer_while_the_broker_is_slow() {
+async fn slow_broker_leaves_at_most_one_open_postgres_transaction_per_relay() {
     let fixture = Fixture::new().await;
     fixture.broker.delay(Duration::from_secs(1)).unwrap();
     let shutdown = CancellationToken::new();

@@ -36,7 +36,7 @@ async fn pending(database: &TestDatabase) -> i64 {
 }
 
 #[tokio::test]
-async fn relay_locks_no_shard_and_loses_no_row_while_the_broker_is_unreachable() {
+async fn relay_holds_no_postgres_transaction_open_while_it_waits_for_an_unreachable_broker() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -52,8 +52,8 @@ async fn relay_locks_no_shard_and_loses_no_row_while_the_broker_is_unreachable()
         accepted = broker.accept() => drop((accepted.unwrap(), broker)),
         _ = &mut turn => panic!("the worker never contacted the broker"),
     }
-    // Filter on `state`. A filter on `xact_start` would also count an idle session that is processing cache
-    // invalidations.
+    // Filter on `state` and not on `xact_start`. Postgres also sets `xact_start` briefly while an idle session
+    // processes cache invalidations.
     let in_transaction = "select count(*) from pg_stat_activity where datname = current_database()
                            and application_name = 'brew-relay' and state like 'idle in transaction%'";
     while !turn.is_finished() {
@@ -120,9 +120,8 @@ async fn with_one_rejected_record(replicas: usize) {
     assert_eq!((parked.len(), parked[0].outbox_id, parked[0].aggregate_id.as_str()), (1, 4, "bad"));
 }
 
-/// The relay identifies and parks the rejected row even under continuous writes, and publishes all other rows.
 #[tokio::test]
-async fn relay_parks_only_the_rejected_row_while_writers_keep_inserting() {
+async fn relay_parks_only_the_row_that_the_broker_rejected_even_under_continuous_inserts() {
     let kafka = testkit::kafka();
     let narrow = KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
     let topic = testkit::topic(&narrow, None).await;
@@ -153,7 +152,7 @@ async fn relay_parks_only_the_rejected_row_while_writers_keep_inserting() {
 /// An oversized row is detected before it is sent, so it causes no duplicates. After the limit is raised and the row is
 /// redriven, it is published before the later rows of its aggregate.
 #[tokio::test]
-async fn oversized_row_is_parked_and_after_a_redrive_is_published_before_later_rows() {
+async fn parked_oversized_row_is_published_before_its_aggregates_later_rows_after_a_redrive() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -201,7 +200,6 @@ async fn grace_period_before_parking_a_row_for_an_unknown_topic_counts_only_time
     }
 }
 
-/// With `parked_aggregates_wait = false`, a parked row does not block the later rows of its aggregate.
 #[tokio::test]
 async fn later_rows_overtake_a_parked_row_if_parked_aggregates_wait_is_false() {
     let kafka = testkit::kafka();
@@ -217,9 +215,9 @@ async fn later_rows_overtake_a_parked_row_if_parked_aggregates_wait_is_false() {
     assert!(parked[0].parked && parked[0].reason.contains("no.such.topic"), "{parked:?}");
 }
 
-/// Twenty thousand rows for a missing topic do not block other aggregates in their shard.
+/// The unknown topic has 20,000 rows, which would fill twenty batches.
 #[tokio::test]
-async fn many_rows_for_an_unknown_topic_do_not_block_their_shard() {
+async fn rows_for_an_unknown_topic_do_not_block_other_aggregates_in_the_same_shard() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -257,7 +255,7 @@ async fn relay_publishes_nothing_if_a_topics_partition_count_differs_from_the_de
     assert_eq!(relay.drain_once().await.unwrap(), Turn::Idle);
 }
 
-/// Simulates a pooler whose server has vanished: connections stay open, but queries get no response.
+/// Simulates a pooler whose Postgres server has vanished: connections stay open, but queries get no response.
 #[tokio::test]
 async fn relay_reconnects_if_its_database_connection_stops_responding() {
     let kafka = testkit::kafka();
@@ -287,7 +285,7 @@ async fn relay_reconnects_if_its_database_connection_stops_responding() {
 
 /// A paused outbox counts as idle, so a relay that exits when drained does not wait for an operator to resume it.
 #[tokio::test]
-async fn worker_reports_idle_while_the_outbox_is_paused_and_continues_after_it_is_resumed() {
+async fn worker_reports_a_paused_outbox_as_idle_until_an_operator_resumes_it() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

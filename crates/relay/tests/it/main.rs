@@ -12,7 +12,7 @@ mod wake;
 mod whole_way;
 
 #[tokio::test]
-async fn whole_way_example_publishes_and_applies_one_event() {
+async fn end_to_end_example_publishes_and_applies_one_event() {
     let database = testkit::database(Vec::new()).await;
     assert_eq!(whole_way::whole_way(&database.url).await.unwrap(), (1, 1));
     assert_eq!(database.number("select count(*) from shelf where holder = 'Ada'").await, 1);

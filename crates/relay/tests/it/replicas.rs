@@ -18,7 +18,7 @@ fn append(topic: &str) -> String {
 const ALL: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 1000 };
 
 #[tokio::test]
-async fn standby_takes_over_when_two_polls_find_the_same_oldest_row() {
+async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_oldest_pending_row() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -56,15 +56,15 @@ async fn standby_takes_over_when_two_polls_find_the_same_oldest_row() {
                  insert into outbox_recalled (shard, id, created_at)
                  select shard, id, created_at from outbox where id = 1";
     client.batch_execute(requeue).await.unwrap();
-    // Run two iterations, because an open transaction elsewhere on the server can delay the watermark. The takeover
-    // then needs a second poll.
+    // Run two iterations, because an open transaction elsewhere on the server can delay the watermark. In that case,
+    // the standby takes over only at its second poll.
     let turns = [relay.drain_once().await.unwrap(), relay.drain_once().await.unwrap()];
     assert!(turns.contains(&Turn::Moved { rows: 1 }), "{turns:?}");
     relay.close().await;
 }
 
-/// Two replicas can each lock some of the shards. If both then stood by, nothing would be published until the next
-/// poll.
+/// Two replicas can each lock some of the shards. If a partly successful claim made a replica stand by, both would
+/// stand by, and nothing would be published until their next poll.
 #[tokio::test]
 async fn replica_does_not_stand_by_if_it_can_lock_at_least_one_shard() {
     let kafka = testkit::kafka();

@@ -81,7 +81,8 @@ async fn payloads_reach_kafka_byte_for_byte_as_postgres_returns_them() {
     assert!(text.contains("0.30") && text.contains("9007199254740993"), "{text}");
 }
 
-/// Every row that the table accepts must be published, because an unreadable row would block other rows.
+/// Every row that the table accepts must be published, because a row that the relay could not decode would block other
+/// rows.
 #[tokio::test]
 async fn rows_with_unusual_payloads_headers_or_aggregate_ids_are_published() {
     let kafka = testkit::kafka();
@@ -112,7 +113,7 @@ async fn rows_with_unusual_payloads_headers_or_aggregate_ids_are_published() {
 
 /// A plain `INSERT` can store an invalid topic name. Such a row is parked at once, without a grace period.
 #[tokio::test]
-async fn invalid_topic_name_parks_the_row_and_blocks_only_its_aggregate() {
+async fn row_with_an_invalid_topic_name_is_parked_without_blocking_other_aggregates() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

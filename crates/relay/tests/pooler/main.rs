@@ -105,8 +105,8 @@ async fn replicas_behind_pgbouncer_publish_in_order_without_duplicates() {
     database.client().await.batch_execute(&fill).await.unwrap();
     let pending = "select count(*) from outbox where published_at is null";
     until("all to be published", async || (database.number(pending).await == 0).then_some(())).await;
-    // Count the relays' server connections, except those that run `LISTEN` or read the publish mode. These two use the
-    // direct URL.
+    // Count the relays' server connections, except those that run `LISTEN` or read the publish mode. Those connections
+    // bypass the pooler through the direct URL.
     let connections = "select query from pg_stat_activity
                         where datname = current_database() and application_name = 'brew-relay'
                           and query not in ('listen brew_outbox', 'select mode from outbox_control')";
@@ -131,7 +131,7 @@ async fn publish(session: &mut Session) -> u64 {
     settle_all(session.claim(&all_shards, 0, limits).await.unwrap()).await
 }
 
-/// Opens a publisher session through the pooler. The session stays connected even if the server behind the pooler
+/// Opens a relay `Session` through the pooler. The `Session` stays connected even if the server behind the pooler
 /// fails.
 async fn pooled(pooler: &Pooler, database: &TestDatabase) -> Session {
     let options = SessionOptions { prepared: false, pooled: true, ..session_options(&pooler.url(database)) };
@@ -146,7 +146,7 @@ async fn append(database: &TestDatabase, rows: u64) {
     database.client().await.batch_execute(&insert).await.unwrap();
 }
 
-/// Publishes `rows` rows, and waits until the session's watermark has reached `id`.
+/// Publishes `rows` rows, and waits until the watermark of `session` has reached `id`.
 async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase, rows: u64, id: i64) {
     assert_eq!(publish(session).await, rows);
     let shard = "select (hashtextextended('a', 0) & 63)::bigint";
@@ -158,8 +158,8 @@ async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase,
     until("the watermark to advance", known).await;
 }
 
-/// Checks that all `rows` pending rows are published. The newest of them have ids up to `last`, which the session has
-/// already published for rows that the server then lost.
+/// Checks that all `rows` pending rows are published. No pending id exceeds `last`. `session` has already published ids
+/// up to `last`, but Postgres lost the newest of those rows and has reused their ids.
 async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows: u64, last: i64) {
     let newest = database.number("select max(id) from outbox").await;
     assert!(newest <= last, "expected only reused ids: {newest}");
@@ -171,10 +171,10 @@ async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows
     assert_eq!(published, rows);
 }
 
-/// A failover loses the transactions that the standby had not received, so their ids are allocated again. The
-/// publisher's session survives in the pooler, with a watermark that is already past those ids.
+/// A failover loses the transactions that the standby had not received, so their ids are allocated again. The relay's
+/// `Session` stays connected to the pooler, and keeps a watermark that is already past those ids.
 #[tokio::test]
-async fn session_behind_pgbouncer_publishes_rows_whose_ids_are_reused_after_a_failover() {
+async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a_failover() {
     let mut server = Server::start().await;
     server.add_standby(false).await;
     let database = server.database(outbox::migrations("shop")).await;
@@ -194,7 +194,7 @@ async fn session_behind_pgbouncer_publishes_rows_whose_ids_are_reused_after_a_fa
 
 /// Ids are also reused when a backend crashes and crash recovery loses asynchronous commits.
 #[tokio::test]
-async fn session_behind_pgbouncer_publishes_rows_whose_ids_are_reused_after_a_postgres_crash() {
+async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a_postgres_crash() {
     let server = Server::start().await;
     let database = server.database(outbox::migrations("shop")).await;
     server.stop_wal_writer().await;
@@ -245,7 +245,7 @@ async fn relay_without_a_direct_url_leaves_no_session_settings_on_pgbouncers_con
 /// This PgBouncer has no `ignore_startup_parameters`, so it would refuse a client that sent settings as start-up
 /// options.
 #[tokio::test]
-async fn pool_connects_through_pgbouncer_and_sets_lock_timeout_only_on_direct_connections() {
+async fn connection_pool_sets_lock_timeout_on_direct_connections_but_not_through_pgbouncer() {
     use sea_orm::ConnectionTrait;
     let database = testkit::database(Vec::new()).await;
     let pooler = Pooler::start(&database).await;

@@ -16,7 +16,7 @@ pub(crate) enum Driver {
     ExactlyOnce,
     /// A publisher in CDC mode: one replica reads the WAL, and the others stand by.
     Cdc,
-    /// A relay in the writer's process, woken in memory after each commit.
+    /// A relay in the writer's process, which gets an in-process wake-up after each commit.
     InProcess,
     /// A deliberately incorrect relay, which must fail a scenario.
     Incorrect(Mistake),

@@ -13,7 +13,7 @@ use scenarios::{
     replicas_keep_order, shutdown_causes_no_duplicates, terminated_sessions_reconnect,
 };
 
-/// Runs all scenarios. They run in sequence, because each one creates a database.
+/// Runs all scenarios. They run in sequence to limit the load, because each scenario creates a database.
 async fn conforms(driver: Driver) {
     for restarted in [false, true] {
         assert_eq!(late_commit_is_not_skipped(driver, restarted).await, Ok(()), "{driver:?} {restarted}");
