@@ -3,8 +3,9 @@
 //! An order is **open** until it is completed or cancelled. A **census** is one query that counts the open orders. The
 //! counts come from the database, so all replicas agree.
 //!
-//! * While the pipeline is running, the limit on open orders is the number of orders that finished in the last
-//!   `max_backlog`. By Little's law, a new order then takes about `max_backlog` to finish.
+//! * While the pipeline is running, the limit on open orders is the number of orders that finished within the last
+//!   `max_backlog` (a duration), but at least `MIN_BACKLOG`. By Little's law, a new order that is accepted at this
+//!   limit takes about `max_backlog` to finish.
 //! * While the pipeline is stalled, as in a broker outage, refusing orders would not help it recover. Only the fixed
 //!   limit `max_open` applies.
 
@@ -25,15 +26,17 @@ use tonic::Status;
 
 use crate::store::open_orders::{self, Census};
 
-/// A backlog of this many open orders is always allowed, so that an idle shop can accept a burst of orders.
+/// The limit that is derived from recent throughput never falls below this many open orders, so that an idle shop can
+/// accept a burst of orders.
 const MIN_BACKLOG: i64 = 1000;
 /// The pipeline counts as stalled if no order was confirmed or completed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// If more orders than this have finished between two counts of the open orders, the pipeline counts as running. A
-/// smaller number proves nothing, because customers can cancel orders even during an outage.
+/// If more orders than this have finished between two counts of the open orders, the pipeline counts as running. Up to
+/// this many could all be cancellations by customers, which succeed even during an outage.
 const MAX_CANCELLED_BY_CUSTOMERS: i64 = 20;
 const CENSUS_INTERVAL: Duration = Duration::from_millis(250);
-/// While the shop is far below its limits, the open orders are counted again only after this many new orders.
+/// While fewer than `MIN_BACKLOG / 2` orders are open, they are counted again only after this many new orders, or when
+/// `quota` is used up.
 const CENSUS_AFTER_ORDERS: i64 = 100;
 
 /// Builds a `RESOURCE_EXHAUSTED` status that tells the client to retry after `retry_after`. The delay is sent in the
@@ -184,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_limits_the_backlog_to_about_five_seconds_of_orders_under_overload() {
+    fn admission_limits_open_orders_to_four_to_six_seconds_of_throughput_under_overload() {
         for capacity in [400, 8000] {
             let mut shop = Model::new(0);
             assert!(shop.run(120, 3 * capacity, capacity) > 0);
@@ -201,12 +204,12 @@ mod tests {
     }
 
     #[test]
-    fn admission_keeps_accepting_orders_during_an_outage_while_customers_cancel_a_few() {
+    fn admission_rejects_no_order_during_an_outage_if_customers_cancel_eight_per_second() {
         assert_eq!(Model::new(0).run(60, 400, 8), 0);
     }
 
     #[test]
-    fn admission_does_not_count_old_stuck_orders_as_backlog() {
+    fn admission_does_not_count_open_orders_older_than_a_minute_as_backlog() {
         assert_eq!(Model::new(20_000).run(60, 40, 400), 0);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Each `PlaceOrder` call joins a queue and waits for a database connection. If at least `MIN_BATCH` orders are queued
 //! when a call gets a connection, that call places all of them in one transaction. Otherwise it places only its own
-//! order, so batching adds no delay at low load. If a batch does not place an order, the order's own call tries again
-//! in a separate transaction. The idempotency key makes that retry safe.
+//! order, so batching adds no delay at low load. If the shared transaction fails or skips an order, the call that
+//! queued the order tries again in a separate transaction. The idempotency key makes that retry safe.
 
 use std::{
     collections::BTreeMap,

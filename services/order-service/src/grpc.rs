@@ -55,7 +55,7 @@ pub(crate) struct Orders {
 
 impl Orders {
     /// Takes one of the `grpc.max_calls` permits, or returns `RESOURCE_EXHAUSTED` if none is free. Without this limit,
-    /// all gRPC calls would wait for the database under overload until they time out.
+    /// an overload would make every gRPC call queue for a database connection until it times out.
     fn admit(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.call_permits.try_acquire().map_err(|_| {
             overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))

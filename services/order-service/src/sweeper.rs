@@ -2,8 +2,8 @@
 //! towards an order's deadline.
 //!
 //! A probe repeatedly checks that events flow through the other services and back. An overdue order is cancelled only
-//! once a probe has succeeded after the order's deadline, or once the order is `max_wait` old. The first probe after a
-//! stall extends the deadlines by the length of the stall.
+//! once a probe has succeeded after the order's deadline, or once the order is `max_wait` old. The first successful
+//! probe after a stall extends the deadlines by the length of the stall.
 
 use std::time::Duration;
 
@@ -48,8 +48,9 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Repeatedly checks that events flow through the pipeline, and records each success. The loop runs about once a
-    /// second without sleeping, because each probe waits for the other services' next progress reports.
+    /// Repeatedly checks that events flow through the pipeline, and records each success. The loop needs no sleep after
+    /// a success, because each probe takes about a second: it waits until the other services next report their
+    /// progress.
     async fn probe_pipeline(&self, mut probe: Probe) {
         loop {
             let round = async {

@@ -25,8 +25,8 @@ const RANDOM_FAULTS: [Fault; 6] =
     [Fault::Slow, Fault::Hang, Fault::LoseReply, Fault::FailBefore, Fault::FailAfter, Fault::TooManyRequests];
 
 /// Chooses the fault for one attempt at a request. `attempt` starts at 1. A fault that the payment token selects
-/// affects only the first attempt with each idempotency key, so that a retry succeeds. Otherwise, `percent` per cent of
-/// attempts get a fault, which a hash of `key` and `attempt` selects.
+/// affects only the first attempt with each idempotency key, so that a retry succeeds. Of all other attempts, `percent`
+/// per cent get a fault. A hash of `key` and `attempt` decides which attempts and which faults.
 pub(crate) fn decide(token: &str, key: &str, attempt: i64, percent: u64) -> Fault {
     if attempt == 1 {
         let selected = match token {

@@ -1,4 +1,4 @@
-//! The `payment-gateway` program. It simulates a third party, so it shares no code with the shop's services.
+//! The `payment-gateway` program. It simulates a third party, so it does not use the `shop-service` crate.
 
 use std::path::PathBuf;
 

@@ -26,7 +26,7 @@ const RECORD: &str = "
         select $13, id, $9, $10, $11, $1 from changed)
     select idempotency_key from answered";
 
-/// The reason why a request got neither a new nor a stored response.
+/// The reason why [`perform`] could neither perform a request nor return its stored response.
 pub(crate) enum Refusal {
     /// The idempotency key was used with a different body.
     KeyReused,

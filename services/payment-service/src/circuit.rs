@@ -1,7 +1,8 @@
 //! A circuit breaker and an adaptive concurrency limit for provider calls.
 //!
-//! The concurrency limit grows by one with each definite response, and shrinks by a quarter with each call that times
-//! out or gets an inconclusive response. A slow provider therefore gets many concurrent calls, and an overloaded one
+//! A response is **definite** if it shows whether the operation ran. The concurrency limit grows by one with each
+//! definite response, up to `gateway.workers`. It shrinks by a quarter with each call that times out or gets an
+//! inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an overloaded provider
 //! gets few. After `circuit_failures` consecutive calls without a definite response, the circuit opens. It then admits
 //! one trial call every `circuit_open_ms`, until a call gets a definite response.
 
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn circuit_opens_after_failures_admits_one_trial_call_and_closes_on_a_response() {
+    async fn open_circuit_breaker_admits_one_trial_call_and_closes_if_the_provider_responds() {
         let mut circuit = circuit(4);
         circuit.record_failure();
         assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));

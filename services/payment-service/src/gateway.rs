@@ -33,7 +33,7 @@ pub(crate) enum Answer {
     Unclear(String),
     /// The credentials do not permit this call, though they may permit others. The call is retried later.
     Denied(String),
-    /// The response is definite but unexpected. An operator must resolve the call.
+    /// The provider returned an unexpected error that a retry would not fix. An operator must resolve the call.
     Unexpected(String),
     /// The order is cancelled, and the provider has no authorization for it.
     NotNeeded,
@@ -179,14 +179,14 @@ fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
     let error = body.error.unwrap_or_default();
     match (status.as_u16(), body.authorization_id) {
         (200 | 201, Some(id)) => Answer::Settled(Outcome::Done(id)),
-        // The provider has declined the operation, so it is never retried. A refused void or refund needs an operator,
-        // because the customer must get the money back.
+        // The provider has declined the operation, so the call is never retried. A refused void or refund needs an
+        // operator, because the customer must get the money back.
         (402, _) => match call.operation {
             Operation::Authorize | Operation::Capture => Answer::Settled(Outcome::Refused(error)),
             Operation::Void | Operation::Refund => Answer::Unexpected(format!("{status}: {error}")),
         },
-        // The authorization already has the target status. An earlier attempt succeeded, and the provider has since
-        // expired that attempt's idempotency key.
+        // The authorization already has the status that this call would give it. An earlier attempt succeeded, and the
+        // provider has since expired that attempt's idempotency key.
         (409, _) if body.status.as_deref() == Some(status_after(call.operation)) => {
             match call.authorization_id() {
                 Some(id) => Answer::Settled(Outcome::Done(id)),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn inconclusive_provider_responses_are_classified_for_retry_and_definite_ones_are_not() {
+    fn provider_call_is_retried_only_after_an_inconclusive_response_or_http_403() {
         assert!(matches!(answer(Operation::Refund, 403, Some("no")), Answer::Denied(_)));
         for status in [401, 408, 429, 500, 503] {
             assert!(matches!(answer(Operation::Refund, status, Some("no")), Answer::Unclear(_)), "{status}");

@@ -38,8 +38,8 @@ static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&cata
 /// A lease outlasts the call's timeout by this much, which leaves time to store the response.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 const RETRY_DATABASE_AFTER: Duration = Duration::from_secs(1);
-/// Before a response is stored, it waits for more responses to share its transaction. The wait is this duration times
-/// the number of calls still in flight, up to `GATHER_MAX`.
+/// After a response arrives, the `Worker` waits for more responses, to store them in one transaction. The wait is this
+/// duration times the number of calls still in flight, up to `GATHER_MAX`.
 const GATHER_PER_CALL: Duration = Duration::from_millis(2);
 const GATHER_MAX: Duration = Duration::from_millis(50);
 
@@ -139,8 +139,8 @@ impl Worker {
                 }
                 Answer::Unexpected(_) => self.circuit().record_answer(),
                 Answer::Unclear(_) => self.circuit().record_failure(),
-                // Leave the circuit breaker unchanged, because these results do not show whether other calls would
-                // succeed.
+                // Leave the circuit breaker unchanged, because these two results do not show whether other provider
+                // calls would succeed.
                 Answer::Denied(_) | Answer::NotNeeded => {}
             }
         }

@@ -23,9 +23,9 @@ use crate::{
 /// Every batch takes its locks in the same order, so that batches do not deadlock: `dead_letter_waits`,
 /// `processed_outbox_ids`, existing reservations by order id, new reservations by order id, and the stock by SKU.
 ///
-/// If two batches create the same order's reservation concurrently, one of them must be retried. A retry may lock the
-/// stock before it inserts new reservations, which departs from the order above and can deadlock. The batch that
-/// Postgres then aborts must also be retried.
+/// If two batches create the same order's reservation concurrently, one of them must be retried. A retried batch may
+/// lock the stock before it inserts new reservations. That differs from the lock order above, so it can deadlock.
+/// Postgres then aborts one of the deadlocked batches, and its caller must retry it.
 ///
 /// # Errors
 /// Returns [`Error::Overtaken`] if a concurrent batch has created one of the reservations. Also returns an error if a
@@ -89,8 +89,8 @@ pub(crate) async fn apply(
         return Err(Error::Overtaken);
     }
     // The stock is locked as late as possible, because a lock on a popular SKU blocks every other batch until the
-    // commit. The reservations above may therefore be based on an unlocked read, so compute them again from the locked
-    // stock levels and check that they are the same.
+    // commit. Unless `lock_first` is set, the reservations above were computed from stock levels that were read without
+    // a lock. Compute the reservations again from the locked levels, and give up if they differ.
     let levels = stock::lock(tx, &skus).await?;
     let rechecked = decide_with(levels.clone())?;
     if rechecked.reservations != reservations {

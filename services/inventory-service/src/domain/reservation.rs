@@ -102,9 +102,9 @@ impl Reservation {
         }
     }
 
-    /// Updates the reservation to the state that inventory-service itself published in `event`, after a database
-    /// restore has lost that state. Returns the amount to add to each SKU's stock level, or `None` if the reservation
-    /// already reflects the event.
+    /// Applies `event`, a stock event that inventory-service published earlier, to recover a change that a database
+    /// restore has lost. Returns the amount to add to each SKU's stock level, or `None` if the reservation already
+    /// reflects the event.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Levels> {
         let (status, version, lines, sign) = match event {
             Event::StockReserved(event) => (Status::Reserved, event.version, event.lines.clone(), -1),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn order_reserves_all_lines_or_none() {
+    fn reservation_takes_no_stock_unless_every_order_line_is_available() {
         let mut stock = levels(&[("latte", 5), ("mocha", 1)]);
         assert_eq!(emitted_events(&[created(&[("latte", 2), ("mocha", 2)])], &mut stock), ["stock.rejected"]);
         assert_eq!(stock, levels(&[("latte", 5), ("mocha", 1)]));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn order_created_after_its_cancellation_reserves_no_stock() {
+    fn order_created_event_that_arrives_after_the_cancellation_reserves_no_stock() {
         let mut stock = levels(&[("latte", 5)]);
         assert_eq!(emitted_events(&[cancelled(), created(&[("latte", 2)])], &mut stock), ["stock.released"]);
         assert_eq!(stock, levels(&[("latte", 5)]));

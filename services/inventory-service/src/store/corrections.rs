@@ -1,5 +1,5 @@
-//! Table `stock_corrections`. While reservations are rebuilt from Kafka after a database restore, it sums up their
-//! stock changes per SKU.
+//! Table `stock_corrections`. While reservations are rebuilt from Kafka after a database restore, this table
+//! accumulates the resulting stock changes per SKU.
 
 use sea_orm::{ConnectionTrait, DatabaseTransaction, DbErr};
 

@@ -39,7 +39,7 @@ async fn consumer_applies_new_events_whose_outbox_ids_were_reused_after_a_restor
 /// The inbox accepts both events, because their event ids differ. The second event still reserves nothing, because the
 /// order's reservation already exists.
 #[tokio::test]
-async fn order_created_twice_with_different_event_ids_reserves_stock_once() {
+async fn two_order_created_events_for_one_order_reserve_stock_only_once() {
     let inventory = Inventory::new().await;
     inventory.send(&[order(1, &[("latte", 1)]), order(1, &[("latte", 1)])]).await;
     let before = inventory.available("latte").await;

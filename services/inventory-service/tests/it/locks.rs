@@ -1,5 +1,5 @@
-//! Batches lock rows in a fixed order, so they do not deadlock. If another session causes a deadlock, the batch is
-//! retried.
+//! Batches lock rows in a fixed order, so they do not deadlock. If another Postgres session causes a deadlock, the
+//! batch is retried.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -78,7 +78,7 @@ async fn concurrent_batches_that_list_orders_and_skus_in_opposite_sequence_do_no
 /// A batch first reads the stock without a lock, so it must check the levels again once it has locked them. The test
 /// places 20 orders for one panettone each. Five are in stock, so exactly five orders may be reserved.
 #[tokio::test]
-async fn concurrent_batches_do_not_oversell_the_last_items() {
+async fn concurrent_batches_do_not_reserve_more_items_than_are_in_stock() {
     let inventory = Inventory::new().await;
     let pool = inventory.database.pool().await;
     let orders =
@@ -92,12 +92,12 @@ async fn concurrent_batches_do_not_oversell_the_last_items() {
 
 /// An operator's session locks the rows in the opposite order, and Postgres aborts the consumer's transaction.
 #[tokio::test]
-async fn batch_aborted_by_a_deadlock_is_retried_in_full() {
+async fn consumer_retries_the_whole_batch_after_postgres_aborts_it_for_a_deadlock() {
     let inventory = Inventory::new().await;
     let mut operator = inventory.database.client().await;
     let tx = operator.transaction().await.unwrap();
-    // This session checks for a deadlock after 60 seconds. The consumer checks after the default of one second, so
-    // Postgres aborts the consumer's transaction.
+    // Postgres aborts the transaction that detects the deadlock first. Make that the consumer's: it checks after the
+    // default of one second, and the operator's session only after 60 seconds.
     tx.batch_execute("set local deadlock_timeout = '60s'").await.unwrap();
     tx.batch_execute("select from stock where sku = 'mocha' for update").await.unwrap();
 

@@ -95,11 +95,11 @@ async fn dead_letter_redriven_twice_takes_effect_once() {
 }
 
 #[tokio::test]
-async fn dead_letter_blocks_later_events_of_its_aggregate_and_redrives_apply_them_in_order() {
+async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redrive() {
     let inventory = Inventory::new().await;
     inventory.reject_order_13().await;
     inventory.send(&[order(13, &[("latte", 1)]), confirmed(), order(16, &[("latte", 1)])]).await;
-    // Order 16 is applied although order 13 is blocked.
+    // Order 16 is applied. The creation of order 13 fails, so it and the confirmation behind it become dead letters.
     assert_eq!(inventory.consume_in_order().await, (1, 0, 2));
     let dead = inventory.read_dead_letters().await;
     let reasons: Vec<&str> = dead.iter().map(|record| record.reason.as_str()).collect();
@@ -111,7 +111,8 @@ async fn dead_letter_blocks_later_events_of_its_aggregate_and_redrives_apply_the
     assert_eq!(inventory.consume_in_order().await, (0, 0, 2));
     assert_eq!((inventory.waiting().await, inventory.read_dead_letters().await.len()), (2, 2));
 
-    // Order 13's cancellation arrives between the two redriven records, and must not overtake the second one.
+    // Order 13's cancellation arrives between the two redriven records, and must not be applied before the second
+    // record, the confirmation.
     inventory.accept_order_13().await;
     let dead = inventory.read_dead_letters().await;
     redrive_all(&[&dead[0]]).await;

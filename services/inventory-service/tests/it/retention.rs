@@ -37,8 +37,9 @@ async fn service_refuses_to_start_if_the_inbox_would_prune_ids_that_can_still_be
     );
 }
 
+/// The lookup also fails if the broker is unreachable or the topic does not exist.
 #[tokio::test]
-async fn retention_lookup_reads_the_topic_config_and_fails_if_broker_or_topic_is_missing() {
+async fn topic_retention_lookup_returns_the_sum_of_retention_ms_and_segment_ms() {
     let inventory = Inventory::new().await;
     let topics = [inventory.topic.clone()];
     let found = retentions(&testkit::kafka(), &topics, Duration::from_secs(20)).await.unwrap();
@@ -49,8 +50,8 @@ async fn retention_lookup_reads_the_topic_config_and_fails_if_broker_or_topic_is
     assert!(retentions(&testkit::kafka(), &missing, Duration::from_secs(20)).await.is_err());
 }
 
-/// The topics' retention is unknown while the broker is down, so no inbox row can safely be pruned. The gRPC API needs
-/// no broker, so the service still starts.
+/// While the broker is down, the service cannot learn how long the topics can redeliver an event, so it cannot safely
+/// prune any inbox row. The gRPC API needs no broker, so the service still starts.
 #[tokio::test]
 async fn service_starts_and_prunes_no_inbox_rows_while_the_broker_is_down() {
     let inventory = Inventory::new().await;

@@ -4,7 +4,7 @@
 use crate::fixture::{Inventory, order};
 
 #[tokio::test]
-async fn order_with_insufficient_stock_is_rejected_entirely() {
+async fn order_reserves_none_of_its_lines_if_one_sku_is_short_of_stock() {
     let inventory = Inventory::new().await;
     let before = inventory.available("latte").await;
     let orders: Vec<_> = (1..=10).map(|n| order(n, &[("latte", 1), ("panettone", 2)])).collect();

@@ -1,5 +1,5 @@
-//! Checks the spans that an event produces in a service. These tests need their own process, because capturing spans
-//! changes the trace context that outbox rows carry.
+//! Checks the spans that an event produces in a service. These tests need their own process, because they install a
+//! global tracer, which would change the trace context in the outbox rows of other tests.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
 #[path = "../it/fixture.rs"]
@@ -133,8 +133,8 @@ async fn spans_of_a_consumed_event_have_the_expected_names_kinds_parents_links_a
 async fn sql_spans_join_the_trace_of_the_first_new_event_when_a_batch_starts_with_duplicates() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
-    // These 40 orders cover every partition. Group `b` below therefore reads one of them, as a duplicate, before it
-    // reads the new order.
+    // Every Kafka partition gets at least one of these 40 orders. Consumer group `b` below starts at the first record,
+    // so it reads a duplicate before it reads the new order.
     let old: Vec<Order> = (1..=40).map(|number| traced(number, "01").0).collect();
     inventory.send(&old).await;
     assert_eq!(inventory.consume("a").await, (40, 0, 0));

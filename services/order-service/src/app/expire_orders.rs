@@ -16,8 +16,7 @@ use crate::{
 const BATCH: i64 = 100;
 
 /// Cancels up to 100 pending orders that are past their deadline, and appends `order.cancelled` to the outbox for
-/// `topic`. Returns the number of cancelled orders. Several tasks can run this at once, because each skips the orders
-/// that another has locked.
+/// `topic`. Returns the number of cancelled orders. Several tasks can run this at once, because it skips locked orders.
 ///
 /// # Errors
 /// Returns an error if a query fails. The transaction is then rolled back.

@@ -40,8 +40,9 @@ pub async fn place_order(
     let trace = telemetry::context::current();
     let tx = db.begin().await?;
     let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
-    // Different customers may use the same idempotency key, but the key column is unique across all customers. The
-    // first customer to use a key stores it unchanged. Any other customer stores it with their name appended.
+    // Different customers may use the same idempotency key, but the key column is unique across all customers. The key
+    // is stored unchanged for the first customer who uses it. For any other customer, it is stored with the customer's
+    // name appended.
     for key in [new.idempotency_key(), &new.customer_scoped_key()] {
         if let Ok(order) = priced.clone() {
             let placing = Placing { order, key, fingerprint: new.fingerprint(), trace: &trace };
@@ -65,7 +66,7 @@ pub async fn place_order(
 
 /// Places many orders in one transaction, each in its own trace. Returns one result per request. The result is `None`
 /// if the request's idempotency key is already in use or its order cannot be priced. The caller must pass such a
-/// request to [`place_order`].
+/// request to [`place_order`], which handles repeats and reports errors.
 pub(crate) async fn place_orders(
     db: &DatabaseConnection,
     topic: &str,

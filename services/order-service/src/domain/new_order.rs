@@ -104,8 +104,9 @@ impl NewOrder {
         self.customer == customer
     }
 
-    /// Returns whether this request has the same body as the request that placed `order`, whose hash is `fingerprint`.
-    /// The hash depends on the sequence of the lines, so this request's lines are first sorted like those of `order`.
+    /// Returns whether this request has the same body as the request that placed `order`. `fingerprint` is the hash of
+    /// that earlier request. The hash depends on the sequence of the lines, so this request's lines are first sorted
+    /// like those of `order`.
     pub(crate) fn repeats(&self, order: &Order, fingerprint: &[u8]) -> bool {
         let mut sorted = self.clone();
         sorted.lines.sort_by_key(|line| order.lines.iter().position(|stored| stored.sku == line.sku));
@@ -217,8 +218,9 @@ mod tests {
         }
     }
 
+    /// Also checks that the total of a valid order is the sum of its lines.
     #[test]
-    fn pricing_sums_the_lines_and_rejects_overflow_unknown_skus_and_mixed_currencies() {
+    fn pricing_rejects_an_overflowing_total_an_unknown_sku_and_mixed_currencies() {
         let order = |lines| NewOrder::parse("ada".to_owned(), lines, KEY.to_owned(), String::new()).unwrap();
         let menu = BTreeMap::from([
             (Sku("latte".to_owned()), item(420, "EUR")),

@@ -32,7 +32,7 @@ impl OrderStatus {
     }
 }
 
-/// The most advanced state that inventory-service has reported for the order.
+/// The most advanced state that inventory-service has reported for the order. Later variants are more advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StockAnswer {
     /// No stock event has arrived yet.
@@ -47,7 +47,7 @@ pub enum StockAnswer {
     Released,
 }
 
-/// The most advanced state that payment-service has reported for the order.
+/// The most advanced state that payment-service has reported for the order. Later variants are more advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PaymentAnswer {
     /// No payment event has arrived yet.
@@ -171,8 +171,8 @@ impl Saga {
         Ok(steps)
     }
 
-    /// Repeats the transition that order-service itself published in `event`, after a database restore has lost it.
-    /// Returns `None` if that transition is not possible from the order's current status.
+    /// Applies `event`, an order event that order-service published earlier, to recover a transition that a database
+    /// restore has lost. Returns `None` if that transition is not possible from the order's current status.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Step> {
         let (to, version, stock, payment) = match (self.status, event) {
             (OrderStatus::Pending, Event::OrderConfirmed(event)) => {

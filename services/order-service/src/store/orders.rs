@@ -48,7 +48,7 @@ impl ActiveModelBehavior for ActiveModel {}
 
 /// Inserts a batch of orders and their lines. The deadline `answer_due_at` comes from the database's clock, because the
 /// query for overdue orders uses that clock too. `not exists` keeps a repeated request from using up an order number.
-/// Inserting in key order keeps two batches from deadlocking.
+/// The orders are inserted sorted by idempotency key, so that two batches cannot deadlock.
 const INSERT: &str = "
     with new as (
         select *

@@ -1,4 +1,5 @@
-//! Table `pipeline_probe`, which records when a probe last confirmed that events flow through all services.
+//! Table `pipeline_probe`, which records when the probe in `sweeper.rs` last confirmed that events flow through all
+//! services.
 
 use std::time::Duration;
 
@@ -7,8 +8,8 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
 use super::statement;
 
 /// Extends the deadlines of pending orders by the time that they waited through a pipeline stall. A gap of more than
-/// five seconds between two successful probes counts as a stall. The orders are locked in id order, as in the consumer,
-/// to avoid deadlocks.
+/// five seconds between two successful probes counts as a stall. This query and the Kafka consumer both lock orders
+/// sorted by id, so they cannot deadlock.
 const EXTEND_DEADLINES: &str = "
     with stalled as (
         select id, now() - greatest(flowing_at, created_at) as stall
@@ -26,7 +27,8 @@ const EXTEND_DEADLINES: &str = "
      where orders.id = stalled.id";
 
 /// Records that events are flowing through the pipeline now. If the pipeline was stalled until now, also extends the
-/// deadlines of pending orders by the stall's length, up to `max_wait` after their creation.
+/// deadlines of pending orders by the stall's length. No deadline is extended beyond the order's creation time plus
+/// `max_wait`.
 pub(crate) async fn record_flowing(db: &DatabaseConnection, max_wait: Duration) -> Result<(), DbErr> {
     let tx = db.begin().await?;
     tx.execute_unprepared("select from pipeline_probe for update").await?;

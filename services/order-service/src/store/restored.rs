@@ -37,7 +37,8 @@ pub(crate) async fn insert(
     tx.execute_raw(statement(sql, values)).await.map(drop)
 }
 
-/// Returns whether the outbox still has the `order.created` row that was written together with the stored order `id`.
+/// Returns whether the outbox has an `order.created` row from the transaction that inserted order `id`. An order that
+/// was rebuilt from Kafka has no such row.
 pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Result<bool, DbErr> {
     let sql = "
         select 1 from outbox
@@ -46,8 +47,8 @@ pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Resu
     Ok(tx.query_one_raw(statement(sql, [id.0.into(), id.to_string().into()])).await?.is_some())
 }
 
-/// Decides how order numbers continue after a restore check. If data was lost, advances the sequence past every number
-/// that may have been issued. After a clean Postgres restart, lets the numbers continue without a gap.
+/// Prepares the sequence of order numbers for use after a restore check. If data was lost, advances the sequence past
+/// every number that may have been issued. After a clean Postgres restart, lets the numbers continue without a gap.
 pub(crate) async fn update_numbering(tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
     let resume = "
         update order_numbering set incarnation = database_incarnation()

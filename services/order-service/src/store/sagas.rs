@@ -18,8 +18,8 @@ select id, total_minor, currency, status, stock, payment, cancel_reason, version
   from orders where id = any ($1::bigint[]) order by id for update";
 
 /// Locks overdue pending orders, and skips the rows that another transaction has locked. The query never waits, so it
-/// cannot deadlock and need not lock in id order. It sorts by `answer_due_at`, because the planner might otherwise scan
-/// all orders.
+/// cannot deadlock and need not lock in id order. It sorts by `answer_due_at`, so that the planner uses that column's
+/// index instead of scanning all orders.
 const LOCK_OVERDUE: &str = "
 select id, total_minor, currency, status, stock, payment, cancel_reason, version, trace::text,
        extract(epoch from clock_timestamp() - created_at)::float8 as age_s
@@ -41,9 +41,9 @@ select h.order_id, h.version, h.from_status, h.to_status, h.cause, nullif(h.even
   from unnest($1::bigint[], $2::bigint[], $3::text[], $4::text[], $5::text[], $6::text[])
        as h(order_id, version, from_status, to_status, cause, event_id)";
 
-/// Finds the oldest pending and the oldest confirmed order, each through an index. An order's deadline is set at its
-/// creation, so `answer_due_at` also sorts pending orders by age. The result is approximate after a pipeline stall has
-/// extended deadlines.
+/// Finds the oldest pending and the oldest confirmed order, each through an index. An order's deadline is a fixed time
+/// after its creation, so `answer_due_at` also sorts pending orders by age. The result is approximate after a pipeline
+/// stall has extended deadlines.
 const OLDEST_OPEN: &str = "
 select greatest(
        (select extract(epoch from now() - created_at) from orders
@@ -158,8 +158,8 @@ fn read_locked(row: &QueryResult) -> Result<(OrderId, Locked), DbErr> {
         cancel_reason,
         version: row.try_get("", "version")?,
     };
-    // Treat an unreadable trace context as empty, because it must not make the order fail. This is not expected to
-    // happen, because only this service writes the column.
+    // Treat an unreadable trace context as empty, so that it cannot make the order fail. Only this service writes the
+    // column, so it should always be readable.
     let trace = serde_json::from_str(&text("trace")?).unwrap_or_default();
     Ok((order_id, Locked { saga, trace, age_s: row.try_get("", "age_s")? }))
 }

@@ -25,7 +25,7 @@ async fn place_order_accepts_up_to_max_open_orders_while_the_pipeline_is_stalled
 }
 
 #[tokio::test]
-async fn place_order_is_rejected_for_a_large_backlog_only_while_the_pipeline_is_running() {
+async fn place_order_is_rejected_with_5000_open_orders_unless_the_pipeline_is_stalled() {
     let shop = Shop::open().await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     let client = shop.database.client().await;

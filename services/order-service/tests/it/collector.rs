@@ -8,8 +8,8 @@ use tokio::net::TcpListener;
 
 use crate::{fixture::order, process::PROGRAM};
 
-/// The number of orders to place. Each order has several spans, so the number of spans far exceeds the exporter's queue
-/// size.
+/// The number of orders to place. Each order has several spans, so the spans cannot all fit in the exporter's queue of
+/// `QUEUE_SIZE`.
 const ORDERS: i64 = 120;
 const QUEUE_SIZE: &str = "16";
 

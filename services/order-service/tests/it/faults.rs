@@ -19,7 +19,7 @@ async fn place_order_stores_no_order_if_the_outbox_insert_fails() {
     assert_eq!(shop.rows().await, (1, 1, 1));
 }
 
-/// A trigger terminates the session after the order's insert and before the event's insert.
+/// A trigger terminates the Postgres session after the order's insert and before the event's insert.
 #[tokio::test]
 async fn place_order_stores_nothing_if_the_connection_dies_between_order_and_outbox_insert() {
     let shop = Shop::open().await;
@@ -69,7 +69,7 @@ async fn grpc_call_beyond_max_calls_is_rejected_while_the_earlier_calls_succeed(
     let waiting = (0..MAX_CALLS).map(|_| shop.place(order(&[("latte", 1)])));
     let waiting = futures::future::join_all(waiting);
     let rejected = async {
-        // Another session checks that all calls are waiting for the lock.
+        // Wait until all `MAX_CALLS` calls are blocked by the table lock.
         let blocked = "select count(*) from pg_stat_activity
                        where datname = current_database() and wait_event_type = 'Lock'";
         testkit::until("all calls to wait for the lock", async || {
@@ -105,14 +105,15 @@ async fn slow_database_connection_attempts_continue_after_their_grpc_calls_time_
             assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
         }
     }
-    // Later calls must not start more connection attempts than the pool has connections.
+    // Together, the 60 calls must not start more than `max_connections` connection attempts.
     assert!((1..=max_connections).contains(&proxy.connections()), "{}", proxy.connections());
     proxy.lead_to(testkit::server_of(&shop.database.url));
     testkit::until("a call to succeed", async || shop.place(order(&[("latte", 1)])).await.ok()).await;
     assert!(proxy.connections() <= max_connections, "{}", proxy.connections());
 }
 
-/// Calls that are blocked in the database cannot use the connections reserved for background work.
+/// gRPC calls may use only two of the pool's four connections. Of eight calls, two wait for the table lock, and the
+/// other six time out while waiting for a connection.
 #[tokio::test]
 async fn blocked_grpc_calls_do_not_use_the_connections_reserved_for_background_work() {
     let shop = Shop::open_with(|settings| {

@@ -46,7 +46,7 @@ async fn concurrent_requests_with_the_same_idempotency_key_create_one_order() {
 }
 
 #[tokio::test]
-async fn idempotency_keys_are_scoped_per_customer() {
+async fn customers_who_use_the_same_idempotency_key_each_get_their_own_order() {
     let shop = Shop::open().await;
     let request = order(&[("latte", 1)]);
     let customers = ["ada", "bob", "cy"].repeat(4);

@@ -86,7 +86,7 @@ async fn watch_order_streams_the_current_order_and_then_each_new_version() {
 }
 
 #[tokio::test]
-async fn health_and_reflection_services_respond() {
+async fn grpc_health_and_reflection_services_both_report_the_order_service() {
     let shop = Shop::open().await;
     let check = HealthCheckRequest { service: "brew.order.v1.OrderService".to_owned() };
     let health = HealthClient::new(shop.channel.clone()).check(check).await.unwrap();

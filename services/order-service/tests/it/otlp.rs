@@ -45,8 +45,9 @@ async fn place(variables: &[(&str, &str)]) -> (Service, bool) {
     (service, placed.metadata().contains_key("trace-id"))
 }
 
+/// Also checks that failed exports are counted in a metric, and that `OTEL_SDK_DISABLED` turns tracing off.
 #[tokio::test]
-async fn spans_are_exported_over_tls_and_failed_exports_are_counted() {
+async fn service_exports_spans_over_tls_only_to_a_collector_whose_certificate_it_trusts() {
     let ours = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, ours.cert.pem()).unwrap();

@@ -27,8 +27,8 @@ async fn service_refuses_to_start_and_reports_every_misspelt_or_invalid_setting(
     assert!(!printed.contains("hunter2"), "a secret is in {printed}");
 }
 
-/// The error must not print an invalid URL, because the URL may contain a password. The password is often what makes it
-/// invalid: half of all random passwords have a character that a URL does not allow.
+/// The error must not print an invalid URL, because the URL may contain a password. The password is often what makes
+/// the URL invalid: half of all random passwords have a character that a URL does not allow.
 #[tokio::test]
 async fn error_for_an_invalid_database_url_does_not_print_the_password() {
     for url in ["postgres://u:a@b/hunter2@h/d", "postgres://u:hunter2/d", "'postgres://u:hunter2@h/d'", ""] {
@@ -55,7 +55,8 @@ async fn migrate_command_creates_the_schema_and_can_run_twice() {
     assert_eq!(database.number("select count(*) from menu").await, 8);
 }
 
-/// Writers queue behind a migration that waits for a table lock, so the migration must not wait for long.
+/// While a migration waits for a table lock, Postgres queues all writers behind it. The migration must therefore give
+/// up its wait and retry later.
 #[tokio::test]
 async fn migration_waiting_for_a_table_lock_held_by_a_reader_does_not_block_writers() {
     let database = testkit::database(Vec::new()).await;

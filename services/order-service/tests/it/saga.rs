@@ -168,8 +168,9 @@ async fn order_reaches_exactly_one_final_status_when_a_cancellation_races_with_i
     }
 }
 
+/// Also checks that `CancelOrder` rejects a malformed or unknown order id.
 #[tokio::test]
-async fn cancel_order_rejects_malformed_and_unknown_ids_and_is_idempotent() {
+async fn cancel_order_called_twice_appends_one_order_cancelled_event() {
     let mut shop = Shop::open().await;
     let cancel = |id: &str| CancelOrderRequest { order_id: id.to_owned() };
     assert_eq!(shop.client.cancel_order(cancel("42")).await.unwrap_err().code(), Code::InvalidArgument);
@@ -183,7 +184,7 @@ async fn cancel_order_rejects_malformed_and_unknown_ids_and_is_idempotent() {
 }
 
 #[tokio::test]
-async fn events_with_wrong_amount_or_unknown_order_have_no_effect() {
+async fn applying_an_event_with_a_wrong_amount_or_an_unknown_order_fails_and_stores_nothing() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let pool = shop.database.pool().await;
@@ -226,7 +227,7 @@ async fn consumer_applies_valid_events_and_dead_letters_invalid_ones() {
 async fn order_deadline_is_computed_from_the_database_clock() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
-    // The difference is exact only if both timestamps come from the same clock.
+    // `answer_due_at` is exactly 60 seconds after `created_at` only if both come from the database's clock.
     let exact = "select count(*) from orders where answer_due_at = created_at + interval '60 seconds'";
     assert_eq!(shop.database.number(exact).await, 1);
 }

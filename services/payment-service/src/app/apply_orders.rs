@@ -65,8 +65,8 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
     Ok(calls.len())
 }
 
-/// Deletes the authorization calls of cancelled orders if they have never been attempted. After a provider outage,
-/// these calls would otherwise delay the calls of open orders until those orders time out too.
+/// Deletes the authorization calls of cancelled orders if they have never been attempted. A provider outage makes many
+/// orders time out. Sending their calls afterwards would delay the calls of open orders, which could then time out too.
 async fn withdraw_cancelled(tx: &DatabaseTransaction, mut before: Payments) -> Result<(), Error> {
     before.retain(|_, payment| payment.wasted().is_some());
     if before.is_empty() {

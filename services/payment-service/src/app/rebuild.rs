@@ -1,9 +1,9 @@
 //! Rebuilds payments from Kafka after the database was restored to an earlier state.
 //!
 //! The provider may have executed calls whose results never reached Kafka. Idempotency keys do not reliably prevent a
-//! second execution, because providers expire keys and the first release used random ones. Every payment that the
-//! restore check rebuilds, or finds with a pending call, therefore gets the flag `ask_provider`. The service looks up a
-//! flagged payment at the provider before it sends any call for it.
+//! second execution, because providers expire keys, and because Brew's first release used random keys, which a replay
+//! cannot reproduce. Every payment that the restore check rebuilds, or finds with a pending call, therefore gets the
+//! flag `ask_provider`. The service looks up a flagged payment at the provider before it sends any call for it.
 
 use events::{Envelope, Event};
 use messaging::Delivery;
@@ -32,8 +32,8 @@ impl Rebuild for Rebuilder {
             return Ok(false);
         };
         store::payments::save(tx, &before, &[(order_id, payment.clone())].into()).await?;
-        // Mark the payment's unfinished provider call as done. A payment has at most one such call, and this event
-        // reports its result.
+        // Mark the payment's unfinished provider call as done. A payment has at most one such call, and the event in
+        // `lost` reports its result.
         store::calls::close_all(tx, order_id).await?;
         store::payments::force_lookup(tx, Some(vec![order_id.to_string()])).await?;
         if let Some(operation) = next_call {

@@ -14,9 +14,9 @@ use crate::{
     },
 };
 
-/// Applies the provider's definite response to `call`. Updates the payment, stores any follow-up call, and appends the
-/// payment event to the outbox for `topic`. Returns false if another attempt at the same call has already applied a
-/// response.
+/// Applies `outcome`, which shows that the provider executed or refused `call`. Updates the payment, stores any
+/// follow-up call, and appends the payment event to the outbox for `topic`. Returns false if another attempt at the
+/// same call has already applied a response.
 ///
 /// # Errors
 /// Returns an error if a query fails, or if the provider refused a void or a refund. Nothing is changed after an error.

@@ -225,9 +225,9 @@ impl Payment {
         }
     }
 
-    /// Rebuilds the payment state that payment-service itself published in `event`, after a database restore has lost
-    /// that state. Returns `None` if `stored` already reflects the event. Otherwise returns the updated payment, and
-    /// the void or refund to request if the order was cancelled meanwhile.
+    /// Applies `event`, a payment event that payment-service published earlier, to recover a change that a database
+    /// restore has lost. Returns `None` if `stored` already reflects the event. Otherwise returns the updated payment,
+    /// and the void or refund to request if the order was cancelled meanwhile.
     pub(crate) fn adopt(stored: Option<Self>, event: &Event) -> Option<(Self, Option<Operation>)> {
         let (status, version, amount) = match event {
             Event::PaymentAuthorized(e) => {
@@ -258,8 +258,8 @@ impl Payment {
         Some((payment, call))
     }
 
-    /// Applies a cancellation that arrived while a provider call was in progress, if there was one. Returns the void or
-    /// refund to request, if any.
+    /// If the order was cancelled while a provider call was in progress, applies that cancellation now. Returns the
+    /// void or refund to request, if any.
     fn cancel_if_requested(&mut self) -> Option<Operation> {
         if std::mem::take(&mut self.cancel_requested) { self.cancel().call } else { None }
     }

@@ -44,8 +44,8 @@ pub enum Pick {
     /// The call that has been due the longest.
     LongestDue,
     /// A call that has never been attempted, or else the call with the latest first attempt. An open circuit breaker
-    /// uses this to pick the trial call that tests whether the provider is back. Old calls that never get a response
-    /// would otherwise make every trial fail.
+    /// uses this to pick the trial call that tests whether the provider is back. If it picked the oldest call, one call
+    /// that never gets a response could make every trial fail.
     Newest,
 }
 
@@ -82,8 +82,8 @@ const MARK_STUCK: &str = "update gateway_calls set state = 'stuck', last_error =
                       where idempotency_key = $1 and state not in ('done', 'stuck')";
 
 /// Derives a provider call's idempotency key, so that replaying the same events produces the same key. `origin` is the
-/// id of the `order.created` event for an authorization, and the authorization id for the other operations. The key
-/// includes `origin`, because a new database would issue the same order numbers again.
+/// id of the `order.created` event for an authorization, and the authorization id for the other operations. The order
+/// id alone would not be unique, because a new order database would issue the same order numbers again.
 fn idempotency_key(operation: Operation, order_id: OrderId, origin: Uuid) -> String {
     format!("{}:{order_id}:{origin}", operation.as_str())
 }
@@ -214,7 +214,7 @@ fn leased(row: &QueryResult) -> Result<Leased, DbErr> {
             .ok_or_else(|| DbErr::Type(format!("unknown operation {operation}")))?,
         idempotency_key: text("idempotency_key")?,
         request: row.try_get("", "request")?,
-        // An unreadable trace must not stop a payment.
+        // Treat an unreadable trace context as empty, so that it cannot stop a payment.
         trace: serde_json::from_str(&text("trace")?).unwrap_or_default(),
         attempts: row.try_get("", "attempts")?,
         age: Duration::from_millis(row.try_get::<i64>("", "age_ms")?.unsigned_abs()),
@@ -258,7 +258,7 @@ pub(crate) async fn mark_stuck(db: &DatabaseConnection, key: &str, why: &str) ->
     db.execute_raw(statement(MARK_STUCK, [key.into(), why.into()])).await.map(drop)
 }
 
-/// Marks all open calls of an order as done.
+/// Marks all pending and stuck provider calls of an order as done.
 pub(crate) async fn close_all(tx: &DatabaseTransaction, order_id: OrderId) -> Result<(), DbErr> {
     let sql =
         "update gateway_calls set state = 'done', last_error = null where order_id = $1 and state <> 'done'";

@@ -146,7 +146,7 @@ async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body(
 }
 
 /// A provider call that never gets a response keeps becoming due. If the open circuit breaker picked that call to test
-/// the provider, every test would fail, and other customers' calls would never be sent.
+/// the provider, every trial would fail, and other customers' calls would never be sent.
 #[tokio::test]
 async fn circuit_breaker_trial_prefers_a_provider_call_that_was_never_attempted() {
     let fixture = Fixture::open().await;
@@ -158,8 +158,8 @@ async fn circuit_breaker_trial_prefers_a_provider_call_that_was_never_attempted(
     assert_eq!(fixture.take(LEASE).await.unwrap().order_id, OrderId(1));
 }
 
-/// The provider retains idempotency keys. Replaying an event into an empty database must produce the same key. A
-/// different order with the same order number must get a different key.
+/// The provider retains idempotency keys. Replaying an event into an empty database must produce the same key, so that
+/// the customer is not charged twice. A different order with the same order number must get a different key.
 #[tokio::test]
 async fn idempotency_key_of_a_provider_call_is_derived_from_the_event_id() {
     let mut keys = Vec::new();
@@ -189,7 +189,7 @@ async fn order_cancelled_during_the_capture_is_refunded() {
 }
 
 #[tokio::test]
-async fn order_created_after_its_cancellation_schedules_no_provider_call() {
+async fn order_created_event_that_arrives_after_the_cancellation_schedules_no_provider_call() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &cancelled()).await.unwrap();
     fixture.deliver(2, &created(500)).await.unwrap();
@@ -212,7 +212,7 @@ async fn cancellation_deletes_an_authorization_call_that_was_never_attempted() {
 }
 
 #[tokio::test]
-async fn cancellation_keeps_an_attempted_authorization_and_then_voids_it() {
+async fn cancellation_after_an_authorization_attempt_lets_the_call_finish_and_then_voids_it() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     let call = fixture.take(Duration::ZERO).await.unwrap();

@@ -154,7 +154,7 @@ proptest! {
     /// start in the status where the previous one ended, and must increase the version. No transition may start in a
     /// final status.
     #[test]
-    fn order_ends_in_an_allowed_state_for_any_sequence_of_events(
+    fn order_ends_completed_or_cancelled_for_any_sequence_of_events(
         scenario in 0_usize..4,
         picks in proptest::collection::vec(any::<prop::sample::Index>(), 0..40),
         disturbance in proptest::option::of((0_usize..40, any::<bool>())),

@@ -44,7 +44,7 @@ fn effects(next: Next) -> (Option<&'static str>, Option<Operation>) {
 }
 
 #[test]
-fn payment_is_authorized_then_captured_once() {
+fn payment_is_captured_once_even_if_the_confirmation_and_the_response_are_repeated() {
     let mut payment = new_payment();
     assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.authorized"), None));
     assert_eq!(effects(payment.apply(&confirmed()).unwrap()), (None, Some(Operation::Capture)));
@@ -99,7 +99,7 @@ fn cancellation_voids_an_authorized_payment_and_refunds_a_captured_one() {
 }
 
 #[test]
-fn pending_authorization_can_be_withdrawn_only_after_the_order_is_cancelled() {
+fn payment_gives_up_its_pending_authorization_call_only_if_the_order_is_cancelled() {
     let mut payment = new_payment();
     assert_eq!(payment.wasted(), None);
     payment.withdraw();
@@ -112,7 +112,7 @@ fn pending_authorization_can_be_withdrawn_only_after_the_order_is_cancelled() {
 }
 
 #[test]
-fn order_created_after_its_cancellation_is_never_authorized() {
+fn payment_is_not_authorized_if_order_created_arrives_after_the_cancellation() {
     let (mut payment, next) = Payment::begin(&cancelled()).unwrap().unwrap();
     assert_eq!(next, Next::default());
     assert_eq!(payment.apply(&created(100)).unwrap(), Next::default());
@@ -120,7 +120,7 @@ fn order_created_after_its_cancellation_is_never_authorized() {
 }
 
 #[test]
-fn payment_fails_on_an_invalid_amount_an_unauthorized_confirmation_or_a_refused_void() {
+fn payment_returns_an_error_for_a_bad_amount_a_premature_confirmation_or_a_refused_void() {
     for amount in [0, -1, i64::MIN] {
         assert!(matches!(Payment::begin(&created(amount)), Err(Impossible::Amount(..))));
     }
