@@ -1,5 +1,5 @@
--- Records that replica $1, named $2, is alive and has published $3 more rows. Removes replicas that have been
--- silent for ten minutes.
+-- Records that replica $1, named $2, is alive and has published $3 more rows. Removes the replicas whose rows have not
+-- been updated for ten minutes.
 with expired as (
     delete from outbox_replicas
      where id in (select id from outbox_replicas

@@ -1,6 +1,7 @@
 -- Loads the rows with the ids $1 and the created_at values $2, in that order. Stops at about $3 bytes, but returns at
 -- least one row.
--- Returns the same columns as fetch_pending.sql. `#> '{}'` decompresses a value, which reveals its size.
+-- Returns the same columns as fetch_pending.sql. `#> '{}'` decompresses a value, so that pg_column_size returns its
+-- uncompressed size.
 with wanted as not materialized (
     select key.position, o.*
       from unnest($1::bigint[], $2::timestamptz[]) with ordinality as key (id, created_at, position),

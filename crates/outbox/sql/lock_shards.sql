@@ -1,5 +1,6 @@
 -- Locks up to $4 of the shards $1, from shard $3 onwards, and skips the shards that another publisher holds.
--- $2: only shards whose `streamed` column has this value are locked. Postgres checks it again after locking the row.
+-- $2: only shards whose `streamed` column has this value are locked. Postgres rechecks this condition after locking the
+-- shard's row.
 select shard
   from outbox_shard
  where shard = any ($1::smallint[])

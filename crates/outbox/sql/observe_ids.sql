@@ -8,7 +8,8 @@ with sequence as materialized (
     select case when is_called then last_value else last_value - 1 end as drawn from outbox_id_seq)
 select bound.low as stored_watermark,
        -- Sessions discard their watermarks when this value changes. It changes after TRUNCATE, a restart, a failover
-       -- and crash recovery. A session behind a pooler might not otherwise notice those events.
+       -- and crash recovery. A connection to a pooler can outlive a restart or failover, so the session might not
+       -- otherwise notice one.
        bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
                      * 1000000)::bigint as generation,
        newest.id as newest_id,

@@ -1,5 +1,5 @@
 -- Parks the row with id $1 and created_at $2, for the reason $3. If $4 is true, the later rows of its aggregate are
--- blocked until an operator decides.
+-- blocked until an operator redrives, skips or discards the row.
 with head as (
     update outbox
        set held = false, parked_at = clock_timestamp(), attempts = least(attempts + 1, 32767)::smallint,

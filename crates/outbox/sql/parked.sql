@@ -2,7 +2,8 @@
 -- behind it.
 -- $1 and $2: the range of ids. $3: the row limit.
 -- If a row was parked as unreadable, its aggregate id and topic are escaped, because they may not be valid UTF-8. The
--- aggregate id needs no escaping if the row has an entry in outbox_blocked, which only readable ids get.
+-- aggregate id is not escaped if the row has an entry in outbox_blocked, because that table contains only readable
+-- aggregate ids.
 select o.id,
        case when unreadable and b.aggregate_id is null
             then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end as aggregate_id,

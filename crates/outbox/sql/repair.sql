@@ -1,7 +1,7 @@
 
 -- Restores the objects and rows that another tool has removed from an outbox of any released version. It does not
 -- change any event.
--- The result is the current schema, so every outbox migration counts as applied.
+-- A repair produces the current schema, so it records every outbox migration as applied.
 -- src/install/repair.rs replaces the placeholders that start with a colon.
 declare
     home regnamespace := coalesce(

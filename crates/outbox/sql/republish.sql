@@ -11,7 +11,7 @@ with pending as (
     returning shard, id, created_at),
 requeued as (
     insert into outbox_recalled (shard, id, created_at) select shard, id, created_at from pending on conflict do nothing),
--- Increment the shards' `epoch`, which tells a CDC publisher to query the table for pending rows.
+-- Increment the shards' `epoch`, which makes the CDC leader query the table for pending rows.
 announced as (
     update outbox_shard set epoch = epoch + 1 where shard in (select shard from pending)),
 recorded as (

@@ -1,5 +1,5 @@
--- Stores the watermark $1 for other sessions. Does nothing if ids may have been reused since it was computed, that is,
--- if $2 is no longer the `generation` that observe_ids.sql returns.
+-- Stores the watermark $1 for other sessions. $2 is the `generation` that observe_ids.sql returned when the watermark
+-- was computed. If the generation has changed since, ids may have been reused, so nothing is stored.
 update outbox_bound
    set low = $1
  where low < $1

@@ -28,8 +28,9 @@ pub struct NewEvent {
     pub payload: Json,
     /// Additional record headers.
     ///
-    /// If `telemetry::init` has enabled span export, appending creates a child of the span in the `traceparent` header.
-    /// The header is then replaced with the child span's context. Otherwise the header is stored unchanged.
+    /// If `telemetry::init` has enabled span export, appending creates a span whose parent is given by the
+    /// `traceparent` header, and stores the new span's context in that header. Without span export, the header is
+    /// stored unchanged.
     pub headers: BTreeMap<String, String>,
 }
 
@@ -60,7 +61,8 @@ pub struct NewEvent {
 ///
 /// # Errors
 /// Returns [`Error::TooLarge`] or [`Error::Invalid`] before anything is written. Returns [`Error::Append`] if the
-/// insert fails, and `tx` can then only be rolled back. After a cancellation, the state of `tx` is unknown, so drop it.
+/// insert fails, and `tx` can then only be rolled back. If this future is cancelled, the state of `tx` is unknown, so
+/// drop `tx`.
 pub async fn append_already_locked(
     tx: &DatabaseTransaction,
     events: Vec<NewEvent>,

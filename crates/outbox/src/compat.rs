@@ -50,8 +50,8 @@ pub use crate::requeue_scan::requeue_late_rows as recall_late;
 #[deprecated(note = "use `append_already_locked`")]
 pub use single_event::append;
 
-/// Defines `append` in its own module, so that only its re-export is deprecated. Programs that were written for an
-/// earlier release then still compile with `-D warnings`.
+/// Defines `append` in its own module, so that `#[deprecated]` applies only to its re-export. rustc does not warn about
+/// a deprecated re-export, so programs written for an earlier release still compile with `-D warnings`.
 mod single_event {
     use events::OutboxId;
     use sea_orm::{DatabaseTransaction, DbErr};

@@ -33,8 +33,9 @@ pub fn lane_of(shard: i16) -> i16 {
 
 /// The value of a progress record, which is a Kafka record that lists the events of one Kafka transaction.
 ///
-/// Another outbox with the same name, such as a copy of this database, may have written the record. Its row ids may
-/// then belong to different events here. A row therefore counts as sent only if its event id matches too.
+/// Another outbox with the same name, such as a copy of this database, may have written the record. The record's row
+/// ids may then belong to different events in this outbox. A row therefore counts as sent only if its event id matches
+/// too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub(crate) ids: Vec<i64>,
@@ -140,8 +141,8 @@ impl Session {
         Ok((row.try_get("source")?, row.try_get("progress_offset")?))
     }
 
-    /// Marks the rows that `records` prove to have been sent. Stores `offset` as the Kafka offset of the next progress
-    /// record to read for the lane.
+    /// Marks the rows that the progress `records` list as sent. Stores `offset` as the Kafka offset of the next
+    /// progress record to read for the lane.
     ///
     /// # Errors
     /// Returns an error if a statement fails. The session must then be dropped. The call can be repeated on a new
@@ -182,7 +183,8 @@ impl Claim<'_> {
         Ok(range.map(|(first_us, last_us)| Progress { ids, first_us, last_us, event_ids }))
     }
 
-    /// Stores the offset after the lane's newest progress record, in the claim's transaction.
+    /// Stores `offset` in the claim's transaction. It is the Kafka offset that follows the lane's newest progress
+    /// record.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.

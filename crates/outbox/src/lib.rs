@@ -56,8 +56,8 @@ pub use requeue_scan::requeue_late_rows;
 pub use session::{Pending, Session, SessionOptions};
 pub use wake::{Wake, WakeOptions, listen, notify, notify_queue_usage};
 
-/// The number of shards. It must never change, because an aggregate's old and new rows would then be in different
-/// shards, and could be published out of order.
+/// The number of shards. It must never change, because a change would put an aggregate's old and new rows in different
+/// shards. They could then be published out of order.
 pub const SHARDS: i16 = 64;
 
 /// The largest JSON payload that [`append_already_locked`] accepts, in bytes. It leaves space for headers within a

@@ -13,7 +13,7 @@ pub struct Replica {
     pub id: Uuid,
     /// The replica's host name and process id.
     pub name: String,
-    /// The replica's fraction of the recently published rows.
+    /// The fraction of the outbox's recently published rows that this replica has published, from 0 to 1.
     pub share: f64,
     recent_rows: f64,
     seen_at_s: f64,
@@ -21,7 +21,7 @@ pub struct Replica {
 
 impl Replica {
     /// The rows per second that this replica has published since the `earlier` reading of the same replica. `None` if
-    /// the replica has not announced itself since then.
+    /// the replica has not updated its row in `outbox_replicas` since then.
     #[must_use]
     pub fn rate_since(&self, earlier: &Self) -> Option<f64> {
         // `recent_rows` halves every 30 seconds (see announce_replica.sql), so decay the earlier count before
@@ -55,8 +55,8 @@ pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
 }
 
 impl Session {
-    /// Records that the replica `id` is alive, and has published `rows` rows since its last announcement. Returns the
-    /// live [`replicas`].
+    /// Records that the replica `id` is alive, and has published `rows` rows since its previous call of this method.
+    /// Returns the live [`replicas`].
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -73,7 +73,7 @@ impl Session {
         replicas(&self.client).await
     }
 
-    /// Removes a replica from the list, so that the others take over its shards at once.
+    /// Removes the replica `id` from `outbox_replicas`, so that the other replicas take over its shards at once.
     ///
     /// # Errors
     /// Returns an error if a query fails.

@@ -2,8 +2,8 @@
 //!
 //! A **late** row is a pending row below the watermark. Such a row appears only if a writer supplies its own id, or if
 //! an operator resets `published_at` by hand. The scan **requeues** late rows: it lists them in `outbox_recalled`,
-//! which claims read regardless of the watermark. The scan also repairs `outbox_blocked` if an operator has deleted one
-//! of its entries or a parked row.
+//! which claims read regardless of the watermark. The scan also repairs `outbox_blocked` after an operator has deleted
+//! either an entry of that table or a parked row.
 
 use std::time::{Duration, Instant};
 
@@ -74,7 +74,7 @@ pub async fn requeue_late_rows(client: &mut Client, interval: Duration) -> Resul
             }
             tokio::time::sleep(started.elapsed() * SLEEP_FACTOR).await;
             if recorded_at.elapsed() > interval / 2 {
-                // Renew the timestamp, so that no other publisher starts a second scan.
+                // Record the scan's time again, so that no other publisher starts a second scan.
                 client.execute(RECORD_SCAN, &[&0_f64]).await?;
                 recorded_at = Instant::now();
             }
@@ -142,8 +142,8 @@ async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     if tx.query(lock, &[]).await?.is_empty() {
         return Ok(());
     }
-    // The parked row may only appear deleted, because partition maintenance is moving it to its daily partition. Take
-    // this lock to wait for the move. The update below then checks for the row again.
+    // The parked row may still exist: it can seem deleted while partition maintenance moves it to its daily partition.
+    // Take this lock to wait until such a move has ended. The update below then checks for the row again.
     tx.batch_execute("lock table only outbox_default in access share mode").await?;
     let retry_now = "
         update outbox_blocked b set retry_at = clock_timestamp()

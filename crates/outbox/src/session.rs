@@ -28,7 +28,7 @@ pub struct SessionOptions {
     /// Set it to false behind a pooler in transaction mode that loses prepared statements (PgBouncer before 1.21).
     pub prepared: bool,
     /// Whether `url` is known to point to a pooler in transaction mode. If so, the session applies its Postgres
-    /// settings again in each transaction. The session also detects a pooler by itself if this is false.
+    /// settings again in each transaction. If this is false, the session still tries to detect a pooler.
     pub pooled: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct Pending {
     pub shards: Vec<i16>,
     /// The id of the oldest pending row above the watermark.
     pub oldest_id: Option<i64>,
-    /// The number of pending rows, estimated from their ids. It is 0 if fewer than 100 are pending.
+    /// The number of pending rows, estimated from their ids. It is 0 if fewer than 100 rows are pending.
     pub backlog: i64,
 }
 
@@ -84,7 +84,8 @@ impl Session {
         let names_pooler =
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
-        // Turn off synchronous_commit, because a mark that is lost in a Postgres crash only causes a duplicate.
+        // Turn off synchronous_commit, because if a Postgres crash undoes the marking of a row, the row is only sent
+        // twice.
         // Set tcp_user_timeout to end the claim of a publisher that freezes while the server is sending it rows.
         let local_settings = format!(
             "{}set local synchronous_commit = off;
@@ -206,7 +207,8 @@ impl Session {
         if self.watermarks.ids_were_reused(&observation) {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
             self.roll_back_claim().await?;
-            // Incrementing `life` makes every session discard its watermarks.
+            // Incrementing `life` changes the `generation` that `observe_ids.sql` returns, which makes every `Session`
+            // discard its watermarks.
             self.in_transaction(
                 self.client.batch_execute("update outbox_bound set low = 0, life = life + 1"),
             )
@@ -222,7 +224,7 @@ impl Session {
     }
 
     /// If an open transaction keeps the watermarks from advancing, checks which transactions have written to the
-    /// outbox. The watermarks then no longer wait for long transactions that have not.
+    /// outbox. The watermarks then wait only for those transactions, and not for long transactions on other tables.
     pub(crate) async fn check_open_writers(&mut self) -> Result<(), Error> {
         if self.watermarks.is_held_up() {
             let oldest = self.in_transaction(self.statements.oldest_writer.row(&self.client, &[])).await?;

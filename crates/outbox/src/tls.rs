@@ -46,8 +46,9 @@ pub(crate) fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
     Ok((config, tls))
 }
 
-/// A session's TLS connector, or `None` with `sslmode=disable`. An unused connector is avoided because building one
-/// always loads the system's CA certificates. That takes tens of milliseconds and permanently uses 2 MB of memory.
+/// A session's TLS connector, or `None` with `sslmode=disable`. With TLS disabled, no connector is built, because
+/// building one always loads the system's CA certificates. That takes tens of milliseconds and permanently uses 2 MB of
+/// memory.
 pub(crate) struct Connector(Option<MakeTlsConnector>);
 
 /// A [`Connector`] for one host.
@@ -79,8 +80,8 @@ impl TlsConnect<Socket> for Handshake {
 
 /// Returns the TLS connector for a session.
 pub(crate) async fn connector(tls: &TlsConfig) -> Result<Connector, Error> {
-    // Sessions that use no certificate files share one connector. Other sessions build their own, because certificate
-    // files may be replaced.
+    // Sessions that use no certificate files share one connector. Other sessions build their own, so that they read the
+    // current files after a certificate rotation.
     static UNVERIFIED: OnceCell<MakeTlsConnector> = OnceCell::const_new();
     if tls.mode == SslMode::Disable {
         return Ok(Connector(None));

@@ -31,8 +31,8 @@ having count(*) = 6 and array_agg(name order by attnum) <> array(select name fro
 select 'column id does not own a sequence'
   from columns where name = 'id' and pg_get_serial_sequence('outbox', name) is null
  union all
--- Refuse a sequence that does not increment by 1. It indicates writers that reserve ranges of ids, as Hibernate does,
--- and their ids do not follow the order of the events.
+-- Refuse a sequence that does not increment by 1. Such a sequence suggests that writers reserve ranges of ids, as
+-- Hibernate does. The ids would then not follow the order of the events.
 select format('its sequence increments by %s', seqincrement)
   from columns, pg_sequence
  where name = 'id' and seqrelid = to_regclass(pg_get_serial_sequence('outbox', name)) and seqincrement <> 1

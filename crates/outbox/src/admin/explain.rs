@@ -19,12 +19,12 @@ pub struct Explanation {
     pub state: &'static str,
     /// The milliseconds since the row was published, discarded or parked, or else since it was created.
     pub age_ms: i64,
-    /// Describes the Postgres processes that have locked any shard, or is `None` if the row's shard is not locked. It
-    /// includes their client addresses if this role may see them.
+    /// The Postgres processes that may have locked the row's shard, or `None` if it is not locked. Every process with a
+    /// shard lock is listed, with its client address if the current database role may see it.
     pub held_by: Option<String>,
     /// The name and reason of the operator who paused the outbox, or `None` if it is not paused.
     pub paused: Option<String>,
-    /// The id of the earlier row that blocks this row's aggregate.
+    /// The id of the earlier row that blocks this row's aggregate, if there is one.
     pub waits_for: Option<i64>,
     /// The number of pending rows ahead of this row in its shard.
     pub before: i64,

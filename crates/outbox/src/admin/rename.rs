@@ -7,7 +7,7 @@ use crate::{Error, LANES, lane::LOCK_KEY};
 
 /// Renames the outbox, and returns its previous name. New rows carry the name in their `outbox-source` header, and
 /// exactly-once delivery derives its progress topic and transactional ids from it. Existing rows keep the old name,
-/// because it is part of an event's identity. The rename blocks writers for at most two seconds.
+/// because the name is part of an event's identity. The rename blocks writers for at most two seconds.
 ///
 /// # Errors
 /// Returns an error if the name is invalid, a publisher owns a lane, or a statement fails. Nothing has changed then.
@@ -17,8 +17,8 @@ pub async fn rename(client: &mut Client, name: &str, decider: Decider<'_>) -> Re
     if previous == name {
         return Ok(previous);
     }
-    // Refuse the rename while a publisher owns a lane, because that publisher would keep storing offsets that belong to
-    // the old name's progress topic.
+    // Refuse the rename while a publisher owns a lane, because the rename changes the progress topic. That publisher
+    // would keep storing offsets of the old topic in `outbox_lane`.
     let lock_lanes = format!(
         "select bool_and(pg_try_advisory_xact_lock({LOCK_KEY}, lane)) from generate_series(0, {}) lane",
         LANES - 1

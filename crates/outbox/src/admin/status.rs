@@ -26,8 +26,8 @@ pub struct Status {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Gauges {
     /// The number of rows waiting to be published. If more than 10,000 rows are ready to send, their number is
-    /// estimated from their ids. Of the rows that wait for a retry or behind a rejected row, at most 100,000 are
-    /// counted.
+    /// estimated from their ids. At most 100,000 held rows are counted. Those wait for a retry or behind a rejected
+    /// row.
     pub pending: i64,
     /// The age of the oldest pending row in seconds, or 0 if no row is pending. Rows behind a parked row are ignored.
     pub oldest_pending_age_s: f64,

@@ -63,8 +63,8 @@ impl Changes {
     pub async fn check_connection(options: &SessionOptions) -> Result<(), Error> {
         match Self::open(options, "brew_connection_check", 0).await {
             Ok(changes) => changes.close().await,
-            // The slot does not exist (undefined_object), as expected. This error shows that the server accepted the
-            // login.
+            // The check names a slot that does not exist, so undefined_object is the expected error. It shows that the
+            // server accepted the login.
             Err(Error::Stream(PgWireError::Server(reason))) if reason.contains("SQLSTATE 42704") => {}
             Err(error) => {
                 return Err(Error::NotReadyForCdc {
@@ -99,8 +99,8 @@ impl Changes {
         Ok(Self { client, tables, open_xid: None, confirmed: from, batch, batch_bytes: 0, failure: None })
     }
 
-    /// Waits for a replication message, and returns up to `max_rows` of the rows received. Unless `linger` is zero, it
-    /// waits up to that duration for the batch to fill. This method is cancellation safe.
+    /// Waits for a replication message, and returns up to `max_rows` of the rows received. After the first message, it
+    /// waits up to `linger` for the batch to fill. This method is cancellation safe.
     ///
     /// # Errors
     /// Returns an error if the stream has ended or a message cannot be decoded. No row is lost, because the next stream
@@ -124,7 +124,8 @@ impl Changes {
                 if yields > MAX_YIELDS {
                     break;
                 }
-                // Yield to the connection's task, which may have more messages and may only be waiting to be scheduled.
+                // The buffer may be empty only because the connection's task has not been scheduled, so let that task
+                // run.
                 tokio::task::yield_now().await;
                 continue;
             };
@@ -223,8 +224,8 @@ impl Changes {
         }
     }
 
-    /// Closes the replication stream, so that another can start at once. The server may not receive the last confirmed
-    /// LSN. That is harmless, because the table `outbox_stream` stores that LSN too.
+    /// Closes the replication stream, so that a new stream can use the slot at once. The server may not receive the
+    /// last confirmed LSN. That is harmless, because the table `outbox_stream` stores that LSN too.
     pub async fn close(mut self) {
         if let Err(error) = self.client.shutdown().await {
             tracing::debug!(%error, "failed to close the replication stream");

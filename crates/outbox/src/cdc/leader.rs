@@ -20,7 +20,8 @@ use crate::{
 pub enum StreamStart {
     /// Resume at the position up to which the previous stream marked its rows, if that position is known.
     ReadOn,
-    /// Publish the table's pending rows first, because it is not known which row was sent last.
+    /// Query the table and publish its pending rows before reading the stream, because it is not known which row was
+    /// sent last.
     Anew,
     /// Like [`Self::Anew`], but also recreate the slot. This is needed if the slot's WAL cannot be read, or if the
     /// publication has changed.
@@ -48,7 +49,8 @@ pub struct StartedStream {
     /// Whether the table's pending rows must be published first, because the replication stream does not deliver the
     /// rows that were committed before it started.
     pub sweep: bool,
-    /// The LSN up to which the stream may deliver rows that were already published by querying the table.
+    /// The end of the WAL when pending rows were last published by querying the table. Up to this LSN, the stream may
+    /// deliver those rows again.
     pub swept: u64,
     /// The value of [`StreamStatus::epochs`] when the table's pending rows were last published.
     pub epochs: i64,
@@ -62,7 +64,7 @@ pub struct Leader {
     /// The task that runs the connection. Dropping it closes the connection, even during a query.
     _connection: JoinSet<()>,
     options: SessionOptions,
-    /// The prepared `publication_version.sql`, and its result when the stream started.
+    /// The prepared query `publication_version.sql`, and its result when the stream started.
     publication: Option<(Statement, String)>,
 }
 
@@ -77,8 +79,9 @@ impl Leader {
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
         let idle = options.idle_in_transaction_timeout.as_millis();
-        // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. That is safe,
-        // because the leader publishes the table's pending rows whenever it starts a replication stream.
+        // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. That loses no
+        // events, because a leader that cannot resume the previous replication stream first publishes the table's
+        // pending rows.
         let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
         configure_session(&client, &settings).await?;
         slot::detect_client_disconnect(&client).await;
@@ -86,7 +89,8 @@ impl Leader {
     }
 
     /// Tries to take the CDC leader lock, which lasts as long as the session. Do not call this again after it has
-    /// returned true, because advisory locks stack.
+    /// returned true, because Postgres would grant the advisory lock a second time, and one unlock would no longer
+    /// release it.
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -103,7 +107,7 @@ impl Leader {
         effective_mode(&self.client).await
     }
 
-    /// Reads the current state of the outbox.
+    /// Queries the outbox's current [`StreamStatus`].
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -118,8 +122,8 @@ impl Leader {
     }
 
     /// Takes over the slot, opens the replication stream, and then assigns all shards to CDC. This order ensures that
-    /// no committed row is missed: the stream delivers it, or the caller finds it when it then publishes the table's
-    /// pending rows.
+    /// no committed row is missed: either the stream delivers the row, or the caller finds it by querying the table for
+    /// pending rows afterwards.
     ///
     /// # Errors
     /// Returns [`Error::NotReadyForCdc`] if a prerequisite is not met. Also returns an error if a query or the
@@ -145,7 +149,7 @@ impl Leader {
         let (created, confirmed) = slot::ensure_exists(&self.client, &setup).await?;
 
         // 3. Open the stream. The previous stream can be resumed only if the slot has not advanced beyond `marked_lsn`,
-        //    the LSN up to which rows are marked.
+        //    the LSN up to which all rows are marked.
         let stored = self.client.query_one(include_str!("../../sql/cdc/stored_positions.sql"), &[]).await?;
         let marked = stored.try_get::<_, Option<PgLsn>>("marked_lsn")?.map(u64::from);
         let swept = stored.try_get::<_, Option<PgLsn>>("swept_lsn")?.map_or(0, u64::from);
@@ -176,8 +180,8 @@ impl Leader {
     }
 
     /// Advances the slot to the end of the WAL without publishing anything. Call it after closing the replication
-    /// stream. No row is lost: the next stream sees that the slot is beyond the last marked LSN, and starts by
-    /// publishing the table's pending rows.
+    /// stream. No row is lost: the next stream sees that the slot is beyond the LSN up to which all rows are marked,
+    /// and starts by publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a query fails.
@@ -190,8 +194,8 @@ impl Leader {
         query_as_login(&self.client, advance, &[&slot_name]).await.map(drop)
     }
 
-    /// Waits for the open claims to end, and then assigns all shards to CDC. Also clears the stored LSN, so that the
-    /// next replication stream starts by publishing the table's pending rows.
+    /// Waits for the open claims to end, and then assigns all shards to CDC. Also clears `outbox_stream.marked_lsn`, so
+    /// that the next replication stream starts by publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a statement fails.
@@ -233,7 +237,7 @@ impl Leader {
         rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
     }
 
-    /// Records that the table's pending rows have been published by querying the table, which is called a sweep.
+    /// Records that a sweep has finished. A sweep queries the table for pending rows and publishes them.
     /// Returns the LSN up to which the replication stream may deliver those rows again.
     ///
     /// `marked`, if given, is the LSN from which the stream delivers all remaining rows. `epochs` is the value of

@@ -68,8 +68,8 @@ impl Marks {
     /// Returns the same errors as [`connect`].
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
-        // Turn off synchronous_commit. A crash loses a mark together with the LSN that was stored with it, which only
-        // causes a duplicate.
+        // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows, but it also
+        // undoes that transaction's update of `marked_lsn`. The rows are sent again, which only causes duplicates.
         let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
         configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
         let (mark, oldest_xid) =
@@ -105,8 +105,9 @@ impl Marks {
     pub async fn mark(&mut self) -> Result<Option<u64>, Error> {
         let tx = database::session::begin(&mut self.client).await?;
         let keys: Vec<RowKey> = self.sent.iter().map(Mark::key).collect();
-        // Read the oldest open transaction id before the update. If a row's transaction is older than that id, either
-        // the update sees the row or the row has been deleted, so the mark needs no retry.
+        // Read the oldest open transaction id before the update. A transaction with a lower id has ended, so its rows
+        // are visible to the update. If the update misses such a row, the row was deleted, and marking it needs no
+        // retry.
         let (snapshot, marked) =
             try_join(tx.query_one(&self.oldest_xid, &[]), update_rows(tx.client(), &self.mark, &keys))
                 .await?;
@@ -132,8 +133,8 @@ impl Marks {
     }
 }
 
-/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. The result may also contain
-/// other rows that have one of the same ids.
+/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. The result may also contain the
+/// key of another such row that shares its id with one of `keys`.
 pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<HashSet<RowKey>, Error> {
     let (ids, created) = RowKey::columns(keys);
     let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;

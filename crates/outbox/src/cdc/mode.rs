@@ -66,8 +66,8 @@ pub async fn effective_mode(client: &Client) -> Result<(Mode, Option<Error>), Er
 /// error if a query fails.
 pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> Result<bool, Error> {
     if mode == Mode::Cdc {
-        // Skip the check for the REPLICATION attribute, because publishers may log in with another role than the
-        // operator.
+        // Skip the check for the REPLICATION attribute, because only the publishers need it, and their role may differ
+        // from the operator's.
         let setup = check_stream(client).await?;
         CdcSetup { may_replicate: true, ..setup.clone() }.usable()?;
         slot::create_in_advance(client, &setup).await?;

@@ -31,8 +31,8 @@ pub struct CdcSetup {
 }
 
 impl CdcSetup {
-    /// Checks that a replication stream can start. A missing or lost slot is acceptable, because the leader creates a
-    /// new slot when it starts the stream.
+    /// Checks that a replication stream can start. A missing or invalidated slot is acceptable, because the leader
+    /// creates a new slot when it starts the stream.
     ///
     /// # Errors
     /// Returns [`Error::NotReadyForCdc`] with the first problem and its fix.
@@ -105,7 +105,8 @@ async fn publication_problem(client: &Client) -> Result<Option<&'static str>, Er
 /// unread slot retains WAL. The leader creates the slot when it starts the stream.
 ///
 /// # Errors
-/// Returns [`Error::NotReadyForCdc`] if another prerequisite is not met. Also returns an error if a statement fails.
+/// Returns [`Error::NotReadyForCdc`] if CDC still lacks a prerequisite, such as `wal_level = logical`. Also returns an
+/// error if a statement fails.
 /// A failed statement changes nothing.
 pub async fn setup_stream(client: &Client) -> Result<CdcSetup, Error> {
     if check_stream(client).await?.publication_lacks == Some(MISSING) {

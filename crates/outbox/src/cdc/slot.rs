@@ -93,7 +93,7 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
 }
 
 /// Creates the slot before the switch to CDC, so that polling continues while creation waits for open transactions.
-/// Does nothing if this login may not replicate. The leader then creates the slot when it starts the stream.
+/// If the login role may not replicate, does nothing and leaves the creation to the CDC leader.
 pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Result<(), Error> {
     let is_needed = |slot: &SlotState| !matches!(slot, SlotState::Usable { .. } | SlotState::Making { .. });
     if !setup.may_replicate || !is_needed(&setup.slot) {
@@ -111,8 +111,8 @@ pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Resu
 }
 
 /// Tells the server to end this session if its client disconnects during a query. A session that is creating a slot
-/// would otherwise keep waiting with its locks, and leave an unread slot behind. A failure is only logged, because some
-/// operating systems do not support this setting.
+/// would otherwise keep its locks while it waits for open transactions, and then leave an unread slot behind. A failure
+/// is only logged, because some operating systems do not support this setting.
 pub(super) async fn detect_client_disconnect(client: &Client) {
     if let Err(error) = configure_session(client, "set client_connection_check_interval = 1000").await {
         tracing::debug!(%error, "failed to set client_connection_check_interval");
@@ -140,9 +140,9 @@ pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> R
     }
 }
 
-/// Runs `sql` as the login role, which is also the role of the replication connection. A database may be configured to
-/// switch every session to the role that owns the tables. The owner role can neither manage slots nor terminate the
-/// replication connection.
+/// Runs `sql` as the login role, which is also the role of the replication connection. The session's current role may
+/// differ, because a database can be configured to switch every session to the role that owns the tables. That role can
+/// neither manage slots nor terminate the replication connection.
 pub(super) async fn query_as_login(
     client: &Client,
     sql: &str,

@@ -34,8 +34,9 @@ impl Blocks {
     /// Removes the rows of blocked aggregates from `rows`. Adds the rejected rows of `retry_shards` whose retry is due
     /// to the front of `rows`.
     ///
-    /// The caller leaves shards that have requeued rows out of `retry_shards`. Each successful retry requeues more
-    /// rows, so new events would otherwise starve while many aggregates recover at once.
+    /// The caller leaves shards that have requeued rows out of `retry_shards`. A successful retry requeues its
+    /// aggregate's held rows, and a shard's requeued rows are sent before its new rows. If many aggregates recover at
+    /// once, continual retries would therefore starve the new rows.
     pub(super) async fn apply(
         &mut self,
         reader: &mut Reader<'_>,

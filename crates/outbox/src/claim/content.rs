@@ -1,9 +1,9 @@
 //! Reads the content of a batch's rows, within the batch's size limit.
 //!
 //! A fetch returns the content of small rows, but only the primary keys of larger rows. A second statement loads as
-//! many of the larger rows as fit. It runs in a savepoint, because a row can be **unreadable**: its text cannot be
-//! converted to UTF-8, or its TOAST data is damaged. The batch then ends before the unreadable row. That row is parked
-//! when it becomes the first row of a later fetch.
+//! many of the larger rows as fit in the batch. That statement runs in a savepoint, because a row can be
+//! **unreadable**: its text cannot be converted to UTF-8, or its TOAST data is damaged. The batch then ends before the
+//! unreadable row. That row is parked when it becomes the first row of a later fetch.
 
 use futures::future::join3;
 use tokio_postgres::{Client, Error as DbError, types::ToSql};
@@ -24,8 +24,8 @@ pub(super) struct Reader<'s> {
 }
 
 impl Reader<'_> {
-    /// Runs `query`, and returns its rows with their content, up to about `max_bytes`. The flag is true if no row was
-    /// left out.
+    /// Runs `query`, and returns its rows with their content, up to about `max_bytes`. Also returns whether the content
+    /// of all the query's rows was read.
     pub(super) async fn fetch(
         &mut self,
         query: &Query,
@@ -57,7 +57,8 @@ impl Reader<'_> {
     }
 
     /// Loads the content of the rows with `keys`, in order, up to about `max_bytes` but at least one row. If a row is
-    /// unreadable, tries again with the first half of the keys. Returns the inner error if the first row is unreadable.
+    /// unreadable, tries again with the first half of the keys. Returns `Ok(Err(message))` if the first row is
+    /// unreadable.
     async fn load(
         &self,
         mut keys: &[RowKey],
@@ -76,8 +77,8 @@ impl Reader<'_> {
     }
 }
 
-/// Runs `query` in a savepoint. If Postgres cannot read the stored data, returns its message as the inner error, and
-/// the transaction stays usable.
+/// Runs `query` in a savepoint. If Postgres cannot read the stored data, returns `Ok(Err(message))`, and the
+/// transaction stays usable.
 pub(super) async fn try_read<T>(
     client: &Client,
     query: impl Future<Output = Result<T, DbError>>,

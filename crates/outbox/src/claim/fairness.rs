@@ -6,8 +6,8 @@
 use super::FetchedRow;
 use crate::SHARDS;
 
-/// A shard is hot if its rows in a full fetch exceed this multiple of the average per locked shard, plus
-/// [`HOT_SHARD_MARGIN`].
+/// When a fetch reaches its limit, a shard is hot if its number of fetched rows exceeds this multiple of the average
+/// per locked shard, plus [`HOT_SHARD_MARGIN`].
 const HOT_SHARD_FACTOR: usize = 4;
 /// The number of extra rows that a shard needs to count as hot. It keeps random variation in a small batch from making
 /// a shard hot.

@@ -27,8 +27,8 @@ pub use row::{Blocked, PendingRow};
 pub(crate) use row::{FetchedRow, RowKey, parse_headers, update_rows};
 pub(crate) use watermark::{Observation, Watermarks};
 
-/// The size limit of a batch. A single row may exceed it. A batch uses twice this memory, because the Kafka producer
-/// keeps its own copy.
+/// The size limit of a batch. A single row may exceed it. A batch needs twice its size in memory, because the Kafka
+/// producer keeps its own copy.
 const MAX_BYTES: usize = 8 << 20;
 
 /// Locked shards and their fetched rows. If a claim is dropped, nothing is marked, and the locks are released when the
@@ -177,8 +177,9 @@ impl Claim<'_> {
                 self.truncated = true;
                 self.rows.extend(rows);
             }
-            // If the batch hit its size limit, request fewer rows next time, because the server also sends the keys of
-            // the rows that do not fit. Otherwise raise the row limit by a quarter.
+            // If the batch hit its size limit, request only as many rows next time as fitted now. The server would
+            // otherwise keep sending the primary keys of rows that are not used. If all rows fitted, raise the row
+            // limit by a quarter.
             *rows_that_fit = if all_fitted {
                 rows_that_fit.saturating_add(*rows_that_fit / 4 + 1)
             } else {
@@ -309,8 +310,8 @@ async fn with_heartbeat<T>(client: &Client, idle_timeout: Duration, work: impl F
         if let Ok(done) = tokio::time::timeout(idle_timeout / 5, &mut work).await {
             return done;
         }
-        // Poll the future once, which is enough to send the heartbeat query. Do not wait for the reply, which may be
-        // queued behind a large fetch. If the transaction was lost, `settle` reports the error.
+        // Poll the heartbeat query's future once, which is enough to send the query. Do not wait for the reply, which
+        // may be queued behind a large fetch. If the transaction was lost, `settle` reports the error.
         let _reply = futures::FutureExt::now_or_never(client.batch_execute("select"));
     }
 }

@@ -125,7 +125,7 @@ pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]
 }
 
 /// Parses the `headers` column. Parsing never fails, because an error would stop publishing for the row's whole shard.
-/// A null value is omitted, and any other value that is not a string becomes its JSON text.
+/// A header whose value is null is omitted, and any other value that is not a string becomes its JSON text.
 pub(crate) fn parse_headers(column: Option<&str>) -> BTreeMap<String, String> {
     let Some(column) = column else { return BTreeMap::new() };
     // The common case: every value is a string.

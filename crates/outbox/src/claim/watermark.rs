@@ -2,16 +2,18 @@
 //!
 //! * A shard's **watermark** is an id at or below which the shard has no pending row, apart from requeued rows.
 //! * The **horizon** is an id at or below which no new row can appear.
-//! * A **generation** is a period in which no id is used twice. Watermarks are discarded when it ends.
+//! * A **generation** is a period in which no id is used twice. It ends, for example, when the sequence is set back or
+//!   Postgres restarts. The watermarks are then discarded.
 //!
 //! Ids commit out of order, so the last published id is not a safe watermark. A safe watermark is proved with two
 //! reads:
 //!
-//! 1. The first read notes the newest committed id, and the next transaction id. The default of `outbox.id` gives a
-//!    writer its transaction id before it draws a row id. Once all transactions before the noted one have ended, no
-//!    lower row id can commit, and the noted id becomes the horizon.
-//! 2. A later read sees every row up to the horizon. The watermark moves to just below the first row that this read
-//!    leaves pending, and never beyond the horizon.
+//! 1. The first read notes the highest committed row id, and the next unassigned transaction id. The default of
+//!    `outbox.id` gives a writer its transaction id before it draws a row id. Every writer of a lower row id therefore
+//!    has a transaction id below the noted one. Once all those transactions have ended, the noted row id becomes the
+//!    horizon.
+//! 2. A later read sees every row up to the horizon. The watermark moves to just below the first of these rows that is
+//!    still pending, and never beyond the horizon.
 //!
 //! Before every poll and claim, `observe_ids.sql` checks what the proof assumes: that the sequence ascends and that
 //! `outbox.id` still has its default. The proof does not cover rows whose writer supplies its own id.
@@ -158,7 +160,8 @@ impl Watermarks {
     pub(crate) fn polled(&mut self, oldest_id: Option<i64>, oldest_shard: Option<i16>) {
         let through = oldest_id.map_or(i64::MAX, |id| id - 1);
         self.advance(0..SHARDS, through);
-        // Lower the watermark of the row's shard if necessary. A row whose writer supplied the id can appear below it.
+        // Lower the watermark of the row's shard if necessary. A pending row can appear below the watermark if its
+        // writer supplied the id.
         if let Some(watermark) = oldest_shard.and_then(|shard| self.by_shard.get_mut(shard as usize)) {
             *watermark = through.min(*watermark);
         }
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn watermark_reaches_an_id_only_after_transactions_open_when_it_was_seen_have_ended() {
+    fn watermark_stays_below_an_id_until_all_transactions_that_could_commit_a_lower_id_have_ended() {
         let mut watermarks = Watermarks::default();
         for (observation, expected) in
             [(seen(100, 7, 10), 0), (seen(200, 9, 20), 0), (seen(300, 10, 30), 100)]
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn watermark_stays_below_a_pending_row_and_advances_only_for_the_fetched_shards() {
+    fn watermark_of_each_shard_stays_below_the_oldest_pending_row_of_that_shard() {
         let mut watermarks = Watermarks::default();
         watermarks.observe(&seen(100, 10, 10));
         watermarks.polled(Some(41), Some(3));

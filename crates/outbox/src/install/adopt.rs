@@ -20,8 +20,8 @@ const BATCH_ROWS: i64 = 20_000;
 const SWAP_BELOW_ROWS: i64 = 5_000;
 
 /// The statements that run before `swap.sql`. Their `statement_timeout` limits how long the swap blocks writers. The
-/// new table is locked before the timeouts are set, because that lock may have to wait for autovacuum. This wait blocks
-/// no writer, because none uses the new table yet.
+/// new table is locked before the timeouts are set, because waiting for autovacuum to release it could exceed them.
+/// This wait is harmless, because no writer uses the new table yet.
 const SWAP_PRELUDE: &str = "
     lock table brew_adopt.outbox;
     set local lock_timeout = '500ms';

@@ -1,9 +1,9 @@
 //! Installs Brew's tables in a database that belongs to another application.
 //!
-//! The migrations run as one SQL script that skips those already applied. The same script works behind a pooler, and in
-//! Flyway or any other migration tool. It records the applied migrations in `outbox_migrations`, because an
-//! application's SeaORM migrator fails on unknown entries in `seaql_migrations`. If the outbox's earlier migrations are
-//! already recorded in `seaql_migrations`, the script keeps using that table.
+//! All migrations run as one SQL script, which skips any migration that is already applied. The same script works
+//! behind a pooler, and in Flyway or any other migration tool. It records the applied migrations in
+//! `outbox_migrations`, because an application's SeaORM migrator fails on unknown entries in `seaql_migrations`. If the
+//! outbox's earlier migrations are already recorded in `seaql_migrations`, the script keeps using that table.
 
 pub mod adopt;
 pub(crate) mod migrations;

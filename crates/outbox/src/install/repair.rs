@@ -1,8 +1,8 @@
 //! Finds and restores the parts of an outbox that another tool has removed.
 //!
 //! Restoring a schema-only dump, or truncating all tables between tests, removes the migration history and the **fixed
-//! rows**. Those are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. Schema management
-//! tools may also drop the tables that they do not know.
+//! rows**. Those are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. A schema management
+//! tool may also drop Brew's tables, because they are not in the application's schema definition.
 
 use database::Migration;
 use tokio_postgres::{Client, error::SqlState, types::Type};

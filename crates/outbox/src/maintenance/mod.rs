@@ -1,12 +1,13 @@
 //! Partition maintenance. A run has three steps:
 //!
-//! 1. Create the daily partitions in advance, and move their rows out of the default partition.
+//! 1. Create the missing daily partitions, including those of the next days. Move rows from the default partition into
+//!    them.
 //! 2. Index the unsettled rows of past days. A row is **settled** once it is published or discarded.
 //! 3. Drop the partitions whose rows have all been settled for longer than the retention period.
 //!
-//! A step that locks the table has a lock timeout and a statement timeout. If either expires, the step is postponed to
-//! the next run, and the report gives the reason. Postponing loses no rows, because they stay where they are until a
-//! run succeeds.
+//! A step that locks the table has a lock timeout and a statement timeout. If either timeout expires, the step is
+//! postponed to the next run, and the report gives the reason. Postponing loses no rows, because they stay where they
+//! are until a run succeeds.
 
 mod partitions;
 mod prune;

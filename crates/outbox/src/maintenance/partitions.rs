@@ -51,8 +51,8 @@ pub(super) async fn create_missing(
 
     // 3. Attach the tables.
     match attach(client, options, &days, report).await {
-        // The error was not caused by contention, so one of the days is at fault. Attach each day separately, so that
-        // the other days succeed.
+        // The error was not caused by contention, so one day's table probably cannot be attached. Attach each table
+        // separately, so that the other tables are still attached.
         Err(error) if contention(&error).is_none() => {
             for day in days {
                 let result = attach(client, options, &[day].into(), report).await;
@@ -81,15 +81,16 @@ async fn create_table(client: &Client, day: Date) -> Result<(), DbError> {
 /// Moves rows of `days` out of the default partition, so that at most [`MAX_ROWS_UNDER_LOCK`] of them remain there.
 /// Returns false if more remain, or if they could not be counted.
 ///
-/// The default partition grows large if no publisher runs for days. Once that backlog is published, its rows are moved
-/// to their daily tables in chunks. They are invisible in `outbox` until those tables are attached.
+/// The default partition grows large if no publisher runs for days. Its published and discarded rows are moved to their
+/// daily tables in chunks. The moved rows are invisible in `outbox` until those tables are attached.
 async fn shrink_default_partition(
     client: &mut Client,
     options: MaintenanceOptions,
     days: &BTreeSet<Date>,
     report: &mut MaintenanceReport,
 ) -> Result<bool, Error> {
-    // Only the rows of `days` count. The rows of a day that cannot be attached stay in the default partition.
+    // Count only the rows of `days`. The rows of other days stay in the default partition, so they are not moved under
+    // the lock.
     let count = format!(
         "select count(*) as total, count(*) filter (where {UNSETTLED}) as unsettled
            from outbox_default where (created_at at time zone 'UTC')::date = any ($1)"
@@ -111,9 +112,9 @@ async fn shrink_default_partition(
         client.batch_execute("vacuum outbox_default").await?;
     }
 
-    // Count the rows again as a trial of the scan that `attach` runs under the lock, with the same plan and a tenth of
-    // the timeout. That scan can be slow even if few rows remain, because an old snapshot can keep the deleted rows
-    // from being vacuumed.
+    // Test whether the scan that `attach` runs under the lock will be fast enough: count the rows again, with the same
+    // plan and a tenth of the timeout. The scan can be slow even if few rows remain, because an old snapshot can keep
+    // the deleted rows from being vacuumed.
     let trial = MaintenanceOptions { statement_timeout: options.statement_timeout / 10, ..options };
     let tx = begin_with_timeouts(client, trial).await?;
     let recount = async {
@@ -172,8 +173,8 @@ async fn attach(
     report: &mut MaintenanceReport,
 ) -> Result<(), DbError> {
     let tx = begin_with_timeouts(client, options).await?;
-    // Lock the shards first. Otherwise this could deadlock with a claim that has read the default partition and then
-    // marks its rows through the parent table.
+    // Lock the shards first. Otherwise this transaction could deadlock with a claim that has read the default partition
+    // and then marks its rows through the parent table.
     // Lock the parent table against writers. An insert that was already routed to the default partition would fail once
     // its day has a partition.
     // Lock the parent table against readers too. A poll that was planned with the old partitions would miss the moved

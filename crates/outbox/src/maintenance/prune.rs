@@ -66,8 +66,8 @@ async fn drop_if_settled(
     index_unsettled(client, options, table).await?;
     ensure_index(client, options, table, "settled", "using brin (published_at, discarded_at)").await?;
 
-    // 2. Lock the parent table, which dropping a partition requires, and then the partition. Every session locks them
-    //    in this order.
+    // 2. Lock the parent table and then the partition, because dropping the partition needs both locks. Every session
+    //    locks them in this order, which avoids deadlocks.
     let tx = begin_with_timeouts(client, options).await?;
     tx.batch_execute(&format!(
         "set local enable_seqscan = off;
@@ -105,9 +105,9 @@ async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError>
     Ok(client.query_opt(&sql, &[]).await?.is_some())
 }
 
-/// Returns the number of rows in `table` if all were published or discarded before `cutoff`. The count may be slow,
-/// which is acceptable because it blocks no writer. A row that is inserted after the count cannot have been published
-/// before the cutoff, so the second check in [`drop_if_settled`] finds it.
+/// Returns the number of rows in `table` if all were published or discarded before `cutoff`. The count may be slow, but
+/// it blocks no writer. A row that is inserted after the count cannot have been published before the cutoff, so
+/// [`drop_if_settled`] finds it under the lock and keeps the table.
 async fn count_if_settled(
     client: &Client,
     table: &str,

@@ -1,4 +1,4 @@
-//! Tests that every outbox row survives a `pg_dump` and a restore, including the restore command in the docs.
+//! Tests that every outbox row survives `pg_dump` and a restore, with `pg_restore` and with the documented commands.
 
 use outbox::migrations;
 

@@ -74,7 +74,7 @@ async fn blocked_outbox(retry_after: Option<Duration>) -> (TestDatabase, Session
 }
 
 #[tokio::test]
-async fn a_parked_row_holds_back_its_aggregate_and_no_other() {
+async fn parked_row_blocks_the_later_rows_of_its_own_aggregate_only() {
     let (database, mut session) = blocked_outbox(None).await;
     let found = parked(&database.client().await, 0, 10).await.unwrap();
     assert_eq!(found.len(), 1);
@@ -136,7 +136,7 @@ async fn skipping_or_discarding_a_parked_row_unblocks_its_aggregate() {
 /// behind the failed row 1, and then parks row 1 with `pass_parked`. Row 5 must be sent too, like the rows that were
 /// held before.
 #[tokio::test]
-async fn parking_with_pass_parked_also_releases_rows_that_the_same_claim_held_back() {
+async fn parking_a_row_with_pass_parked_lets_all_later_rows_of_its_aggregate_be_sent() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let due = "update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(due).await.unwrap();
@@ -170,7 +170,7 @@ async fn rows_unblocked_by_an_older_publisher_version_are_sent_before_newer_rows
 
 /// A parked row that an operator has skipped is not lost. A redrive still sends it, after the aggregate's later rows.
 #[tokio::test]
-async fn a_skipped_row_can_be_redriven_later() {
+async fn parked_row_that_an_operator_has_skipped_is_still_sent_after_a_redrive() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::SkipHead, 1, ADA, false).await.unwrap();
@@ -217,7 +217,7 @@ async fn redrive_skip_and_discard_are_rejected_for_a_row_that_is_not_parked() {
 }
 
 #[tokio::test]
-async fn failed_row_is_sent_when_its_retry_is_due_and_unblocks_its_aggregate() {
+async fn successful_retry_of_a_failed_row_unblocks_its_aggregate() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     assert!(session.has_scheduled_retries().await.unwrap());
     let client = database.client().await;
@@ -273,7 +273,7 @@ async fn held_rows_are_sent_in_order_after_their_outbox_blocked_entry_is_deleted
 }
 
 #[tokio::test]
-async fn paused_outbox_offers_no_rows_to_claims_until_it_is_resumed() {
+async fn poll_finds_no_pending_rows_until_a_paused_outbox_is_resumed() {
     let database = testkit::database(migrations("shop")).await;
     insert(&database, "a", "good", 2).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -292,7 +292,7 @@ async fn paused_outbox_offers_no_rows_to_claims_until_it_is_resumed() {
 }
 
 #[tokio::test]
-async fn explain_reports_the_state_of_a_row_and_the_session_that_has_claimed_it() {
+async fn explain_reports_the_state_of_a_row_and_the_postgres_process_that_has_locked_its_shard() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     let mut state = async |id| {
@@ -316,7 +316,7 @@ async fn explain_reports_the_state_of_a_row_and_the_session_that_has_claimed_it(
 
 /// When a Kafka partition gets a leader again after an outage, thousands of aggregates are unblocked at once.
 #[tokio::test]
-async fn unblocking_thousands_of_aggregates_does_not_starve_a_new_row_of_another_aggregate() {
+async fn new_row_is_sent_within_two_batches_while_5000_other_aggregates_are_being_unblocked() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let many_blocked = "insert into outbox (aggregate_id, topic, payload, held)
@@ -333,8 +333,9 @@ async fn unblocking_thousands_of_aggregates_does_not_starve_a_new_row_of_another
         batches += 1;
         assert!(batches < 3, "aggregate b waits for all the unblocked aggregates");
         sent += publish(&mut session, None).await.len();
-        // The requeue table `outbox_recalled` must stay small. Each sent row unblocks its aggregate, which adds the
-        // aggregate's one held row to the table. Published rows are removed from the table.
+        // The requeue table `outbox_recalled` must not grow beyond 500 rows. A claim retries at most 500 rows, and each
+        // successful retry requeues the one later row of its aggregate. Publishing a requeued row removes it from the
+        // table.
         assert!(database.number("select count(*) from outbox_recalled").await <= 500);
     }
     while sent < 10_001 {

@@ -123,7 +123,7 @@ async fn claim_marks_only_the_acknowledged_rows() {
 /// Postgres terminates the session of a claim that stays idle in its transaction for too long. The claim's shards are
 /// then unlocked, and the claim can no longer mark rows.
 #[tokio::test]
-async fn idle_claim_is_terminated_by_postgres_and_loses_its_shards() {
+async fn claim_loses_its_shard_locks_after_the_idle_in_transaction_timeout() {
     let database = filled().await;
     let mut silent = session_options(&database.url);
     silent.idle_in_transaction_timeout = Duration::from_millis(100);
@@ -173,7 +173,7 @@ async fn shard_of(database: &TestDatabase, aggregate: &str) -> i16 {
 }
 
 #[tokio::test]
-async fn watermark_advances_while_no_old_transaction_is_open() {
+async fn watermark_advances_past_published_rows_when_no_writer_transaction_stays_open() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     assert_eq!(write_and_publish(&database, &mut session).await, (1..=12).collect::<Vec<i64>>());
@@ -181,7 +181,7 @@ async fn watermark_advances_while_no_old_transaction_is_open() {
     until_watermark_advances(&database, &mut session, shard).await;
 }
 
-/// For example, a long-running report may write to other tables while it only reads the outbox.
+/// The open transaction stands for a long-running report, which reads the outbox and writes only to other tables.
 #[tokio::test]
 async fn watermark_advances_despite_an_open_transaction_that_has_not_written_to_the_outbox() {
     let database = testkit::database(migrations("shop")).await;
@@ -214,10 +214,10 @@ async fn oldest_writer_query_does_not_mistake_a_newer_transaction_for_an_older_o
     writer.batch_execute("commit").await.unwrap();
 }
 
-/// The last batch has exactly `max_rows` rows, so its claim cannot tell that the backlog has ended, and no more rows
-/// are written. The watermark must still advance, or an idle publisher would keep scanning the published rows.
+/// The last batch has exactly `max_rows` rows, so its claim cannot tell that the backlog has ended. No more rows are
+/// written afterwards. The watermark must still advance, or an idle publisher would keep scanning the published rows.
 #[tokio::test]
-async fn polls_without_claims_advance_the_watermark_past_a_published_backlog() {
+async fn polls_of_an_idle_outbox_advance_the_watermark_to_the_last_published_row() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let any: Vec<i16> = (0..outbox::SHARDS).collect();
@@ -255,7 +255,7 @@ async fn polls_do_not_advance_the_watermark_past_an_uncommitted_row() {
 }
 
 #[tokio::test]
-async fn a_new_session_starts_at_the_saved_watermark() {
+async fn new_relay_session_starts_at_the_watermark_that_an_earlier_session_saved() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let shard = shard_of(&database, "a").await;
@@ -274,12 +274,13 @@ async fn a_new_session_starts_at_the_saved_watermark() {
 /// Pending rows appear below the watermark only if a writer breaks the outbox's rules, by choosing its own id or by
 /// resetting `published_at` by hand.
 #[tokio::test]
-async fn pending_rows_below_the_watermark_are_requeued() {
+async fn requeue_scan_lets_claims_fetch_pending_rows_that_are_below_the_watermark() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     write_and_publish(&database, &mut session).await;
     let mut client = database.client().await;
-    // The 20,000 published rows put the two pending rows further apart than `requeue_late_rows` reads in one step.
+    // Insert 20,000 published rows between the two pending rows, so that `requeue_late_rows` needs several queries to
+    // find both.
     let late = "insert into outbox (aggregate_id, topic, payload, published_at)
                 select 'b', 't', to_jsonb(repeat('x', 500)), now() from generate_series(1, 20000);
                 update outbox_bound set low = (select max(id) from outbox);
@@ -314,7 +315,7 @@ async fn rows_are_published_after_truncate_restarts_the_ids() {
 
 /// One aggregate's backlog must not delay the newer rows of other aggregates.
 #[tokio::test]
-async fn backlog_of_one_aggregate_leaves_room_in_claims_for_other_aggregates() {
+async fn backlog_of_one_aggregate_does_not_keep_claims_from_fetching_other_aggregates() {
     let database = testkit::database(migrations("shop")).await;
     let fill = "insert into outbox (aggregate_id, topic, payload)
                 select 'hot', 't', '{}' from generate_series(1, 5000);
@@ -339,7 +340,7 @@ async fn backlog_of_one_aggregate_leaves_room_in_claims_for_other_aggregates() {
 /// Transactions do not commit in the order of their outbox ids. The row with the lowest id may commit last, and must
 /// still be published, whether it came from a plain insert or from `outbox_append`.
 #[tokio::test]
-async fn a_row_that_commits_late_is_found_by_the_next_poll() {
+async fn row_that_commits_after_rows_with_higher_ids_were_published_is_still_published() {
     for write in [
         "insert into outbox (aggregate_id, topic, payload) values ('a', 't', '{}')",
         "select outbox_append('a', 't', '{}')",

@@ -6,7 +6,7 @@ use sea_orm::ConnectionTrait;
 use testkit::{TestDatabase, server_of, session_options};
 
 #[tokio::test]
-async fn pool_session_and_replication_connection_accept_the_same_connection_string_forms() {
+async fn each_connection_string_form_works_for_the_pool_the_relay_session_and_replication() {
     let database = testkit::database(migrations("shop")).await;
     let (server, name) = (server_of(&database.url), database.url.rsplit('/').next().unwrap());
     let (host, port) = server.split_once(':').unwrap();
@@ -29,8 +29,9 @@ async fn pool_session_and_replication_connection_accept_the_same_connection_stri
     }
 }
 
+/// If the outbox exists in another schema, the migration must fail with advice to remove the `schema` parameter.
 #[tokio::test]
-async fn migration_uses_the_schema_in_the_url_and_fails_if_the_tables_exist_in_another_schema() {
+async fn migration_uses_the_schema_in_the_url_unless_the_outbox_exists_in_another_schema() {
     let in_schema = async |installed| TestDatabase {
         url: format!("{}?schema=shop", testkit::database(installed).await.url),
     };

@@ -1,4 +1,4 @@
-//! Tests that a fetch transfers little more than the batch's byte limit from Postgres, however large the rows are.
+//! Tests that a fetch of large rows transfers less than 1.25 times the batch's byte limit from Postgres.
 
 use outbox::{ClaimLimits, Session, migrations};
 use testkit::{Proxy, server_of, session_options, settle_all};
@@ -7,7 +7,7 @@ const BATCH_BYTES: usize = 8 << 20;
 const LIMITS: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 4000 };
 
 #[tokio::test]
-async fn fetch_of_large_rows_stays_near_the_batch_byte_limit() {
+async fn fetch_of_large_rows_transfers_less_than_125_percent_of_the_batch_byte_limit() {
     let compressed = "repeat('x', 400000)";
     let uncompressed = "(select string_agg(md5(n::text), '') from generate_series(1, 12500) n)";
     let requeue = "insert into outbox_recalled select shard, id, created_at from outbox";
@@ -23,7 +23,8 @@ async fn fetch_of_large_rows_stays_near_the_batch_byte_limit() {
         let options = session_options(&database.url.replace(server, &proxy.address.to_string()));
         let mut marked = 0;
         while marked < 80 {
-            // Use a new session for each batch. That is the worst case, as it has no estimate of the row size yet.
+            // Use a new `Session` for each batch. That is the worst case, because a new `Session` has no estimate of
+            // how many rows fit in a batch.
             let (mut session, before) = (Session::connect(&options).await.unwrap(), proxy.reply_bytes());
             marked += settle_all(session.claim_pending(0, LIMITS).await.unwrap()).await;
             let sent = proxy.reply_bytes() - before;

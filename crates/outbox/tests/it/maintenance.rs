@@ -67,7 +67,7 @@ async fn newly_migrated_outbox_already_has_its_daily_partitions() {
 }
 
 #[tokio::test]
-async fn maintenance_creates_daily_partitions_and_moves_the_default_partitions_rows_into_them() {
+async fn maintenance_moves_rows_from_the_default_partition_into_new_daily_partitions() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 100).await;
     write(&client, "30 days", Some("1 hour"), 10).await;
@@ -152,7 +152,7 @@ async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_
 }
 
 #[tokio::test]
-async fn partition_is_dropped_only_if_all_rows_were_published_or_discarded_long_enough_ago() {
+async fn pruning_keeps_a_partition_unless_all_rows_were_published_or_discarded_before_the_cutoff() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 50).await;
     write(&client, "11 days", Some("9 days"), 50).await;
@@ -202,7 +202,7 @@ async fn pruning_keeps_a_partition_that_receives_a_row_while_pruning_waits_for_i
     let mut writer = database.client().await;
     let late = writer.transaction().await.unwrap();
     late.execute(WRITE, &[&"10 days", &None::<&str>, &1]).await.unwrap();
-    // Pruning cannot see the writer's row yet, but has to wait for the writer's lock.
+    // The check before the lock cannot see the uncommitted row, so pruning goes on and waits for the writer's lock.
     let long_timeout = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
     let waiting = tokio::spawn(async move { maintain_partitions(&mut client, long_timeout).await });
     let blocked = "select count(*) from pg_stat_activity
@@ -219,7 +219,7 @@ async fn pruning_keeps_a_partition_that_receives_a_row_while_pruning_waits_for_i
 }
 
 #[tokio::test]
-async fn maintenance_times_out_instead_of_disturbing_an_open_claim() {
+async fn maintenance_postpones_moving_rows_after_a_lock_timeout_while_a_claim_is_open() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 10).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -310,7 +310,7 @@ async fn poll_finds_rows_that_maintenance_is_moving_out_of_the_default_partition
 }
 
 #[tokio::test]
-async fn maintenance_keeps_a_row_committed_during_its_lock_wait_at_any_default_isolation_level() {
+async fn row_committed_while_maintenance_waits_for_a_lock_is_not_lost_at_stricter_isolation_levels() {
     for level in ["repeatable read", "serializable"] {
         let (database, mut client) = outbox().await;
         client.batch_execute(&format!("set default_transaction_isolation = '{level}'")).await.unwrap();
@@ -333,7 +333,7 @@ async fn maintenance_keeps_a_row_committed_during_its_lock_wait_at_any_default_i
 }
 
 #[tokio::test]
-async fn maintenance_reports_a_partition_that_it_cannot_attach_or_drop_and_handles_the_others() {
+async fn maintenance_continues_with_other_partitions_if_one_cannot_be_attached_or_dropped() {
     let (database, mut client) = outbox().await;
     for day in ["2020-01-01", "2020-01-02"] {
         let old = format!("insert into outbox values (default, 'a', 't', '1', '{day}', '{day}')");

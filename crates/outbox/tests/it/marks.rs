@@ -14,7 +14,7 @@ async fn insert(client: &Client) -> Mark {
 }
 
 #[tokio::test]
-async fn cdc_marking_waits_for_a_row_that_is_not_yet_visible_but_skips_a_deleted_row() {
+async fn cdc_retries_marking_a_row_that_is_not_yet_visible_unless_the_row_was_deleted() {
     let database = testkit::database(migrations("shop")).await;
     let (late, client) = (database.client().await, database.client().await);
     client.batch_execute("update outbox_stream set marked_lsn = '0/0'").await.unwrap();

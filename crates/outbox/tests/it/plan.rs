@@ -75,8 +75,9 @@ async fn fill(client: &Client, rows: u32) {
     client.batch_execute(&insert).await.unwrap();
 }
 
+/// Also checks the page limits of marking and of the other queries that a relay session runs.
 #[tokio::test]
-async fn queries_stay_within_their_page_limits_with_a_million_pending_or_published_rows() {
+async fn fetch_reads_at_most_4000_pages_and_poll_at_most_200_in_an_outbox_of_a_million_rows() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let off = "do $$ declare leaf regclass; begin
@@ -109,8 +110,8 @@ async fn queries_stay_within_their_page_limits_with_a_million_pending_or_publish
     check_page_limits(&client, "20,000 rows are held").await;
 }
 
-/// Asserts that marking touches only a few pages per row, whatever the table's size. These are the row's heap page, the
-/// pages of two indexes and the page of the new row version.
+/// Asserts that marking touches only a few pages per row, whatever the table's size. Those pages are the row's heap
+/// page, the pages of two indexes and the page of the new row version.
 async fn check_mark_pages(client: &Client) {
     client.batch_execute(&format!("begin; {SETTINGS}")).await.unwrap();
     let prepare = format!("prepare mark (bigint[], timestamptz, timestamptz, timestamptz[]) as {MARK}");
@@ -151,7 +152,7 @@ async fn marking_rows_uses_hot_updates_that_write_no_index_entries() {
 
 /// A long outage of a Kafka partition blocks every aggregate whose events go to that partition.
 #[tokio::test]
-async fn twenty_thousand_blocked_aggregates_do_not_slow_a_claim() {
+async fn poll_and_retry_queries_each_read_at_most_1500_pages_with_20000_blocked_aggregates() {
     const BLOCKED: &str = include_str!("../../sql/blocked.sql");
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
@@ -181,7 +182,7 @@ async fn twenty_thousand_blocked_aggregates_do_not_slow_a_claim() {
 /// An old snapshot prevents vacuum from removing the old versions of rows that were published after the snapshot was
 /// taken. A fetch that starts at the watermark skips those rows, whereas a fetch from id 0 reads them all.
 #[tokio::test]
-async fn fetch_stays_cheap_while_an_old_snapshot_prevents_vacuum_of_published_rows() {
+async fn fetch_reads_at_most_10_percent_more_pages_while_an_old_snapshot_prevents_vacuum() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     fill(&client, 20_000).await;
@@ -197,10 +198,10 @@ async fn fetch_stays_cheap_while_an_old_snapshot_prevents_vacuum_of_published_ro
     assert!(bounded <= at_start + at_start / 10, "{at_start} pages before, {bounded} after");
 }
 
-/// A query plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A session that
-/// started on the empty table must later poll as cheaply as a new session.
+/// A query plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A `Session`
+/// that connected while the table was empty must not keep such a plan.
 #[tokio::test]
-async fn session_opened_on_an_empty_outbox_still_polls_cheaply_after_the_outbox_fills() {
+async fn relay_session_opened_on_an_empty_outbox_reads_at_most_128_rows_per_poll_after_it_fills() {
     const POLLS: i64 = 10;
     let database = testkit::database(migrations("shop")).await;
     database.client().await.batch_execute("analyze outbox").await.unwrap();

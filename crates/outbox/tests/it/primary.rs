@@ -19,8 +19,9 @@ async fn pool(url: &str) -> (DatabaseConnection, database::Options) {
     (database::connect_for_lookups(&options).await.unwrap(), options)
 }
 
+/// The pool must also keep no connection to the standby, so that writes succeed once the URL points to the primary.
 #[tokio::test]
-async fn pool_fails_its_readiness_check_on_a_postgres_standby_and_keeps_no_connection_to_it() {
+async fn pool_is_not_ready_while_its_url_points_to_a_postgres_standby_instead_of_the_primary() {
     let Some((server, database)) = with_standby().await else { return };
     let ([primary, standby], dns) = (server.addresses(), Proxy::start().await);
     let url = database.url.replace(server_of(&database.url), &dns.address.to_string());

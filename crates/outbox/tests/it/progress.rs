@@ -6,7 +6,7 @@ use testkit::session_options;
 use time::{Duration, macros::datetime};
 
 #[tokio::test]
-async fn progress_record_without_event_ids_marks_rows_only_if_all_ids_and_timestamps_agree() {
+async fn progress_record_without_event_ids_marks_rows_only_if_their_ids_and_time_range_match_it() {
     let database = testkit::database(migrations("shop")).await;
     let rows = "insert into outbox (aggregate_id, topic, payload, created_at) values
         ('a', 't', '1', '2026-01-01 00:00:00.000001'), ('a', 't', '2', '2026-01-01 00:00:00.000002'),

@@ -28,7 +28,7 @@ async fn insert_into_the_outbox_needs_only_aggregate_id_topic_and_payload() {
 }
 
 #[tokio::test]
-async fn unpublishable_rows_are_rejected_on_insert() {
+async fn postgres_rejects_the_insert_of_an_oversized_or_invalid_outbox_row() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let long = "x".repeat(970_000);
@@ -94,10 +94,10 @@ async fn unpublishable_rows_are_rejected_on_insert() {
     assert_eq!(error.as_db_error().unwrap().constraint(), Some("outbox_one_state"));
 }
 
-/// Postgres parses every check constraint again for each insert and each mark, which is expensive. It would also
-/// evaluate a cast in the expression of the generated `shard` column each time.
+/// The table has only two check constraints, because Postgres parses each of them again for every INSERT and UPDATE.
+/// The generated `shard` column has no cast, because Postgres would also evaluate that cast each time.
 #[tokio::test]
-async fn insert_of_a_small_row_evaluates_two_check_constraints_and_no_trigger_or_cast() {
+async fn insert_of_a_small_row_evaluates_only_two_check_constraints_and_no_trigger_or_cast() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let rules = "select coalesce(string_agg(conname, ' ' order by conname), '') from pg_constraint
@@ -115,9 +115,9 @@ async fn insert_of_a_small_row_evaluates_two_check_constraints_and_no_trigger_or
     assert_eq!(database.number(casts).await, 0);
 }
 
-/// With a sequence cache, a session could get an id that is lower than the id of a row that is already committed.
+/// With a sequence cache, a writer could get an id that is below the watermark, so claims would miss its row.
 #[tokio::test]
-async fn id_sequence_has_no_cache_and_the_mapping_of_aggregates_to_shards_is_unchanged() {
+async fn migrations_preserve_the_uncached_id_sequence_and_the_mapping_of_aggregates_to_shards() {
     let database = testkit::database(migrations("shop")).await;
     let cache = "select cache_size from pg_sequences where sequencename = 'outbox_id_seq'";
     assert_eq!(database.number(cache).await, 1);

@@ -60,7 +60,7 @@ async fn outbox_append_accepts_varchar_and_text_parameters_with_the_documented_c
 }
 
 #[tokio::test]
-async fn a_bulk_append_and_a_single_append_wait_for_each_other() {
+async fn bulk_append_and_outbox_append_each_wait_until_an_earlier_call_of_the_other_commits() {
     let database = testkit::database(migrations("shop")).await;
     let single = "select outbox_append('a7', 't', '{}')";
     let bulk = "
@@ -81,7 +81,7 @@ async fn a_bulk_append_and_a_single_append_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn append_once_stores_one_event_on_retry_whether_the_first_attempt_commits_or_rolls_back() {
+async fn retried_append_once_stores_one_event_whether_the_first_attempt_commits_or_rolls_back() {
     let database = testkit::database(migrations("shop")).await;
     let (first, retry) = (database.client().await, database.client().await);
     first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();
