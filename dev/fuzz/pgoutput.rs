@@ -1,5 +1,5 @@
-//! Fuzzes the decoder for `pgoutput` replication messages. A decoded row's fields must together be shorter than the
-//! Insert message that they came from. The input is one byte with the length of a Relation message, then that Relation
+//! Fuzzes the decoder for `pgoutput` replication messages. The total length of a decoded row's fields must be less than
+//! the length of its Insert message. The input is one byte with the length of a Relation message, then that Relation
 //! message, and then an Insert message.
 #![no_main]
 

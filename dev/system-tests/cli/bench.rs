@@ -1,5 +1,6 @@
 //! Tests of `brewctl bench` with a very small workload. The measured values are meaningless at this size, but every
-//! figure must be present. A measurement that fails the benchmark's correctness check must report no figure.
+//! figure must be present. If the benchmark finds lost or reordered events in a run, it must report no figure for that
+//! run.
 
 use serde_json::Value;
 
@@ -12,7 +13,7 @@ fn number(value: &Value) -> f64 {
 }
 
 #[tokio::test]
-async fn bench_reports_throughput_latency_and_wal_figures_and_writes_its_result_files() {
+async fn bench_reports_throughput_latency_and_wal_size_for_a_small_workload() {
     let lab = Lab::new("bench");
     let out = lab.state.join("out");
     let stdout = lab.brew(&format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display())).await;

@@ -56,8 +56,8 @@ async fn brewctl_finds_an_outbox_through_the_url_flag_the_environment_or_a_confi
     DeadLetters::new(&kafka, &name).write(&mut vec![(&record, "unreadable".to_owned())]).await.unwrap();
     assert_eq!(json(&format!("dlq list --of {name}"), &single).await[0]["key"], "Dune");
 
-    // Once a consumer has applied an event, its name is in its inbox table. The `dlq` commands read the name from
-    // there, so they no longer need `--of`.
+    // Once a consumer has applied an event, the inbox table contains the consumer's name. The `dlq` commands then read
+    // the name from that table, so `--of` can be omitted.
     let applied =
         format!("insert into processed_outbox_ids values (1, 'loans', gen_random_uuid(), '{name}')");
     shelf.client().await.batch_execute(&applied).await.unwrap();

@@ -24,7 +24,8 @@ async fn bash_completions_include_the_brewctl_subcommands() {
 async fn help_lists_the_fast_and_jaeger_flags_only_for_commands_that_start_servers() {
     let cases = [("local up", true), ("local run", true), ("outbox status", false), ("dlq list", false)];
     for (command, listed) in cases {
-        // An unknown flag before `--help` is an error, so success shows that both flags are accepted.
+        // Every command must accept both flags, even if its help hides them. Success proves this, because an unknown
+        // flag before `--help` is an error.
         let arguments = command.split(' ').chain(["--fast", "--jaeger", "--help"]);
         let output = Command::new(BREW).args(arguments).output().await.unwrap();
         assert!(output.status.success(), "{command}");

@@ -32,8 +32,8 @@ pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
         let outboxes: serde_json::Value =
             serde_json::from_str(&lab.brew("outbox status --count --json").await).unwrap();
         assert_eq!((&outboxes[0]["published"], &outboxes[0]["pending"]), (&count.into(), &0.into()));
-        // The second outbox is inventory-service's. Its replies stay pending, because `lab run-publisher` does not
-        // publish that outbox.
+        // The second outbox is inventory-service's. Its events, one for each order, stay pending, because
+        // `lab run-publisher` does not publish that outbox.
         assert_eq!(outboxes[1]["pending"], count);
         assert!(outboxes[1]["oldest_pending_age_ms"].as_i64().unwrap() > 0);
         let topics: serde_json::Value = serde_json::from_str(&lab.brew("end-offsets --json").await).unwrap();
@@ -49,7 +49,8 @@ pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
     }
 }
 
-/// The publisher crashes between the Kafka commit and the mark. The next publisher must not send that batch again.
+/// The publisher crashes after it commits a Kafka transaction, but before it marks the rows. The next publisher must
+/// not send that batch again.
 pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
     for step in ["local up", "lab db-init", "lab topic-create", "lab run-service"] {
         lab.brew(step).await;
@@ -59,8 +60,8 @@ pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
     assert_eq!((sent > 0, count_lines(&chaos, "CRASH ")), (true, 1), "{chaos}");
     assert_eq!(lab.brew("lab outbox-pending").await, "20\n");
     let run = lab.brew("lab run-publisher --delivery exactly-once").await;
-    // The two runs may print fewer than 20 records in total, because other lanes may have committed records that the
-    // first publisher had not yet printed when it crashed.
+    // The two runs may print fewer than 20 records in total. Lanes publish concurrently, so the crash in one lane can
+    // happen after another lane has committed its records but before it has printed them.
     assert!(count_lines(&run, "PUB outbox_id=") + sent <= 20, "{run}");
     assert_eq!(lab.brew("lab outbox-pending").await, "0\n");
     let run = lab.brew("lab run-consumer").await;

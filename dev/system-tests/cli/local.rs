@@ -28,7 +28,7 @@ pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
     }
     assert_eq!(lab.brew("lab db-count").await, "0\n");
     assert!(lab.brew("lab end-offsets").await.contains("brew.orders.v1"));
-    // With the state folder that was used to create the shop, the commands still work.
+    // The commands still work with the state folder that created the shop.
     lab.brew("local up").await;
     lab.brew("local reset").await;
 }

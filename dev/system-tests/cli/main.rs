@@ -20,7 +20,7 @@ use harness::Lab;
 
 /// The shop's topic and database names are fixed, so the scenarios that use them cannot run in parallel.
 #[tokio::test]
-async fn brewctl_scenarios_that_need_the_shop_pass_one_after_another() {
+async fn brewctl_commands_pass_their_end_to_end_scenarios_on_the_shop() {
     let lab = Lab::new("lab");
     local::commands_refuse_another_state_folders_shop(&lab).await;
     lab_steps::exactly_once_delivery_survives_a_crash(&lab).await;

@@ -58,7 +58,7 @@ impl Outbox {
 }
 
 #[tokio::test]
-async fn verify_reports_lost_and_altered_events_and_prints_a_command_that_resends_only_those() {
+async fn verify_prints_a_republish_command_for_exactly_the_lost_and_altered_events() {
     let outbox = Outbox::new().await;
     let binary = format!(
         "update outbox_control set binary_payloads = true;
@@ -139,7 +139,7 @@ async fn verify_reports_the_rows_of_a_deleted_topic_as_missing() {
 }
 
 #[tokio::test]
-async fn verify_counts_expired_records_as_not_checked_and_still_reports_a_later_lost_event() {
+async fn verify_distinguishes_records_that_expired_from_kafka_from_lost_events() {
     let mut outbox = Outbox::new().await;
     outbox.topic += ".short";
     let spec = TopicSpec {

@@ -23,8 +23,8 @@ pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
     assert!(figures["completion"]["p50_ms"].as_f64().unwrap() >= 200.0, "an order takes two provider calls");
 
     assert!(figures["usage"]["cpu_ms_per_order"]["order-service"].as_f64().unwrap() > 0.0);
-    // `verify` must have checked the 5,000 stored orders and the 20 new ones. That is enough orders for `verify` to
-    // split them into several buckets, which it checks one at a time.
+    // `verify` must have checked the 5,000 stored orders and the 20 new ones. The test uses this many orders so that
+    // `verify` splits its data into several buckets, as it does to limit its memory use on a large shop.
     assert_eq!(figures["verify"][6]["looked_at"], 5020);
     lab.brew("local reset").await;
 }
@@ -59,7 +59,7 @@ const BUGS: [(&str, &str, &str); 11] = [
     ("marks-unsent", "", "no lost event"),
     ("forges-event-id", "", "no phantom"),
     ("rewrites-copies", "", "copies agree"),
-    // This bug reorders an order's rows only if they are in the same claim.
+    // This bug reorders an order's events only if one claim fetches several of them. The extra flags make that likely.
     ("sends-backwards", " --cancel 80 --backlog", "order per aggregate"),
     ("swallows-events", "", "effect once"),
     ("answers-twice", "", "effect once"),
@@ -78,7 +78,7 @@ pub(crate) async fn verify_detects_each_seeded_bug(lab: &Lab) {
         let storm = format!("storm --orders 60 --quiet 5s{more}");
         let (code, stdout, stderr) = lab.try_brew(&storm, Some(bug)).await;
         assert_eq!(code, Some(1), "{bug}: {stdout}{stderr}");
-        // An ordinary error also exits with 1, so check the output too.
+        // `storm` exits with 1 on any error, so also check that its output reports a broken invariant.
         assert!(stdout.contains(" broken\n"), "{bug}: {stdout}{stderr}");
         let (code, verified, stderr) = lab.try_brew("verify --json", None).await;
         assert_eq!(code, Some(1), "{bug}: {verified}{stderr}\n{stdout}");

@@ -27,7 +27,8 @@ pub(crate) async fn each_order_is_one_trace_in_jaeger(lab: &Lab) {
     };
     let traced = Traced { lab, jaeger, otlp, started: Instant::now() };
     the_demo_prints_a_whole_trace(&traced).await;
-    // Order ids restart in each new database, so each scenario searches only its own time range.
+    // Each scenario has a new database and so reuses the same order ids. Reset `started`, so that a scenario does not
+    // find the traces of the previous one.
     let traced = Traced { started: Instant::now(), ..traced };
     an_order_is_one_trace_after_a_crash_and_a_replay(&traced).await;
     let traced = Traced { started: Instant::now(), ..traced };
@@ -118,8 +119,8 @@ async fn an_order_is_one_trace_after_a_crash_and_a_replay(traced: &Traced<'_>) {
     traced.brew("local reset").await;
 }
 
-/// `brewctl demo` starts no services here. It is given the address of a shop that is already running, as it is in the
-/// container setup.
+/// Gives `brewctl demo` the address of a running shop, as the container setup does. The demo then starts no services of
+/// its own.
 async fn the_demo_passes_on_a_running_shop(traced: &Traced<'_>) {
     for step in ["local up", "lab db-init", "topics"] {
         traced.brew(step).await;
@@ -175,7 +176,7 @@ async fn place_with_malformed_context(address: &str) -> String {
     placed.into_inner().order.unwrap().order_id
 }
 
-/// Asserts the properties of a trace that `trace --check` does not cover.
+/// Checks the services, duplicates, span names and attributes of a trace, which `trace --check` does not cover.
 fn assert_spans(order_id: &str, spans: &[Value]) {
     let services: BTreeSet<&str> = spans.iter().map(|span| span["service"].as_str().unwrap()).collect();
     let all =

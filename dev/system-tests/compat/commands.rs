@@ -30,7 +30,7 @@ async fn current_binaries_accept_every_command_and_flag_of_earlier_releases() {
 }
 
 #[tokio::test]
-async fn invalid_command_line_is_still_rejected_when_help_is_appended() {
+async fn brewctl_rejects_an_invalid_command_line_even_if_it_ends_with_the_help_flag() {
     for line in [
         "brew outbox unknown",
         "brew verify --unknown",
@@ -41,8 +41,8 @@ async fn invalid_command_line_is_still_rejected_when_help_is_appended() {
     }
 }
 
-/// The test runs `healthcheck`, because that command loads the settings and then needs only an admin port that
-/// responds.
+/// The test runs `healthcheck`, because that command loads the settings but needs neither Postgres nor Kafka. A stub
+/// HTTP server stands in for the service's admin port.
 #[tokio::test]
 async fn current_binaries_load_every_settings_file_of_earlier_releases() {
     let admin = serve_http("ready").await;

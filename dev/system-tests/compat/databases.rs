@@ -18,8 +18,8 @@ const SHIFT_ORDERS: &str = "
      where status in ('pending', 'confirmed')";
 
 /// Resets the times of the dump's pending provider calls. The authorization becomes recent, so payment-service repeats
-/// it with its stored idempotency key. The capture becomes older than `gateway.key_retention_ms`, so payment-service
-/// first looks it up at the provider.
+/// it with its stored idempotency key. The capture becomes older than `gateway.key_retention_ms`, so its key may have
+/// expired. payment-service therefore first asks the provider whether the capture took effect.
 const SHIFT_CALLS: &str = "
     update gateway_calls
        set due_at = now(),

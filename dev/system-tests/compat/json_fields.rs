@@ -67,7 +67,7 @@ fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTree
     types.entry(path).or_default().insert(kind);
 }
 
-/// Covers the commands that work without a shop. The test in `upgrade.rs` covers the commands that need one.
+/// The commands that need a shop are covered in `upgrade.rs`.
 #[tokio::test]
 async fn brewctl_commands_that_need_no_shop_keep_the_json_fields_of_earlier_releases() {
     let database = testkit::database(outbox::migrations("compat")).await;

@@ -53,8 +53,8 @@ pub(crate) async fn load(release: &str) {
     produce(&unread).await;
 }
 
-/// Writes `records` to Kafka, and asserts that each lands at its original partition and offset. Dead letters, and the
-/// operator decisions stored about them, refer to records by that position.
+/// Writes `records` to Kafka, and asserts that each lands at its original partition and offset. The position must
+/// match, because dead letters and the stored operator decisions identify a record by its partition and offset.
 async fn produce(records: &[StoredRecord]) {
     let mut producer = Producer::connect(&testkit::kafka(), "compat", TIMEOUT).await.unwrap();
     for stored in records {

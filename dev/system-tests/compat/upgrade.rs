@@ -35,7 +35,8 @@ const FINAL_STATES: [&str; 12] = [
 /// void.
 const ORDER_8_NEVER_AUTHORIZED: &str = "order-8 | cancelled requested | released | cancelled | ";
 
-/// No other test in this binary may use the shop's fixed database and topic names.
+/// This test uses the shop's fixed database and topic names. Tests run in parallel, so no other test in this binary may
+/// use those names.
 #[tokio::test]
 async fn shop_of_an_earlier_release_keeps_its_data_and_finishes_every_order_after_the_upgrade() {
     for release in RELEASES {

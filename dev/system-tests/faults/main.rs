@@ -1,4 +1,5 @@
-//! Long outages and failovers of the whole shop, with the default settings: `make test-faults`.
+//! Tests of the whole shop, with its default settings, during long outages and failovers. Run them with
+//! `make test-faults`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 #[path = "../shop/mod.rs"]
@@ -31,7 +32,7 @@ async fn a_five_minute_broker_outage_cancels_no_order() {
 }
 
 #[tokio::test]
-async fn a_five_minute_pause_cancels_no_order() {
+async fn pausing_the_order_outbox_for_five_minutes_cancels_no_order() {
     let (server, broker) = tokio::join!(Server::start(), Broker::start());
     let shop = open(&server, &broker).await;
     shop.customers.load(30, 10 * SECOND).await;
@@ -56,7 +57,7 @@ async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
 }
 
 #[tokio::test]
-async fn a_lossy_failover_of_all_three_databases_loses_no_served_order() {
+async fn shop_recovers_every_published_order_after_a_postgres_failover_loses_recent_commits() {
     let (mut server, broker) = tokio::join!(Server::start(), Broker::start());
     server.add_standby(false).await;
     let mut shop = open(&server, &broker).await;
@@ -83,7 +84,7 @@ async fn a_lossy_failover_of_all_three_databases_loses_no_served_order() {
 }
 
 #[tokio::test]
-async fn the_replication_factor_follows_the_broker_count() {
+async fn brewctl_topics_uses_replication_factor_two_on_a_cluster_of_two_brokers() {
     let broker = Broker::start().await;
     let _second = broker.second().await;
     let kafka = broker.options();

@@ -20,8 +20,8 @@ use tonic::{
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Shop};
 
 /// Returns the six tokens to test with, in the order of the expected statuses in `ROUTES`: no token, an expired token,
-/// a token for another audience, another customer's token, the token of the customer who owns the order, and an
-/// operator's token.
+/// a token for another audience, the token of a customer who does not own the test's order, the token of the order's
+/// owner, and an operator's token.
 fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     let scope = "brew:operator";
     [
@@ -35,8 +35,9 @@ fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     .map(|claims| Some(issuer.token(claims?)))
 }
 
-/// Each RPC with its service, and the status codes that another customer, the order's owner and an operator must get. A
-/// missing, expired or wrong-audience token must get `UNAUTHENTICATED` from every RPC.
+/// Each entry has a service, one of its RPCs, and three expected status codes: for a customer who does not own the
+/// order, for the order's owner, and for an operator. A missing, expired or wrong-audience token must get
+/// `UNAUTHENTICATED` from every RPC.
 const RPCS: [(&str, &str, [Code; 3]); 9] = [
     (ORDERS, "PlaceOrder", [PermissionDenied, Code::Ok, Code::Ok]),
     (ORDERS, "GetOrder", [NotFound, Code::Ok, Code::Ok]),
@@ -79,7 +80,7 @@ const ROUTES: &[(&str, [u16; 6])] = &[
 ];
 
 #[test]
-fn expected_status_tables_list_every_rpc_and_every_console_route() {
+fn access_control_tests_cover_every_rpc_and_every_console_route() {
     let files = prost_types::FileDescriptorSet::decode(proto::DESCRIPTORS).unwrap().file;
     let methods = files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
     assert_eq!(methods.clone().count(), RPCS.len());
@@ -94,7 +95,7 @@ fn expected_status_tables_list_every_rpc_and_every_console_route() {
 }
 
 #[tokio::test]
-async fn each_token_gets_the_expected_status_from_every_rpc_and_route() {
+async fn every_rpc_and_console_route_admits_only_the_bearer_tokens_that_may_use_it() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     shop.customers.place("latte", "tok_good").await;
     let order = shop.brew("order place latte --customer owner").await.trim().to_owned();
@@ -145,7 +146,7 @@ async fn each_token_gets_the_expected_status_from_every_rpc_and_route() {
 }
 
 #[tokio::test]
-async fn audit_trail_has_one_entry_with_the_operators_name_for_each_change_by_an_operator() {
+async fn audit_trail_records_each_operator_change_once_with_the_operators_name() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     // Without a publisher, the orders stay pending.
     shop.stop(PUBLISHER).await;

@@ -39,7 +39,7 @@ impl Console {
 }
 
 #[tokio::test]
-async fn the_console_does_not_start_without_a_strong_token() {
+async fn console_refuses_to_start_if_its_token_is_missing_empty_or_too_short() {
     for settings in [&[][..], &[("BREW_CONSOLE_TOKEN", "")], &[("BREW_CONSOLE_TOKEN", "short")]] {
         let output = run_to_end(BREW, &["console", "--listen", "127.0.0.1:0"], settings).await;
         assert!(!output.status.success());

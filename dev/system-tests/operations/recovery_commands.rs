@@ -7,7 +7,7 @@ use events::topic;
 use crate::shop::{INVENTORY, ORDERS, Shop};
 
 #[tokio::test]
-async fn outbox_republish_sends_the_selected_rows_again_and_consumers_apply_them_only_once() {
+async fn outbox_republish_sends_only_the_selected_rows_to_kafka_again() {
     let shop = Shop::open().await;
     shop.customers.load(4, Duration::from_millis(100)).await;
     shop.assert_all_complete(4).await;

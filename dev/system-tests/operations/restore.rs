@@ -84,7 +84,8 @@ async fn running_shop_recovers_its_orders_after_each_services_database_is_restor
 
     assert_eq!(accepted.iter().collect::<BTreeSet<_>>().len(), accepted.len(), "a number was issued twice");
     assert_eq!(shop.count(GATEWAY, "ledger where operation = 'refund'").await, 0);
-    // Each of the three restores placed two orders whose payment is declined. Only those six orders may be cancelled.
+    // Before each of the three restores, the test placed two orders whose payment is declined. Only those six orders
+    // may be cancelled.
     assert_eq!(shop.count(ORDERS, "orders where status <> 'completed'").await, 6);
     assert_eq!(shop.count(INVENTORY, "reservations where status <> 'committed'").await, 6);
     assert_eq!(shop.brew("dlq list --json").await, "[]\n");
@@ -92,8 +93,10 @@ async fn running_shop_recovers_its_orders_after_each_services_database_is_restor
     assert_eq!(again["recovered"], serde_json::json!([]));
 }
 
+/// The authorizations' events were never published, so only the provider still knows about them. payment-service must
+/// capture or void each authorization, and must not authorize any order again.
 #[tokio::test]
-async fn restored_payment_service_neither_repeats_nor_forgets_unpublished_authorizations() {
+async fn payment_service_settles_each_authorization_once_after_a_restore_erases_its_rows() {
     let mut shop = Shop::open().await;
     let backup = back_up(&shop, PAYMENTS).await;
     shop.brew("outbox pause --of payment-service --why test").await;
@@ -108,7 +111,7 @@ async fn restored_payment_service_neither_repeats_nor_forgets_unpublished_author
     shop.execute(GATEWAY, "delete from answers; update ledger set idempotency_key = id").await;
 
     restore(&shop, PAYMENTS, &backup).await;
-    // The operator also replays the topic from its start.
+    // Start payment-service with a new consumer group, so that it also replays the topic from the start.
     shop.start(PAYMENTS, &[("BREW__CONSUMER__GROUP", &backup)]).await;
     shop.await_final_orders().await;
     assert_eq!(shop.count(GATEWAY, "authorizations").await, 10);
@@ -117,8 +120,9 @@ async fn restored_payment_service_neither_repeats_nor_forgets_unpublished_author
     assert_eq!(shop.count(GATEWAY, "authorizations where status = 'voided'").await, 1);
 }
 
+/// The service must still accept new orders in the meantime, without reusing the ids of orders that the restore lost.
 #[tokio::test]
-async fn restored_order_service_accepts_orders_and_cancels_none_while_kafka_is_unreachable() {
+async fn restored_order_service_cancels_no_order_until_it_can_reach_kafka() {
     let mut shop = Shop::open().await;
     shop.stop(PAYMENTS).await;
     let mut served = shop.customers.load(5, SECOND).await;

@@ -27,7 +27,8 @@ async fn orders_do_not_time_out_while_an_outbox_is_paused_or_a_consumer_is_stopp
 }
 
 /// The test uses exactly-once delivery, which leaves Kafka transaction markers at the ends of the topics. order-service
-/// must not mistake the markers for consumer lag, because it postpones order timeouts while the pipeline is behind.
+/// postpones order timeouts while consumers lag. If it mistook the markers for unread records, it would postpone this
+/// order's timeout.
 #[tokio::test]
 async fn an_order_times_out_if_the_provider_hangs() {
     let mut shop = Shop::open().await;
@@ -40,7 +41,7 @@ async fn an_order_times_out_if_the_provider_hangs() {
 }
 
 #[tokio::test]
-async fn order_times_out_after_max_wait_even_if_the_pipeline_is_still_stalled() {
+async fn order_times_out_after_max_wait_ms_even_if_payment_service_is_still_stopped() {
     let mut shop = Shop::open().await;
     shop.start(ORDERS, &[("BREW__ORDERS__ANSWER_TIMEOUT_MS", "2000"), ("BREW__ORDERS__MAX_WAIT_MS", "5000")])
         .await;

@@ -76,7 +76,8 @@ impl Shop {
         self.database(service).client().await.batch_execute(sql).await.unwrap();
     }
 
-    /// Starts or restarts a process. `overrides` is applied after the settings that connect it to the shop.
+    /// Starts or restarts a process. The environment variables in `overrides` take precedence over the ones that this
+    /// method sets.
     pub async fn start(&mut self, name: &'static str, overrides: &[(&str, &str)]) {
         self.stop(name).await;
         let url = |service| self.database(service).url;
@@ -93,7 +94,8 @@ impl Shop {
             _ => vec![
                 ("BREW__DATABASE__URL", url(name)),
                 ("BREW__GRPC__ADDRESS", self.addresses[name].clone()),
-                // A new consumer group avoids waiting for the previous test's killed members to time out.
+                // Give each test its own consumer group. In a shared group, Kafka would first wait for the sessions of
+                // the previous test's killed consumers to time out.
                 ("BREW__CONSUMER__GROUP", format!("{name}-{}", self.addresses[name])),
             ],
         };
@@ -191,7 +193,8 @@ impl Shop {
 impl Drop for Shop {
     fn drop(&mut self) {
         self.processes.clear();
-        // A test's own server needs no reset. Its proxy also runs on the thread that this call would block.
+        // Reset only the shared servers. A test's private Postgres is deleted anyway, and resetting it would deadlock,
+        // because the proxy in front of it runs on the thread that this call blocks.
         if self.shared.is_some() {
             let _best_effort = self.command("local reset").output();
         }
@@ -203,7 +206,7 @@ impl Drop for Shop {
 pub struct Customers(OrderServiceClient<Channel>);
 
 impl Customers {
-    /// Places an order, retrying with the same key, and returns its id.
+    /// Places an order, retrying with the same idempotency key until the shop accepts it, and returns its id.
     pub async fn place(&self, sku: &str, token: &str) -> String {
         let request = PlaceOrderRequest {
             customer: "ada".to_owned(),

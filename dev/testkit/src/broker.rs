@@ -36,7 +36,8 @@ impl Broker {
     /// Panics in the same cases as [`start`](Self::start).
     pub async fn behind(proxy: &Proxy) -> Self {
         let address = crate::free_address();
-        // Point the proxy at the broker first, because the start-up check also connects to the advertised address.
+        // Point the proxy at the broker first, because `brewctl local up` checks the new broker through its advertised
+        // address.
         proxy.lead_to(&address);
         Self::start_at(address, Some(proxy.address.to_string())).await
     }
@@ -104,8 +105,8 @@ impl Broker {
     async fn with_login(&self, extra_properties: &str) -> (Second, String) {
         let (open, guarded) = (crate::free_address(), crate::free_address());
         let listeners = format!("listeners=PLAINTEXT://{open},SASL_PLAINTEXT://{guarded}");
-        // Some of these properties override earlier ones in the file. If a property appears twice, Kafka uses the last
-        // value.
+        // These properties are appended to a copy of the first broker's properties. They override the copied values,
+        // because Kafka uses the last value of a repeated property.
         let settings = format!(
             "{extra_properties}\n{listeners}\nadvertised.{listeners}
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
@@ -174,7 +175,7 @@ fn property_for_second(line: &str, address: &str, data: &Path) -> String {
 pub struct Second(Child);
 
 impl Second {
-    /// Suspends the broker with SIGSTOP. After a few seconds, the cluster continues without it.
+    /// Suspends the broker with SIGSTOP. After a few seconds, Kafka removes it from the in-sync replicas.
     pub fn freeze(&self) {
         self.signal(Signal::SIGSTOP);
     }

@@ -2,7 +2,7 @@
 //!
 //! Each test gets its own database and topics on the real Postgres and Kafka that `make test` starts. A test that
 //! injects faults can start a private [`Server`] or [`Broker`], or connect through a [`Proxy`]. Tests wait for a
-//! condition with [`until()`], and never sleep for a fixed time.
+//! condition with [`until()`], instead of sleeping for a fixed time.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
 mod broker;

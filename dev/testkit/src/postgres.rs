@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio_postgres::{Client, NoTls};
 use uuid::Uuid;
 
-/// The SQL that creates the replication slot that the publisher uses in the current database.
+/// SQL that creates the publisher's replication slot for the current database.
 ///
 /// The slot's name comes from a subquery, so that the scan of `pg_database` has ended before the slot is created.
 /// Creating a slot decodes WAL, which can change the backend's resource owner. A scan that continues afterwards then
@@ -127,8 +127,9 @@ impl TestDatabase {
         self.client().await.batch_execute(sql).await.unwrap();
     }
 
-    /// Runs a shell script with `DATABASE_URL` set and Postgres's client programs in `PATH`. If no `pg_dump` is
-    /// installed for this server's version, reports the test as skipped and returns false instead.
+    /// Runs a shell script with `DATABASE_URL` set and Postgres's client programs in `PATH`. Returns true after running
+    /// it. If no `pg_dump` is installed for this server's version, skips the script, reports the test as skipped and
+    /// returns false.
     ///
     /// # Panics
     /// Panics if the script fails.

@@ -33,7 +33,7 @@ struct Holds {
     changes: u64,
     /// Returns true for the request at which the proxy starts to delay a connection's traffic.
     first: fn(&[u8]) -> bool,
-    /// Returns true for the requests on which the proxy closes the connection.
+    /// Returns true for a request that makes the proxy close the connection.
     refused: fn(&[u8]) -> bool,
 }
 
@@ -54,7 +54,8 @@ struct Traffic {
 }
 
 impl Proxy {
-    /// Starts listening. Connections wait until [`lead_to`](Self::lead_to) sets the server.
+    /// Starts listening. The proxy accepts connections, but forwards nothing until [`lead_to`](Self::lead_to) sets the
+    /// server's address.
     ///
     /// # Panics
     /// Panics if no port is free.
@@ -93,8 +94,9 @@ impl Proxy {
     }
 
     /// Starts a hold, which delays traffic until [`release`](Self::release) is called. On each open connection, the
-    /// delay starts with the next request for which `first` returns true. It then covers all traffic and disconnects in
-    /// both directions. New connections are not affected.
+    /// delay starts with the next request for which `first` returns true. From that request on, the proxy delays all
+    /// data in both directions, and also the closing of the connection. Connections that are opened during the hold are
+    /// not affected.
     pub fn hold(&self, first: fn(&[u8]) -> bool) {
         self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first, ..*holds });
     }
@@ -193,7 +195,8 @@ async fn forward_requests(
     }
 }
 
-/// Waits for the end of a hold that started after the connection was opened. Returns false if the proxy was dropped.
+/// Waits until the current hold ends, unless the connection was opened during that hold. Returns false if the proxy was
+/// dropped.
 async fn wait_for_release(held: &mut watch::Receiver<Holds>, opened_at: u64) -> bool {
     held.wait_for(|holds| !is_held(*holds, opened_at)).await.is_ok()
 }

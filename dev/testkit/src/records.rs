@@ -9,8 +9,8 @@ use crate::until;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Sends `records`, in order for each key. Resends the records that were not acknowledged, because the first record of
-/// a new partition can time out on a busy machine.
+/// Sends `records`, keeping the order of records that have the same key. Resends the records that were not
+/// acknowledged, because the first record of a new partition can time out on a busy machine.
 ///
 /// # Panics
 /// Panics if the broker has not acknowledged all records within a minute.

@@ -23,7 +23,8 @@ use crate::{
     until,
 };
 
-/// A server with full durability that belongs to one test. Dropping it stops the server and deletes its data.
+/// A Postgres server that belongs to one test. It runs with `fsync` on, so committed data survives a crash. Dropping it
+/// stops the server and deletes its data.
 pub struct Server {
     primary: Node,
     standby: Option<Node>,
@@ -147,8 +148,8 @@ impl Server {
     }
 
     /// Adds a synchronous Postgres standby, which requires a restart of the primary. If `sync_slots` is true, the
-    /// standby also synchronizes the logical replication slots, and no slot can advance past the standby. `sync_slots`
-    /// needs Postgres 17 or later.
+    /// standby also synchronizes the logical replication slots, and no logical slot can advance past the WAL that the
+    /// standby has received. `sync_slots` needs Postgres 17 or later.
     ///
     /// # Panics
     /// Panics if the standby does not start.
@@ -199,7 +200,8 @@ impl Server {
         [&self.primary.address, &self.standby.as_ref().expect("a standby").address]
     }
 
-    /// Stops replication to the standby, and stops commits from waiting for it. A failover then loses later commits.
+    /// Disconnects the standby and turns synchronous replication off. A failover then loses every transaction that
+    /// commits after this call.
     ///
     /// # Panics
     /// Panics if there is no standby.

@@ -39,8 +39,8 @@ fn names_in_path(code: &str) -> impl Iterator<Item = &str> {
     let is_tree = code[first.len()..].starts_with('{');
     let tree = if is_tree { code.split(';').next().unwrap_or_default() } else { first };
     paths(tree).flat_map(|path| {
-        // Keep only a path's first segment, because the rest names members of a type or of `header`. For `topic::`,
-        // keep the second segment too, because that module also has the shop's topics.
+        // Check only a path's first segment, such as `Envelope` in `Envelope::from_headers`. For `topic::`, check the
+        // second segment too, because that module has both generic helpers and the shop's topic names.
         let segments = path.split("::").filter(|segment| !segment.is_empty());
         segments.take(if path.starts_with("topic::") { 2 } else { 1 })
     })
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn tidy_accepts_generic_event_types_and_shop_types_in_comments_or_unit_tests() {
+    fn tidy_accepts_an_outbox_crate_that_names_shop_types_only_in_comments_and_unit_tests() {
         let code = "use events::{Envelope, header, topic::{self, PROGRESS_PARTITIONS}};
                     // events::OrderId
                     let name = events::header::TOMBSTONE;

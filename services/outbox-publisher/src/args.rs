@@ -34,8 +34,9 @@ pub(crate) enum Command {
     Migrate(outbox_publisher::MigrateOptions),
     /// Check the settings, connections, schema, privileges, pooler, topics, ACLs and CDC setup.
     ///
-    /// Prints each problem with its fix, and exits with 1 if there is any problem. It writes no record to Kafka, so it
-    /// can report a missing Write ACL on a visible topic only after a publisher has been refused.
+    /// Prints each problem with its fix, and exits with 1 if there is any problem. This command writes no record to
+    /// Kafka, so it cannot test Write ACLs itself. If the login can see a topic but not write to it, that is reported
+    /// only after Kafka has refused a publisher's write.
     Doctor {
         /// Also check this topic, in addition to the topics of recent rows. Can be repeated.
         #[arg(long)]

@@ -16,8 +16,8 @@ use crate::{
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 
-/// A warning that writers must not assign ids themselves. It is printed on every adoption, because the table does not
-/// show whether its writers do so.
+/// A warning that writers must not assign ids themselves. `migrate --adopt` always prints it, because the command
+/// cannot detect how the table's writers get their ids.
 const ID_WARNING: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
     GenerationType.SEQUENCE does, is not supported: its events would be sent late and out of order";
 
@@ -135,8 +135,8 @@ fn schema(source: &SourceSettings) -> Option<String> {
 /// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.
 pub async fn await_schema(settings: Settings) -> Result<(), Error> {
     settings.validate()?;
-    // Any outbox name works here, because only the migrations' names are compared, and they are the same for every
-    // outbox.
+    // Any outbox name works here, because `missing_migrations` compares only migration names, which do not depend on
+    // the outbox name.
     let migrations = outbox::migrations("any");
     for source in settings.sources.values() {
         let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());

@@ -96,8 +96,8 @@ pub async fn publish_all(
 
 /// Keeps the process unready until a broker has responded once.
 ///
-/// An idle publisher would not otherwise notice that Kafka is unreachable. A rollout with a wrong broker address would
-/// then replace every working replica.
+/// An idle publisher would not otherwise notice that Kafka is unreachable. It would report itself ready, so a rolling
+/// update with a wrong broker address would replace every working replica.
 async fn await_broker(
     target: Target,
     timeout: Duration,

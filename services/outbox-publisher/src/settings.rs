@@ -67,7 +67,7 @@ impl Settings {
 }
 
 /// All of the publisher's settings: [`Settings`], and the keys that were added after version 1.0.0. The newer keys are
-/// here because a new field in [`Settings`] would break code that constructs it.
+/// here because a new field in [`Settings`] would break code that builds [`Settings`] with a struct literal.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct AllSettings {
@@ -103,7 +103,7 @@ pub struct SourceSettings {
     pub workers: usize,
     /// The delivery guarantee: at least once or exactly once.
     pub delivery: Delivery,
-    /// Whether to find new rows by polling, by CDC, or by the mode stored in the database.
+    /// The publish mode: polling, CDC, or whichever of the two is stored in the database.
     pub mode: WantedMode,
 }
 
@@ -120,9 +120,9 @@ impl SourceSettings {
     }
 }
 
-/// Loads the settings from the defaults, `file` and the environment. If no source has a URL there, `DATABASE_URL`
-/// becomes the URL of a source named `default`. In that case `KAFKA_BROKERS` is used too, unless `kafka.brokers`
-/// differs from its default.
+/// Loads the settings from the defaults, `file` and the environment. If none of them sets a source's URL,
+/// `DATABASE_URL` becomes the URL of a source named `default`. In that case `KAFKA_BROKERS` also replaces
+/// `kafka.brokers`, if that setting still has its default value.
 ///
 /// # Errors
 /// Returns one error that lists all unknown keys and invalid values.

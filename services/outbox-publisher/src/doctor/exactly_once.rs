@@ -14,7 +14,7 @@ use crate::settings::Settings;
 const RECENT_OFFSETS: i64 = 40;
 const MAX_BYTES: usize = 8 << 20;
 /// Progress records older than this are ignored, because partition maintenance may have deleted the rows that they
-/// list.
+/// list. Such a record would look as if another outbox had written it.
 const MAX_RECORD_AGE: Duration = Duration::from_secs(3600);
 
 /// Checks that the outbox is in polling mode and that no other outbox writes to this outbox's progress topic. Returns
@@ -44,7 +44,8 @@ pub(super) async fn check(
                 report.problem(found, fix);
                 break;
             }
-            // `EndNotReached` is not a problem. It means that an open Kafka transaction still hides the later records.
+            // `EndNotReached` is not a problem. It means that the read stopped at an open Kafka transaction, which a
+            // `read_committed` consumer cannot read past.
             Ok(_) | Err(messaging::Error::EndNotReached { .. }) => {}
             Err(error) => {
                 let fix = format!("grant the Kafka login Read on {topic}");

@@ -1,5 +1,5 @@
 //! The checks with which `doctor` finds out whether an outbox is being published. They report a paused outbox, a topic
-//! that Kafka's ACLs refuse, a parked row, and a row that stays pending.
+//! to which Kafka's ACLs deny writes, a parked row, and a row that stays pending.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use tokio_postgres::Client;
 use super::{exactly_once, flow, query::texts, report::Report, tables};
 use crate::settings::{Settings, SourceSettings};
 
-/// Lists the roles that own the outbox or one of its partitions, and whose privileges this login lacks.
+/// Lists the roles that own the outbox or one of its partitions, and whose privileges the current role lacks.
 const OTHER_OWNERS: &str = "
     select format('%s, the owner of %s', relowner::regrole, min(relname))
       from pg_class
@@ -25,7 +25,7 @@ const TOPICS_IN_USE: &str = "
       from ((select topic from outbox where discarded_at is null order by id desc limit 10000)
              union select topic from outbox_blocked limit 100) recent";
 
-/// Checks one source's database, and adds the Kafka topics that the source publishes to into `topics`.
+/// Checks one source's database, and extends `topics` with the Kafka topics that the source uses.
 pub(super) async fn check(
     settings: &Settings,
     source: &SourceSettings,
@@ -60,8 +60,8 @@ pub(super) async fn check(
 /// Checks that a worker could publish, by running a claim that locks no shard. Returns `false` if it has reported a
 /// problem.
 ///
-/// Workers connect with `url`, whose login can differ from the one in `direct_url`. The privileges and row-level
-/// security are therefore checked again here.
+/// Workers connect with `url`, whose login can differ from the one in `direct_url`. The earlier checks used
+/// `direct_url`, so this function checks the privileges and row-level security again for `url`.
 async fn can_claim(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<bool, Error> {
     let url = source.url.expose_secret().to_owned();
     let options = SessionOptions { url, prepared: false, ..settings.direct_session(source) };

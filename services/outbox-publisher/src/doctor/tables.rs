@@ -7,7 +7,7 @@ use super::{query::texts, report::Report};
 
 const MIGRATE: &str = "outbox-publisher migrate";
 
-/// Returns a `GRANT` statement for each privilege that this login lacks.
+/// Returns a `GRANT` statement for each privilege that publishing needs and the current role lacks.
 const MISSING_GRANTS: &str = "
     select format('grant %s on %s to %I;', privilege, string_agg(c.oid::regclass::text, ', '), current_user)
       from pg_class c, unnest('{select, insert, update, delete}'::text[]) privilege
@@ -22,7 +22,8 @@ const MISSING_GRANTS: &str = "
      where oid in (to_regproc('outbox_source_name'), to_regproc('outbox_check_size'))
        and not has_function_privilege(oid, 'execute')";
 
-/// Lists each table whose row-level security applies to this login, with the statement that exempts the login.
+/// Lists each table of the outbox whose row-level security applies to the current role, with the statement that exempts
+/// the role.
 const ROW_SECURITY: &str = "
     select oid::regclass::text as name,
            case when pg_has_role(relowner, 'usage')

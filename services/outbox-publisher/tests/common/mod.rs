@@ -24,7 +24,7 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// Creates a stage whose publishers use exactly-once delivery.
+    /// Creates a `Stage` whose publishers use exactly-once delivery.
     pub(crate) async fn exactly_once(kafka: KafkaOptions) -> Self {
         // Give the outbox a unique name. The lanes' Kafka transactional ids contain that name, so tests with the same
         // name would fence each other's producers.
@@ -35,13 +35,13 @@ impl Stage {
         Self { database, kafka, topic, delivery: "exactly-once", cdc: false }
     }
 
-    /// Creates a stage whose publishers poll and deliver at least once.
+    /// Creates a `Stage` whose publishers poll and deliver at least once.
     pub(crate) async fn polling(kafka: KafkaOptions) -> Self {
         let topic = testkit::topic(&kafka, None).await;
         Self::with_topic(kafka, topic).await
     }
 
-    /// Creates a stage whose outbox is in CDC mode.
+    /// Creates a `Stage` whose outbox is in CDC mode.
     pub(crate) async fn cdc(kafka: KafkaOptions) -> Self {
         Self::cdc_in(testkit::database(outbox::migrations("shop")).await, kafka).await
     }
@@ -182,8 +182,9 @@ pub(crate) enum Repeats {
     Some,
 }
 
-/// Runs `replicas` publishers while inserting events. One of them passes the fail point `point` `passes_before` times,
-/// and crashes when it next gets there. Then asserts that every event is delivered, with the `expected` duplicates.
+/// Runs `replicas` publishers while inserting events. One publisher crashes at the fail point named `point`, after it
+/// has passed that point `passes_before` times. Asserts that every event is delivered, and that the number of
+/// duplicates matches `expected`.
 pub(crate) async fn crash_at(
     stage: &Stage,
     (point, passes_before): (&str, u32),
@@ -196,7 +197,7 @@ pub(crate) async fn crash_at(
     let victim = tokio::spawn(stage.publisher(&[("FAILPOINTS", &points)]).ended());
     if delivery == "exactly-once" || cdc {
         // Wait until the publisher that will crash holds a lane or the CDC leader lock. Otherwise the other publishers
-        // could take all the work, and it would never reach its fail point.
+        // could take all the work, and this publisher would never reach its fail point.
         stage.append(400, 50).await;
         let locks = "select count(*) from pg_locks where locktype = 'advisory'
                         and database = (select oid from pg_database where datname = current_database())";

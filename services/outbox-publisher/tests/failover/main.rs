@@ -11,8 +11,8 @@ use testkit::{Server, Service};
 
 const ACTIVE_SLOTS: &str =
     "select count(*) from pg_replication_slots where active and database = current_database()";
-/// Selects the LSN of the last sweep. In a sweep, the CDC publisher reads pending rows from the table instead of the
-/// WAL.
+/// Selects the LSN that the CDC leader stored after its last sweep. In a sweep, the leader reads pending rows from the
+/// table instead of the WAL.
 const SWEPT_LSN: &str = "select coalesce(swept_lsn - '0/0'::pg_lsn, 0)::bigint from outbox_stream";
 
 async fn until_streaming(stage: &Stage) {
@@ -47,7 +47,8 @@ async fn until_slot_synced(server: &Server, stage: &Stage) {
                     and (confirmed_flush_lsn - '0/0'::pg_lsn)::bigint >= $1
                     and pg_last_wal_replay_lsn() >= confirmed_flush_lsn";
     let ready = async || {
-        // Write a snapshot of the running transactions to the WAL, because the slot needs one to advance.
+        // Write a snapshot of the running transactions to the WAL, because a slot's `restart_lsn` advances only at such
+        // a snapshot.
         stage.database.client().await.batch_execute("select pg_log_standby_snapshot()").await.unwrap();
         standby.query_opt(ready, &[&confirmed]).await.unwrap().map(|_| ())
     };
@@ -77,7 +78,7 @@ async fn cdc_loses_no_event_if_postgres_fails_over_during_a_batch() {
 /// Every row is published and replicated before the planned switchover. Afterwards, the publishers use the copy of the
 /// slot on the new primary.
 #[tokio::test]
-async fn cdc_reuses_its_slot_and_sends_no_duplicates_after_a_postgres_switchover() {
+async fn cdc_resumes_from_the_synced_slot_without_duplicates_after_a_planned_postgres_failover() {
     let (mut server, stage, publishers) = start_cluster(true).await;
     until_slot_synced(&server, &stage).await;
     for publisher in publishers {

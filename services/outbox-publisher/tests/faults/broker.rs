@@ -40,8 +40,8 @@ async fn cdc_loses_no_event_if_the_broker_crashes() {
 async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     let publishers = two_publishers(&stage).await;
     broker.kill().await;
-    // Wait until no claim is open. The publishers first mark the rows that Kafka has acknowledged, and must then hold
-    // no shard while the broker is down.
+    // Wait until no claim is open. Each publisher must mark the rows that Kafka acknowledged before the crash, and must
+    // then release its shard locks while the broker is down.
     let claims = "select count(*) from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'";
     testkit::until("the claims to end", async || (stage.number(claims).await == 0).then_some(())).await;
@@ -49,8 +49,8 @@ async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     stage.finish(publishers).await;
 }
 
-/// Fault injection delays each batch for 50 ms between the Kafka commit and the mark, so that the broker is likely to
-/// be killed between these two steps.
+/// Fault injection delays each batch for 50 ms after its Kafka transaction commits and before its rows are marked, so
+/// that the broker is likely to be killed between these two steps.
 #[tokio::test]
 async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_between_kafka_commit_and_mark() {
     let mut broker = Broker::start().await;
@@ -69,7 +69,7 @@ async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_between_kafka_co
 /// Inserts keep succeeding during the outage. Killing a publisher during the outage loses no event and causes no
 /// duplicate.
 #[tokio::test]
-async fn rows_stay_pending_during_a_broker_outage_and_are_published_once_afterwards() {
+async fn rows_written_during_a_broker_outage_are_published_without_duplicates_when_it_ends() {
     let mut broker = Broker::start().await;
     let stage = Stage::polling(broker.options()).await;
     broker.kill().await;
@@ -87,9 +87,9 @@ async fn rows_stay_pending_during_a_broker_outage_and_are_published_once_afterwa
     assert_eq!((history.ids.len(), history.repeats), (100, 0));
 }
 
-/// A proxy holds back a produce request until it times out. A new producer then sends the same records again, followed
-/// by later events. When the old request finally reaches the broker, its records are duplicates, and the first copies
-/// of all events are still in order.
+/// A proxy holds back a produce request until it times out. The publisher then creates a new Kafka producer, which
+/// sends the same records again, followed by later events. When the old request finally reaches the broker, its records
+/// are duplicates, and the first copies of all events are still in order.
 #[tokio::test]
 async fn produce_request_that_reaches_the_broker_late_causes_duplicates_but_no_reordering() {
     let proxy = Proxy::start().await;
@@ -162,8 +162,8 @@ async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
 ///
 /// A frozen follower broker drops out of the in-sync replicas, so the partition leader rejects records until the
 /// follower returns. A new producer with several requests in flight could then report success for records that no
-/// broker stored. The test sets a short send deadline, so that the publishers create many new producers. Every marked
-/// row must be in the topic.
+/// broker stored. The test sets a short send deadline, because a publisher replaces its producer after each timeout.
+/// Every marked row must be in the topic.
 #[tokio::test]
 async fn every_marked_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_sync_replicas() {
     let broker = Broker::start().await;
@@ -177,8 +177,8 @@ async fn every_marked_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_s
             stage.append(2_000, AGGREGATES).await;
             until_partly_published(&stage).await;
             second.freeze();
-            // Keep the follower frozen for 12 seconds, because Kafka's controller fences a silent broker after 9
-            // seconds.
+            // Keep the follower frozen for 12 seconds, because Kafka's controller removes a broker from the in-sync
+            // replicas after 9 seconds without a heartbeat.
             tokio::time::timeout(Duration::from_secs(12), stage.until_published()).await.unwrap_err();
             second.thaw();
             stage.until_published().await;

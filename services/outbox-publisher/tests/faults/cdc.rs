@@ -12,7 +12,7 @@ use crate::{
 const ACTIVE_SLOTS: &str =
     "select count(*) from pg_replication_slots where active and database = current_database()";
 
-/// Creates a CDC stage on a Postgres server that only this test uses.
+/// Creates a `Stage` in CDC mode on a Postgres server that only this test uses.
 async fn stage_on(server: &Server) -> Stage {
     Stage::cdc_in(server.database(outbox::migrations("shop")).await, testkit::kafka()).await
 }
@@ -35,7 +35,7 @@ async fn a_hundred_switches_between_polling_and_cdc_cause_no_loss_or_duplicates(
     assert_eq!(repeats, 0, "a switch must finish the batches in flight");
 }
 
-/// The crash loses the marks that were not yet flushed to disk, so their rows are sent again.
+/// The crash loses the `published_at` updates that Postgres had not yet flushed to disk, so those rows are sent again.
 #[tokio::test]
 async fn cdc_loses_no_event_if_postgres_crashes() {
     let mut server = Server::start().await;

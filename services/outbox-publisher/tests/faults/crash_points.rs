@@ -10,8 +10,9 @@ use crate::{
     support::{env_number, rounds, seeded_rng},
 };
 
-/// The limits on how often a publisher passes a fail point before it crashes, for fail points that are reached once per
-/// record and once per batch. A batch has 40 records, so both limits put the crash within the first five batches.
+/// Upper limits on how often a publisher passes a fail point before it crashes. `MAX_RECORDS` applies to fail points
+/// that are reached once per record, and `MAX_BATCHES` to those that are reached once per batch. A batch has 40
+/// records, so both limits put the crash within the first five batches.
 const MAX_RECORDS: u32 = 200;
 const MAX_BATCHES: u32 = 5;
 

@@ -44,9 +44,10 @@ async fn publisher_frozen_during_a_claim_causes_duplicates_but_no_loss_or_reorde
 }
 
 /// With the default settings, Postgres ends a frozen polling publisher's claim after 10 seconds, which is a third of
-/// `idle_in_transaction_timeout_ms`. The test accepts 9 to 19 seconds, so it fails if the full 30 seconds apply.
+/// `idle_in_transaction_timeout_ms`. The test accepts 9 to 19 seconds, so it fails if Postgres waits for the full 30
+/// seconds of that setting.
 #[tokio::test]
-async fn second_publisher_takes_over_the_shards_of_a_frozen_one_after_about_ten_seconds() {
+async fn second_publisher_takes_over_the_shards_of_a_frozen_publisher_after_9_to_19_seconds() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(50, 50).await;
     let frozen = stage.publisher(&[("FAILPOINTS", "relay-claimed=1*delay(2000)->off")]);

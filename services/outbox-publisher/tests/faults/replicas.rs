@@ -31,10 +31,10 @@ async fn adding_and_removing_publisher_replicas_under_load_causes_no_duplicates(
     }
 }
 
-/// One aggregate has the first 20,000 events. The 3,000 events of 1,000 other aggregates must not wait for them. Events
-/// in the hot aggregate's shard do wait, because a shard is sent in id order.
+/// One aggregate has the first 20,000 events. The 3,000 events of 1,000 other aggregates must not wait for that
+/// backlog, unless they are in the same shard. A shard's rows are sent in id order, so those events do wait.
 #[tokio::test]
-async fn large_backlog_of_one_aggregate_does_not_hold_up_the_rows_of_other_shards() {
+async fn backlog_of_20000_rows_of_one_aggregate_does_not_block_the_other_shards() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(20_000, 1).await;
     let others = format!(

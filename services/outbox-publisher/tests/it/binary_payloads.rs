@@ -6,7 +6,7 @@ use events::header;
 use crate::common::Stage;
 
 #[tokio::test]
-async fn binary_payloads_are_refused_until_enabled_and_then_reach_kafka_unchanged_in_every_mode() {
+async fn binary_payloads_reach_kafka_unchanged_in_every_mode_once_an_operator_enables_them() {
     let kafka = testkit::kafka;
     for stage in
         [Stage::polling(kafka()).await, Stage::cdc(kafka()).await, Stage::exactly_once(kafka()).await]

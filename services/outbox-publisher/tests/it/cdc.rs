@@ -50,8 +50,8 @@ async fn cdc_publisher_sends_no_duplicates_after_a_clean_restart() {
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// The slot is dropped, and in one case also created again, while no publisher runs. A new slot cannot deliver the rows
-/// that were written before it existed, so the publisher must find those rows in the table.
+/// In one case the test creates the slot again, and in the other case the next publisher does. A new slot cannot
+/// deliver the rows that were written before it existed, so the publisher must find those rows in the table.
 #[tokio::test]
 async fn cdc_loses_no_event_if_the_slot_is_dropped_while_no_publisher_runs() {
     for is_recreated in [false, true] {
@@ -105,7 +105,7 @@ async fn cdc_loses_no_event_if_the_slot_is_dropped_while_a_publisher_runs() {
 
 /// Other tables write WAL while the outbox is idle. The slot must still advance, so that Postgres can remove that WAL.
 #[tokio::test]
-async fn slot_of_an_idle_outbox_releases_the_wal_that_other_tables_write() {
+async fn cdc_advances_the_slot_of_an_idle_outbox_past_the_wal_that_other_tables_write() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
@@ -312,7 +312,7 @@ async fn setup_cdc_checks_creates_and_removes_the_publication() {
     assert!(String::from_utf8(run.stderr).unwrap().contains("exactly-once"));
 }
 
-/// Postgres terminates all sessions of the publisher, at an arbitrary point of their work.
+/// Postgres terminates all sessions of the publisher, at an arbitrary moment while it publishes a backlog.
 #[tokio::test]
 async fn cdc_loses_no_event_if_postgres_terminates_the_publishers_sessions() {
     let stage = Stage::cdc(testkit::kafka()).await;

@@ -9,7 +9,8 @@ use crate::{
     support::until_streaming,
 };
 
-/// Starts a publisher in CDC mode and waits until it has published a new row. Returns it with its admin address.
+/// Starts a publisher in CDC mode and waits until it has published a new row. Returns the publisher and its admin
+/// address.
 async fn publish_in_cdc_mode(database: &TestDatabase) -> (Service, String) {
     let (kafka, admin) = (testkit::kafka(), free_address());
     let topic = testkit::topic(&kafka, None).await;
@@ -65,9 +66,9 @@ async fn setup_cdc_check_fails_and_the_publisher_polls_if_replication_connection
     publish_in_cdc_mode(&database).await;
 }
 
-/// On Amazon RDS, membership in `rds_replication` replaces the REPLICATION attribute, so `setup-cdc --check` must try
-/// to connect as such a member. The test server is a plain Postgres, where that role grants nothing, so the attempt
-/// fails.
+/// On Amazon RDS, membership in `rds_replication` replaces the REPLICATION attribute, so `setup-cdc --check` must not
+/// reject such a member for lacking the attribute. It must try a replication connection instead. The test server is a
+/// plain Postgres, where `rds_replication` grants nothing, so that connection fails.
 #[tokio::test]
 async fn setup_cdc_check_tries_a_replication_connection_for_a_member_of_rds_replication() {
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -89,7 +90,7 @@ async fn setup_cdc_check_tries_a_replication_connection_for_a_member_of_rds_repl
 }
 
 /// The roles follow deploy/postgres/roles.sql: the session acts as the role that owns the tables, but the login role
-/// reads the WAL. If the login role lacks REPLICATION, the error names that role.
+/// reads the WAL. If the login role lacks REPLICATION, the error from `setup-cdc` must name the login role.
 #[tokio::test]
 async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replication_attribute() {
     let mut stage = Stage::polling(testkit::kafka()).await;
@@ -110,7 +111,8 @@ async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replicat
         (run.status.success(), String::from_utf8(run.stderr).unwrap())
     };
     assert!(run(&["migrate", "--name", "shop"]).await.0);
-    // The publisher is configured for CDC but lacks REPLICATION. It polls, and leaves the stored mode at polling.
+    // The publisher is configured for CDC but lacks REPLICATION. It polls, and does not change the mode stored in the
+    // database.
     let publisher = stage.publisher(&[("BREW__SOURCES__SHOP__MODE", "cdc")]);
     stage.append(300, 50).await;
     stage.until_published().await;

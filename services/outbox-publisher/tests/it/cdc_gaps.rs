@@ -125,7 +125,7 @@ async fn cdc_publisher_with_exit_when_drained_advances_the_replication_slot() {
 
 /// Postgres cannot decode the part of the WAL that was written while the publication did not exist.
 #[tokio::test]
-async fn cdc_recreates_the_replication_slot_if_postgres_cannot_decode_its_wal() {
+async fn cdc_recreates_the_replication_slot_if_postgres_cannot_decode_the_retained_wal() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
@@ -158,8 +158,8 @@ async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set(
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
-    // After it starts, the publisher looks up the first rows from the WAL in the table to see whether they are still
-    // pending. Publish some rows now, so that the row under test is handled without that lookup.
+    // For the first rows that a new publisher reads from the WAL, it queries the table to check that they are still
+    // pending. Publish some rows now, so that the row under test is handled without that query.
     stage.append(100, 10).await;
     stage.until_published().await;
     let old = format!(
@@ -174,7 +174,8 @@ async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set(
 }
 
 /// The topic is created after the publisher has started. Until the publisher's Kafka producer knows the topic, the
-/// topic's rows are published by a sweep, which reads them from the table. After that, they must come from the WAL.
+/// topic's rows are published by a sweep, which reads them from the table. Once the producer knows the topic, new rows
+/// must be published from the WAL.
 #[tokio::test]
 async fn cdc_publishes_from_the_wal_to_a_topic_that_is_created_after_startup() {
     let mut stage = Stage::cdc(testkit::kafka()).await;

@@ -22,7 +22,7 @@ async fn exactly_once_sends_no_duplicates_if_the_publisher_crashes_at_any_step_o
 }
 
 /// Installs a deferred trigger that runs the SQL expression `action` once, in the first transaction that marks rows.
-/// The trigger fires after the mark, during the commit.
+/// The trigger fires while that transaction commits.
 async fn on_first_commit(stage: &Stage, action: &str) {
     let trigger = format!(
         "create sequence fuse;
@@ -37,7 +37,7 @@ async fn on_first_commit(stage: &Stage, action: &str) {
     stage.database.client().await.batch_execute(&trigger).await.unwrap();
 }
 
-/// Postgres terminates the session between the mark and the commit. The mark rolls back, and the batch is sent again.
+/// Postgres terminates the publisher's session after it has marked the rows, but before that transaction commits.
 #[tokio::test]
 async fn publisher_sends_a_batch_again_if_the_transaction_that_marks_it_rolls_back() {
     let stage = Stage::polling(testkit::kafka()).await;
@@ -51,7 +51,7 @@ async fn publisher_sends_a_batch_again_if_the_transaction_that_marks_it_rolls_ba
 
 /// The publisher is killed during its commit. Postgres completes the commit, so nothing is sent again.
 #[tokio::test]
-async fn killing_the_publisher_while_postgres_commits_its_marks_causes_no_duplicates() {
+async fn killing_the_publisher_while_its_claim_is_committing_causes_no_duplicates() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
     on_first_commit(&stage, "pg_advisory_xact_lock(7)").await;

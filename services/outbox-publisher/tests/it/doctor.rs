@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn doctor_passes_after_each_fix_that_it_prints_is_applied() {
+async fn doctor_prints_fixes_that_turn_an_empty_database_into_a_working_outbox() {
     let database = testkit::database(Vec::new()).await;
     let (client, name) = (database.client().await, database.url.rsplit('/').next().unwrap());
     let url = format!("{}?user={name}&password=p", database.url);

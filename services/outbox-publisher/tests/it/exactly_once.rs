@@ -1,5 +1,5 @@
-//! Tests of exactly-once delivery when the publisher that serves a lane freezes, has its Kafka producer fenced, or
-//! cannot reach Kafka. Also tests the progress topic, in which each lane records the rows that it has sent.
+//! Tests of exactly-once delivery when a publisher freezes, when it cannot reach Kafka, and when Kafka fences its
+//! producer. Also tests the progress topic, in which each lane records the rows that it has sent.
 
 use std::time::Duration;
 

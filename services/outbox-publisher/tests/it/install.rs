@@ -23,7 +23,7 @@ async fn migrate_into_a_separate_schema_leaves_the_applications_own_tables_uncha
 }
 
 #[tokio::test]
-async fn migrate_sql_prints_a_script_that_installs_or_upgrades_the_outbox_and_can_run_twice() {
+async fn migrate_with_the_sql_flag_prints_an_idempotent_script_that_applies_every_migration() {
     let all = outbox::migrations("shop");
     for (applied, history) in [(0, "outbox_migrations"), (13, "seaql_migrations")] {
         let database = testkit::database(all[..applied].to_vec()).await;
@@ -35,8 +35,9 @@ async fn migrate_sql_prints_a_script_that_installs_or_upgrades_the_outbox_and_ca
     }
 }
 
+/// Also checks that the error for an invalid Postgres or Kafka address names the setting.
 #[tokio::test]
-async fn publisher_uses_pgpassword_and_names_the_setting_that_has_an_invalid_address() {
+async fn publisher_uses_pgpassword_if_the_database_url_has_no_password() {
     let database = testkit::database(Vec::new()).await;
     let password =
         database.url.parse::<database::ConnectionString>().unwrap().get("password").unwrap().to_owned();
@@ -57,7 +58,8 @@ async fn publisher_uses_pgpassword_and_names_the_setting_that_has_an_invalid_add
     }
 }
 
-/// A writer in any language needs only `migrate` and an `INSERT`. The record carries the name given to `migrate`.
+/// A writer in any language needs only `migrate` and an `INSERT`. The record's `outbox-source` header carries the name
+/// that was passed to `migrate --name`.
 #[tokio::test]
 async fn migrate_creates_a_named_outbox_in_an_empty_database() {
     let kafka = testkit::kafka();

@@ -4,8 +4,9 @@ use testkit::{Service, free_address, http_get, until};
 
 use crate::common::{PROGRAM, terminate};
 
+/// Also checks that `/metrics` reports failed records by topic, and the usage of the `NOTIFY` queue.
 #[tokio::test]
-async fn records_have_a_created_at_header_and_the_failure_metric_has_a_topic_label() {
+async fn publisher_sends_the_rows_creation_time_in_the_outbox_created_at_header() {
     let (kafka, admin) = (testkit::kafka(), free_address());
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -44,8 +45,8 @@ async fn an_idle_publisher_is_ready_only_after_a_broker_responds() {
             ("BREW__ADMIN__ADDRESS", &admin),
         ];
         let publisher = Service::start(PROGRAM, &[], &settings);
-        // Wait until `/readyz` no longer lists the relay's readiness check, so that the response depends only on the
-        // broker check.
+        // Wait until `/readyz` no longer reports the relay as unready, so that the response depends only on the broker
+        // check.
         testkit::until("the expected readiness", async || {
             let answer = testkit::http_get(&admin, "/readyz").await?;
             let wanted = if ready { "200 OK" } else { "broker: no broker is reachable" };

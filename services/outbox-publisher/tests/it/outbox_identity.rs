@@ -1,6 +1,7 @@
 //! Exactly-once delivery must not confuse two outboxes that have the same name or are in the same database. Outboxes
-//! with the same name share a progress topic, in which publishers record the rows that they have sent. A publisher may
-//! mark a row from a record in that topic only if the event id is the same, because row ids repeat across outboxes.
+//! with the same name share a progress topic, in which publishers record the rows that they have sent. Row ids repeat
+//! across outboxes, so a publisher may treat a row as sent only if a progress record lists both the row's id and its
+//! event id.
 
 use testkit::run_to_end;
 

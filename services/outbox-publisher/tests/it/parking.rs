@@ -10,7 +10,7 @@ use crate::{
 const BAD_TEXT: &str = "convert_from('\\x81', getdatabaseencoding())";
 
 #[tokio::test]
-async fn a_row_that_cannot_be_converted_to_utf8_is_parked_and_can_be_discarded() {
+async fn publisher_parks_a_row_that_postgres_cannot_convert_to_utf8() {
     for (encoding, cdc) in [("sql_ascii", false), ("win1252", false), ("sql_ascii", true)] {
         let mut stage = Stage::polling(testkit::kafka()).await;
         stage.database = testkit::database_encoded(encoding, outbox::migrations("shop")).await;
@@ -83,7 +83,7 @@ async fn a_row_with_damaged_toast_data_is_parked() {
 
 /// Two aggregates each have an oversized record between valid ones. In every mode, the earlier records are sent, the
 /// oversized ones are parked, and the later ones wait. With exactly-once delivery, the first attempt sends valid and
-/// oversized records in the same Kafka transaction, which fails.
+/// oversized records in the same Kafka transaction. That transaction fails, so the valid records must be sent again.
 #[tokio::test]
 async fn row_that_kafka_rejects_is_parked_after_the_earlier_rows_of_its_aggregate_are_sent() {
     let kafka = testkit::kafka();

@@ -1,5 +1,5 @@
 //! Tests in which another tool, such as an ORM, drops or empties the outbox's tables. `doctor` must report the damage,
-//! and `migrate` must restore the tables and the rows that Brew itself needs.
+//! and `migrate` must restore the tables and their bookkeeping rows, such as those in `outbox_shard`.
 
 use std::collections::BTreeSet;
 
@@ -119,7 +119,7 @@ async fn rows_behind_a_parked_row_stay_blocked_after_migrate_rebuilds_the_outbox
 }
 
 #[tokio::test]
-async fn foreign_table_that_replaced_the_outbox_can_be_adopted_by_following_the_printed_fixes() {
+async fn migrate_adopts_an_application_table_that_replaced_brews_outbox_after_the_printed_fix() {
     let database = testkit::database(outbox::migrations("shop")).await;
     database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
     assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");

@@ -67,7 +67,7 @@ async fn killing_publishers_repeatedly_causes_no_loss_or_reordering() {
 }
 
 #[tokio::test]
-async fn publisher_finishes_its_batch_on_sigterm_so_that_every_sent_row_is_marked() {
+async fn publisher_marks_every_sent_row_before_it_exits_on_sigterm() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 5000).await;
