@@ -159,7 +159,8 @@ impl Session {
         self.try_lock_lane(lane).await
     }
 
-    /// Calls [`Self::mark_progress`] for records without event ids. Returns the number of rows marked.
+    /// Marks the rows that the progress records in `sent` list, and returns the number of rows marked. This is
+    /// [`Self::mark_progress`] for records without event ids.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -173,7 +174,7 @@ impl Session {
         Ok(self.mark_progress(lane, &sent.iter().map(record).collect::<Vec<_>>(), offset).await?.marked)
     }
 
-    /// Calls [`Self::lock_shards`], then [`Claim::fetch`].
+    /// Begins a claim and reads its pending rows, by calling [`Self::lock_shards`] and then [`Claim::fetch`].
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -189,7 +190,7 @@ impl Session {
         Ok(claim)
     }
 
-    /// Calls [`Self::poll`], then [`Self::claim`].
+    /// Finds the shards that have pending rows with [`Self::poll`], and claims a batch from them with [`Self::claim`].
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -228,7 +229,7 @@ impl Session {
             .try_get("min")?)
     }
 
-    /// The same as [`Self::save_watermark`].
+    /// Stores the lowest of this session's shard watermarks. This is the old name of [`Self::save_watermark`].
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -242,7 +243,7 @@ impl Session {
         self.watermarks.of(&[shard])
     }
 
-    /// The same as [`Self::has_scheduled_retries`].
+    /// Whether a rejected row has a retry scheduled. This is the old name of [`Self::has_scheduled_retries`].
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -252,7 +253,8 @@ impl Session {
 }
 
 impl Claim<'_> {
-    /// Like [`Self::progress`], but without event ids.
+    /// Returns the ids and the `created_at` range of the rows at `positions` in [`Self::rows`], or `None` if
+    /// `positions` is empty. Unlike the result of [`Self::progress`], it contains no event ids.
     ///
     /// # Errors
     /// This method never returns an error.
@@ -262,13 +264,15 @@ impl Claim<'_> {
         Ok(created().min().zip(created().max()).map(|(first, last)| Sent { ids, first, last }))
     }
 
-    /// The same as [`Self::is_truncated`].
+    /// Whether the locked shards may have more pending rows than were fetched. This is the old name of
+    /// [`Self::is_truncated`].
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.is_truncated()
     }
 
-    /// The same as [`Self::updates_blocks`].
+    /// Whether committing this claim will hold rows, unblock an aggregate or park an unreadable row. This is the old
+    /// name of [`Self::updates_blocks`].
     #[must_use]
     pub fn moves_others(&self) -> bool {
         self.updates_blocks()

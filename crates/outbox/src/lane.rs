@@ -47,7 +47,8 @@ pub struct Progress {
     pub(crate) event_ids: Vec<Uuid>,
 }
 
-/// The result of [`Session::mark_progress`].
+/// What [`Session::mark_progress`] did with a lane's progress records: how many rows it marked, and how many records
+/// matched no row.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct CaughtUp {

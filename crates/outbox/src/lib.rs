@@ -101,7 +101,8 @@ pub enum Error {
     /// The `sslrootcert` file contains no certificate.
     #[error("no certificate in {}, the sslrootcert of the URL", .0.display())]
     NoCertificate(std::path::PathBuf),
-    /// An operator's decision does not apply to this row, because the row is pending, is published or does not exist.
+    /// An operator tried to redrive, skip or discard a row that is neither parked nor waiting for a retry. The row is
+    /// pending, is published or does not exist.
     #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
     NotParked(i64),
     /// The event is too large for the outbox.

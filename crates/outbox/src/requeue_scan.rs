@@ -74,7 +74,7 @@ pub async fn requeue_late_rows(client: &mut Client, interval: Duration) -> Resul
             }
             tokio::time::sleep(started.elapsed() * SLEEP_FACTOR).await;
             if recorded_at.elapsed() > interval / 2 {
-                // Record the scan's time again, so that no other publisher starts a second scan.
+                // Refresh the recorded scan time, so that no other publisher starts a scan while this one is running.
                 client.execute(RECORD_SCAN, &[&0_f64]).await?;
                 recorded_at = Instant::now();
             }

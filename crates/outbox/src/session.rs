@@ -64,13 +64,15 @@ pub struct Session {
     pub(crate) idle_timeout: Duration,
     /// Whether a claim's transaction is open.
     pub(crate) in_claim: bool,
-    /// The session claims only shards whose `streamed` column has this value. It is false for polling.
+    /// True if the session claims only the shards that are assigned to CDC, and false if it claims only those assigned
+    /// to polling. The column `outbox_shard.streamed` stores each shard's assignment.
     pub(crate) streamed: bool,
     pub(crate) watermarks: Box<Watermarks>,
     pub(crate) fairness: Fairness,
     /// An estimate of how many rows fit into the size limit of a batch. It caps the row limit of the next fetch.
     pub(crate) rows_that_fit: i64,
-    /// The id that [`Self::oldest_pending`] returns. Nothing else uses it.
+    /// An id below which the last [`Self::pending_shards`] call found no pending row. It is kept only for the old
+    /// method [`Self::oldest_pending`].
     pub(crate) last_polled_id: Option<i64>,
 }
 
@@ -84,9 +86,9 @@ impl Session {
         let names_pooler =
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
-        // Turn off synchronous_commit, because if a Postgres crash undoes the marking of a row, the row is only sent
-        // twice.
-        // Set tcp_user_timeout to end the claim of a publisher that freezes while the server is sending it rows.
+        // Turn off synchronous_commit. If a Postgres crash undoes the marking of a row, the only harm is that the row
+        // is sent twice. Set tcp_user_timeout to end the claim of a publisher that freezes while the server is sending
+        // it rows.
         let local_settings = format!(
             "{}set local synchronous_commit = off;
              set local idle_in_transaction_session_timeout = {timeout}; set local tcp_user_timeout = {timeout};",
@@ -173,7 +175,7 @@ impl Session {
         self.client.batch_execute(&self.begin_sql).await
     }
 
-    /// Ends a claim that was dropped without being settled.
+    /// Rolls back the transaction of a claim that was dropped without a call to `Claim::settle`.
     pub(crate) async fn roll_back_claim(&mut self) -> Result<(), Error> {
         if self.in_claim {
             self.client.batch_execute("rollback").await?;
@@ -207,8 +209,9 @@ impl Session {
         if self.watermarks.ids_were_reused(&observation) {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
             self.roll_back_claim().await?;
-            // Incrementing `life` changes the `generation` that `observe_ids.sql` returns, which makes every `Session`
-            // discard its watermarks.
+            // Increment the counter `outbox_bound.life`, which makes every `Session` discard its watermarks. The
+            // counter is part of the `generation` value that sessions read with `observe_ids.sql` before each poll and
+            // claim.
             self.in_transaction(
                 self.client.batch_execute("update outbox_bound set low = 0, life = life + 1"),
             )

@@ -45,7 +45,8 @@ impl Service {
     }
 }
 
-/// The reason why a restore check or a progress probe did not finish. Both are safe to run again.
+/// The reason why a restore check, or a check that events are flowing ([`progress::Probe`]), did not finish. Both
+/// checks are safe to run again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -61,7 +62,7 @@ pub enum Error {
     /// The service could not apply an event.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// The stored checkpoint is invalid.
+    /// The stored Kafka offsets at which the restore check starts reading (`restore_check.checkpoint`) are invalid.
     #[error("invalid restore_check.checkpoint")]
     Checkpoint(#[from] serde_json::Error),
     /// The check is no longer needed: another replica has finished it, or the database was restarted or restored again
@@ -74,7 +75,8 @@ pub enum Error {
         "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
     )]
     PartialRestore,
-    /// A progress probe timed out. The string names the outbox, consumer or other service that did not catch up.
+    /// A check that events are flowing through the shop ([`progress::Probe`]) timed out. The string names the outbox,
+    /// consumer or other service that did not catch up.
     #[error("still waiting for {0}")]
     Stalled(&'static str),
 }

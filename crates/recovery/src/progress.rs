@@ -20,7 +20,8 @@ use crate::{Error, Service, restore::Fence};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a probe waits for each stage: the service's own outbox, each other service, and its own consumer.
+/// How long [`Probe::round_trip`] waits for each of these to catch up: the service's own outbox, each other service,
+/// and the service's own consumer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// While the committed offsets are behind the end offsets, one poll in this many reads the topics to check whether the
 /// gap holds any records. See [`Stages::has_records`].
@@ -30,7 +31,8 @@ fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
     Ok(Group::new(&service.kafka, &format!("brew.answered.{name}"))?)
 }
 
-/// Reports the progress of `service` until `shutdown`. No report is sent while `is_backlogged` returns true.
+/// Once a second until `shutdown`, reports the offsets below which `service` has consumed every event and published its
+/// replies. No report is sent while `is_backlogged` returns true.
 ///
 /// # Errors
 /// Returns an error if the Kafka client settings are invalid.
@@ -71,7 +73,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Creates a probe. `peers` names the services that reply to the events of `service`.
+    /// Creates the Kafka clients that [`Self::round_trip`] needs. `peers` names the services that reply to the events
+    /// of `service`.
     ///
     /// # Errors
     /// Returns an error if the Kafka client settings are invalid.
@@ -83,12 +86,12 @@ impl Probe {
         Ok(Self { stages: Stages::new(service)?, peers })
     }
 
-    /// Waits until every peer has consumed all events that this service has written to its outbox so far, and this
-    /// service has applied the replies that the peers have published so far.
+    /// Waits until the services that reply to this service have consumed all events that it has written to its outbox
+    /// so far. Then waits until this service has applied the replies that they have published so far.
     ///
     /// # Errors
-    /// Returns an error if Postgres or Kafka is unreachable, if the restore check is pending, or if a stage takes more
-    /// than 30 seconds.
+    /// Returns an error if Postgres or Kafka is unreachable, or if the restore check is pending. Also returns an error
+    /// if this service's outbox, its consumer or another service takes more than 30 seconds to catch up.
     pub async fn round_trip(&mut self) -> Result<(), Error> {
         wait_for("its own outbox", self.stages.await_outbox()).await?;
         let output = self.stages.service.output();
@@ -113,8 +116,8 @@ impl Probe {
     }
 }
 
-/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. The next probe then fetches new end
-/// offsets to wait for.
+/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. The next call of [`Probe::round_trip`]
+/// then fetches new end offsets to wait for.
 async fn wait_for<T>(stage: &'static str, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     tokio::time::timeout(STAGE_TIMEOUT, wait).await.map_err(|_| Error::Stalled(stage))?
 }

@@ -26,7 +26,7 @@ pub(super) struct Blocks {
     rows_to_hold: Vec<RowKey>,
     /// The aggregates to unblock, because the row that blocked them is no longer pending.
     obsolete: Vec<String>,
-    /// See [`Reader::unreadable`].
+    /// The rows to park because Postgres cannot read their stored data, each with Postgres's error message.
     pub(super) unreadable: Vec<(RowKey, String)>,
 }
 
@@ -34,9 +34,9 @@ impl Blocks {
     /// Removes the rows of blocked aggregates from `rows`. Adds the rejected rows of `retry_shards` whose retry is due
     /// to the front of `rows`.
     ///
-    /// The caller leaves shards that have requeued rows out of `retry_shards`. A successful retry requeues its
-    /// aggregate's held rows, and a shard's requeued rows are sent before its new rows. If many aggregates recover at
-    /// once, continual retries would therefore starve the new rows.
+    /// The caller must not list a shard in `retry_shards` while that shard has requeued rows. A successful retry
+    /// requeues its aggregate's held rows, and a shard's requeued rows are sent before its new rows. If many aggregates
+    /// recovered at once, retrying in every claim would keep adding requeued rows, and the new rows would starve.
     pub(super) async fn apply(
         &mut self,
         reader: &mut Reader<'_>,

@@ -6,11 +6,11 @@
 use super::FetchedRow;
 use crate::SHARDS;
 
-/// When a fetch reaches its limit, a shard is hot if its number of fetched rows exceeds this multiple of the average
-/// per locked shard, plus [`HOT_SHARD_MARGIN`].
+/// When a fetch reaches its limit, a shard counts as hot (it crowds out the other shards) if its number of fetched rows
+/// exceeds this multiple of the average per locked shard, plus [`HOT_SHARD_MARGIN`].
 const HOT_SHARD_FACTOR: usize = 4;
-/// The number of extra rows that a shard needs to count as hot. It keeps random variation in a small batch from making
-/// a shard hot.
+/// The number of rows that is added to the threshold above which a shard counts as hot (it crowds out the other
+/// shards). It keeps random variation in a small batch from making a shard hot.
 const HOT_SHARD_MARGIN: usize = 32;
 
 #[derive(Default)]
@@ -19,8 +19,9 @@ pub(crate) struct Fairness {
 }
 
 impl Fairness {
-    /// Splits `shards` into groups to fetch separately: first the ordinary shards, then the hot shards. This clears the
-    /// hot status of `shards`, so a shard stays hot only if [`Self::record`] detects it again.
+    /// Splits `shards` into groups to fetch separately: first the ordinary shards, then the hot shards, which took far
+    /// more than their share of an earlier batch. This clears the hot status of `shards`, so a shard stays hot only if
+    /// [`Self::record`] detects it again.
     pub(super) fn split(&mut self, shards: &[i16]) -> Vec<Vec<i16>> {
         let (hot, others): (Vec<i16>, Vec<i16>) =
             shards.iter().partition(|shard| self.hot_shards.contains(shard));
@@ -28,15 +29,15 @@ impl Fairness {
         [others, hot].into_iter().filter(|group| !group.is_empty()).collect()
     }
 
-    /// Records which shards are hot, given the `rows` of a fetch that reached its limit. `locked_shards` is the number
-    /// of shards that the claim has locked.
+    /// Records as hot the shards that have far more than their share of `rows`, the result of a fetch that reached its
+    /// limit. `locked_shards` is the number of shards that the claim has locked.
     pub(super) fn record(&mut self, rows: &[FetchedRow], locked_shards: usize) {
         let mut counts = [0; SHARDS as usize];
         for row in rows {
             counts[row.shard.rem_euclid(SHARDS) as usize] += 1;
         }
-        // Cap the threshold at three quarters of the rows. With four locked shards or fewer, no shard could otherwise
-        // exceed it.
+        // Cap the threshold at three quarters of the rows. With four locked shards or fewer, the uncapped threshold
+        // would be at least the whole batch, so no shard could exceed it.
         let fair = (HOT_SHARD_FACTOR * rows.len() / locked_shards).min(rows.len() * 3 / 4);
         self.hot_shards.extend((0..SHARDS).filter(|shard| counts[*shard as usize] > fair + HOT_SHARD_MARGIN));
     }

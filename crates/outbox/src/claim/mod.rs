@@ -66,7 +66,8 @@ pub struct Settlement<'a> {
     pub parked: &'a [(usize, String)],
     /// Whether later rows may overtake a parked row of their aggregate.
     pub pass_parked: bool,
-    /// A lane and an offset to pass to [`Claim::record_progress`] before the commit. The relay leaves this `None`.
+    /// A lane, and the Kafka offset that follows its newest progress record. If set, the offset is stored with
+    /// [`Claim::record_progress`] before the commit. The relay leaves this `None`.
     pub progress: Option<(i16, i64)>,
 }
 
@@ -177,9 +178,9 @@ impl Claim<'_> {
                 self.truncated = true;
                 self.rows.extend(rows);
             }
-            // If the batch hit its size limit, request only as many rows next time as fitted now. The server would
-            // otherwise keep sending the primary keys of rows that are not used. If all rows fitted, raise the row
-            // limit by a quarter.
+            // If the batch hit its byte limit, lower the next fetch's row limit to the number of rows that fitted. The
+            // server would otherwise keep sending the primary keys of rows for which the batch has no room. If all rows
+            // fitted, raise the row limit by a quarter.
             *rows_that_fit = if all_fitted {
                 rows_that_fit.saturating_add(*rows_that_fit / 4 + 1)
             } else {
@@ -230,8 +231,9 @@ impl Claim<'_> {
         }
         let to_unblock = blocks.record_rejections(&self, settlement).await?;
 
-        // Unblock the aggregates after marking. In the other order, unblocking would requeue the row that was just
-        // sent. If either statement fails, Postgres turns the commit into a rollback.
+        // Mark the rows before unblocking the aggregates. Otherwise a retried row that was just sent would still be
+        // pending, and unblocking would requeue it. If either statement fails, Postgres turns the commit into a
+        // rollback.
         let (marked, (), ()) = try_join3(
             update_rows(client, &statements.mark_published, &acknowledged),
             blocks::unblock(client, statements, &to_unblock),

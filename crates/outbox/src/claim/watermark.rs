@@ -59,7 +59,8 @@ impl Observation {
     }
 }
 
-/// A row id that becomes the horizon (see the module documentation) once all transactions before `next_xid` have ended.
+/// The id of a committed row. Once all transactions before `next_xid` have ended, no new row can appear at or below
+/// this id, so it becomes the new `horizon` of [`Watermarks`].
 struct Candidate {
     id: i64,
     next_xid: i64,
@@ -109,7 +110,9 @@ impl Watermarks {
         seen.stored_id_reused || (seen.newest_id_reused && seen.generation == self.generation)
     }
 
-    /// Updates the horizon from `seen`. This is step 1 of the proof in the module documentation.
+    /// Updates `horizon`, the id at or below which no new row can appear, from the newest row and the open transactions
+    /// in `seen`. Discards the watermarks first if ids may have been reused. This is step 1 of the proof in the module
+    /// documentation.
     pub(crate) fn observe(&mut self, seen: &Observation) {
         if seen.generation != self.generation {
             *self = Self { generation: seen.generation, ..Self::default() };
@@ -135,7 +138,8 @@ impl Watermarks {
         }
     }
 
-    /// Whether an open transaction has kept the horizon from advancing for longer than [`WRITER_CHECK_INTERVAL`].
+    /// Whether an open transaction that might still commit a lower row id has kept the watermarks from advancing for
+    /// longer than [`WRITER_CHECK_INTERVAL`].
     pub(crate) fn is_held_up(&self) -> bool {
         self.candidate
             .as_ref()
@@ -149,8 +153,9 @@ impl Watermarks {
         }
     }
 
-    /// Raises the watermarks of `shards` to `through`, but not beyond the horizon. This is step 2 of the proof in the
-    /// module documentation. The caller must have found no row of `shards` still pending up to the id `through`.
+    /// Raises the watermarks of `shards` to `through`, but not beyond `horizon`, because a row with a higher id may
+    /// still commit. This is step 2 of the proof in the module documentation. The caller must have found no row of
+    /// `shards` still pending up to the id `through`.
     pub(crate) fn advance(&mut self, shards: impl IntoIterator<Item = i16>, through: i64) {
         self.raise(shards, through.min(self.horizon));
     }

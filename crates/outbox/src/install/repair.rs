@@ -66,7 +66,7 @@ pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
 pub(super) fn repair_sql(wanted: &[Migration]) -> String {
     let names: Vec<&str> = migrations("any").iter().map(|migration| migration.name).collect();
     let outbox: Vec<&Migration> = wanted.iter().filter(|migration| names.contains(&migration.name)).collect();
-    // The first migration ends with the statement that names the outbox.
+    // The last line of the first migration is the statement that stores the outbox's name.
     let set_source = outbox.first().and_then(|first| first.up.lines().last());
     let Some(set_source) = set_source.filter(|_| outbox.len() == names.len()) else { return String::new() };
     let fixed_rows = FIXED_ROWS.map(|(table, count)| format!("('{table}', {count})"));

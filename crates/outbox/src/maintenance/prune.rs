@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{Error, connection::configure_session};
 
-/// Calls [`index_unsettled`] for each partition before yesterday's.
+/// Indexes the rows that are neither published nor discarded, in each partition older than yesterday's.
 pub(super) async fn index_past_days(
     client: &Client,
     options: MaintenanceOptions,

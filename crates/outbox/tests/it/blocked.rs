@@ -136,7 +136,7 @@ async fn skipping_or_discarding_a_parked_row_unblocks_its_aggregate() {
 /// behind the failed row 1, and then parks row 1 with `pass_parked`. Row 5 must be sent too, like the rows that were
 /// held before.
 #[tokio::test]
-async fn parking_a_row_with_pass_parked_lets_all_later_rows_of_its_aggregate_be_sent() {
+async fn pass_parked_option_lets_all_later_rows_of_an_aggregate_overtake_its_parked_row() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let due = "update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(due).await.unwrap();
@@ -292,7 +292,7 @@ async fn poll_finds_no_pending_rows_until_a_paused_outbox_is_resumed() {
 }
 
 #[tokio::test]
-async fn explain_reports_the_state_of_a_row_and_the_postgres_process_that_has_locked_its_shard() {
+async fn explain_function_reports_a_rows_state_and_the_postgres_process_that_locked_its_shard() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     let mut state = async |id| {

@@ -390,7 +390,7 @@ async fn claims_find_a_redriven_row_that_is_below_the_watermark() {
 }
 
 #[tokio::test]
-async fn keep_alive_lets_a_claim_outlast_the_idle_in_transaction_timeout() {
+async fn keep_alive_method_lets_a_claim_outlast_the_idle_in_transaction_timeout() {
     let database = filled().await;
     let mut options = session_options(&database.url);
     options.idle_in_transaction_timeout = Duration::from_secs(2);

@@ -72,7 +72,8 @@ async fn maintenance_moves_rows_from_the_default_partition_into_new_daily_partit
     write(&client, "0", None, 100).await;
     write(&client, "30 days", Some("1 hour"), 10).await;
     write(&client, "-1 day", None, 1).await;
-    // This row is further in the future than `days_ahead`.
+    // This row is dated 50 days in the future, beyond the `days_ahead` days for which partitions are created in
+    // advance.
     write(&client, "-50 days", None, 1).await;
 
     let first = maintain(&mut client).await;

@@ -14,11 +14,11 @@ const OLDEST: &str = include_str!("../../sql/oldest.sql");
 const MARK: &str = include_str!("../../sql/mark_published.sql");
 const SETTINGS: &str = include_str!("../../sql/plan_settings.sql");
 
-/// The most pages that a fetch may read. Fetching 2,000 rows from 16 of the 64 shards reads the pages of 8,000 rows,
-/// plus an index descent. A scan through the published rows would read more than 10,000 pages.
+/// The most pages that a fetch may read. To find 2,000 rows in 16 of the 64 shards, a fetch descends an index and then
+/// reads the pages of 8,000 rows. A scan through the published rows would read more than 10,000 pages.
 const FETCH_PAGES: i64 = 4_000;
-/// The most pages that a poll may read. A poll reads 100 rows, plus an index descent in each of a new outbox's four
-/// partitions.
+/// The most pages that a poll may read. A poll reads 100 rows, and descends an index in each of the four partitions
+/// that a new outbox has.
 const POLL_PAGES: i64 = 200;
 const MARK_PAGES: i64 = 2_000;
 
@@ -75,7 +75,7 @@ async fn fill(client: &Client, rows: u32) {
     client.batch_execute(&insert).await.unwrap();
 }
 
-/// Also checks the page limits of marking and of the other queries that a relay session runs.
+/// Besides the fetch and the poll, this test limits the pages read by marking and by a relay session's other queries.
 #[tokio::test]
 async fn fetch_reads_at_most_4000_pages_and_poll_at_most_200_in_an_outbox_of_a_million_rows() {
     let database = testkit::database(migrations("shop")).await;

@@ -174,7 +174,7 @@ async fn outbox_functions_use_the_tables_of_their_own_schema_whatever_the_search
 }
 
 #[tokio::test]
-async fn schema_sql_creates_the_same_schema_as_the_migrations() {
+async fn schema_sql_file_creates_the_same_schema_as_the_migrations() {
     let migrated = testkit::database(migrations("unnamed")).await;
     migrated.drop_days().await;
     let written = testkit::database(Vec::new()).await;

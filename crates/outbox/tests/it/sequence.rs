@@ -111,7 +111,7 @@ async fn next_claim_fetches_the_second_of_two_rows_with_the_same_id_if_a_batch_e
 }
 
 #[tokio::test]
-async fn explain_and_redrive_pick_the_parked_row_when_two_rows_have_the_same_id() {
+async fn explaining_or_redriving_an_id_that_two_rows_share_picks_the_parked_row() {
     let (database, _) = with_a_shared_id("b").await;
     database.execute("update outbox set parked_at = now() where aggregate_id = 'b'").await;
     let (mut client, decider) = (database.client().await, outbox::Decider { who: "a test", why: "" });

@@ -88,7 +88,7 @@ async fn run(wake_ups: bool) -> (u128, Duration) {
     (received.await.unwrap(), elapsed)
 }
 
-/// With wake-ups turned off, commits must cause no NOTIFY at all.
+/// The test also runs the writers with wake-ups turned off. Their commits must then cause no NOTIFY at all.
 #[tokio::test]
 async fn commits_cause_at_most_one_notify_per_10_ms() {
     let (received, elapsed) = run(true).await;

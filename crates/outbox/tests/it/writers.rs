@@ -60,7 +60,7 @@ async fn outbox_append_accepts_varchar_and_text_parameters_with_the_documented_c
 }
 
 #[tokio::test]
-async fn bulk_append_and_outbox_append_each_wait_until_an_earlier_call_of_the_other_commits() {
+async fn bulk_insert_and_single_append_each_wait_until_the_other_has_committed() {
     let database = testkit::database(migrations("shop")).await;
     let single = "select outbox_append('a7', 't', '{}')";
     let bulk = "
@@ -81,7 +81,7 @@ async fn bulk_append_and_outbox_append_each_wait_until_an_earlier_call_of_the_ot
 }
 
 #[tokio::test]
-async fn retried_append_once_stores_one_event_whether_the_first_attempt_commits_or_rolls_back() {
+async fn append_once_function_called_twice_stores_one_event_if_the_first_call_commits_or_aborts() {
     let database = testkit::database(migrations("shop")).await;
     let (first, retry) = (database.client().await, database.client().await);
     first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();

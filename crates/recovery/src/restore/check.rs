@@ -59,8 +59,8 @@ impl<R: Rebuild> Check<'_, R> {
     }
 
     /// Returns the offsets at which the check starts reading, because the database may lack the effect of any record
-    /// from there on. If Kafka has already deleted some of those records, this records a finding for `brewctl
-    /// reconcile`.
+    /// from there on. If Kafka has already deleted some of those records, this stores a note about the gap, which
+    /// `brewctl reconcile` shows to an operator.
     async fn first_unchecked(
         &self,
         topics: &[String],
@@ -160,8 +160,8 @@ impl<R: Rebuild> Check<'_, R> {
                     continue;
                 };
                 self.block_aggregate(&tx, record).await?;
-                // Record a finding only if the consumer group has committed an offset past the record. Otherwise the
-                // consumer will still read the record and dead-letter it.
+                // Report the record in `brewctl reconcile` only if the consumer group has committed an offset past it.
+                // Otherwise the consumer will still read the record and dead-letter it.
                 if record.offset < committed.get(&record.topic, record.partition) {
                     let finding = format!("cannot replay the record: {}", reason.escape_debug());
                     record_finding(&tx, &record.place().to_string(), &finding).await?;
@@ -205,8 +205,8 @@ impl<R: Rebuild> Check<'_, R> {
             }
             Err(error) => return Err(error.into()),
         }
-        // Dead-letter the blocked records that the consumer group is already past. The consumer will not read them
-        // again, and an operator needs their dead letters to unblock the aggregate.
+        // Dead-letter the records of blocked aggregates that lie below the consumer group's committed offsets. The
+        // consumer will not read them again, and an operator needs their dead letters to unblock the aggregate.
         DeadLetters::new(&self.service.kafka, self.service.name).write(&mut blocked).await?;
         if consumed_before {
             store::note_data_lost(tx).await?;

@@ -70,7 +70,7 @@ pub trait Rebuild: Send + Sync {
         data_lost: bool,
     ) -> impl Future<Output = Result<(), DbErr>> + Send;
 
-    /// Applies input events that the inbox has accepted as new.
+    /// Applies events that the restore check has read again from the input topics, and whose ids were not in the inbox.
     fn replay(
         &self,
         tx: &DatabaseTransaction,
@@ -150,8 +150,9 @@ impl Monitor {
 
         if state.passed && Instant::now() >= *checkpoint_due {
             *checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
-            // The group's committed offsets are safe to store as the checkpoint. The records below them were applied in
-            // transactions that have committed, so any backup that contains the checkpoint contains their effects too.
+            // Store the group's committed offsets as the checkpoint, where the next restore check starts reading. This
+            // is safe because the records below them were applied in transactions that have committed, so any backup
+            // that contains the checkpoint contains their effects too.
             let consumed = group.committed(&service.consumer.topics).await?.offsets;
             // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past
             // trailing transaction markers. Once retention deletes those markers, the next check would otherwise report

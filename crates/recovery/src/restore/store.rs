@@ -117,8 +117,9 @@ pub(super) async fn save_checkpoint(
 }
 
 /// Begins the transaction for one step of the restore check. It locks the `restore_check` row, so that only one replica
-/// runs a step at a time. Returns [`Error::Superseded`] if `incarnation` has already passed the check, or if the
-/// database has been restarted or restored again.
+/// runs a step at a time. `incarnation` identifies the run of the Postgres server and the copy of the database that are
+/// being checked. Returns [`Error::Superseded`] if the database has already passed this check, or has been restarted or
+/// restored again.
 pub(super) async fn begin_step(
     db: &DatabaseConnection,
     incarnation: &str,

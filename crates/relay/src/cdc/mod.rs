@@ -134,13 +134,13 @@ struct StreamState {
     /// Rows from the WAL that were not sent, each with its aggregate id. The replication slot must not advance past
     /// them until [`Stream::sweep`] has found them in the table.
     unswept: Vec<(Mark, String)>,
-    /// The LSN to which the replication slot may advance once `unswept` is empty.
+    /// The LSN to which the replication slot may advance once a sweep has found all the unsent rows in `unswept`.
     deferred_lsn: Option<u64>,
     /// [`Stream::sweep`] may already have published the rows that were committed up to this LSN. Such rows are looked
     /// up in the table before they are sent from the WAL.
     swept_lsn: u64,
-    /// The sum of `outbox_shard.epoch` over all shards, read before the last [`Stream::sweep`]. The sum grows when rows
-    /// become pending again, so a change means that the table must be read again.
+    /// The sum of the counter `outbox_shard.epoch` over all shards, read before the last [`Stream::sweep`]. A shard's
+    /// counter grows when its rows become pending again, so a changed sum means that the table must be read again.
     epochs: i64,
     /// The replication stream has delivered every transaction that was committed up to this LSN.
     received_lsn: u64,
@@ -323,8 +323,8 @@ impl Stream<'_> {
         if !rows.is_empty() {
             self.send(state, &rows).await?;
         }
-        // Do not advance the replication slot while `unswept` has rows. That list exists only in memory, so a replica
-        // that resumed from a later LSN would miss those rows.
+        // Do not advance the replication slot while `unswept` lists rows that were read from the WAL but not sent. That
+        // list exists only in memory, so a replica that resumed from a later LSN would miss those rows.
         if !state.unswept.is_empty() {
             state.deferred_lsn = state.deferred_lsn.max(upto);
         } else {
