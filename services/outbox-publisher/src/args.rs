@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Maximum rows per batch. Overrides relay.batch_size.
     #[arg(long)]
     pub(crate) batch_size: Option<usize>,
-    /// Print one PUB line for each record that the broker has acknowledged.
+    /// Print a line that starts with PUB for each record that the broker has acknowledged.
     #[arg(long)]
     pub(crate) print_records: bool,
     #[command(subcommand)]

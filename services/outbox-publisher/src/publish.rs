@@ -12,8 +12,8 @@ use crate::{
     settings::{AllSettings, Settings},
 };
 
-/// The name of the readiness check that passes once a Kafka broker has responded. Each source has a separate readiness
-/// check.
+/// The name of the readiness check that passes once a Kafka broker has responded. It is separate from the readiness
+/// checks of the sources.
 const BROKER_CHECK: &str = "broker";
 const BROKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -22,7 +22,8 @@ const BROKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Options {
     /// Stop when no source has pending rows.
     pub exit_when_drained: bool,
-    /// Print a `PUB` line for each record that Kafka has acknowledged.
+    /// Print a line for each record that Kafka has acknowledged. The line starts with `PUB`, and has the record's
+    /// outbox id, aggregate, topic, partition and offset.
     pub print_records: bool,
 }
 
@@ -36,7 +37,8 @@ pub async fn publish(settings: Settings, options: Options, shutdown: Cancellatio
     publish_all(settings.into(), options, shutdown).await
 }
 
-/// Like [`publish`], but takes [`AllSettings`], and so also enforces the partition counts in `kafka.topic_partitions`.
+/// Publishes every source until `shutdown` is cancelled, as [`publish`] does. It also refuses to write to a topic whose
+/// partition count differs from the count in `kafka.topic_partitions`.
 ///
 /// # Errors
 /// Returns the same errors as [`publish`].

@@ -130,7 +130,8 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(load_all(file)?.base)
 }
 
-/// Like [`load`], but returns [`AllSettings`], which also has the partition counts in `kafka.topic_partitions`.
+/// Loads the settings from the defaults, `file` and the environment, as [`load`] does. The result also has the
+/// partition counts in `kafka.topic_partitions`.
 ///
 /// # Errors
 /// Returns the same errors as [`load`].

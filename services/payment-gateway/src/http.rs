@@ -77,7 +77,7 @@ async fn answer(gateway: &Gateway, operation: &str, key: &str, payload: &Payload
     }
     let percent = gateway.misbehave.percent;
     let mut fault = fault_injection::decide(token, key, 1, percent);
-    // Counting attempts costs a commit, so it is done only if a fault is possible.
+    // Counting an attempt costs a database commit, so count it only if a simulated fault may be injected.
     if percent > 0 || fault != Fault::None {
         fault = fault_injection::decide(token, key, store::count_attempt(&gateway.db, key).await?, percent);
     }

@@ -60,7 +60,7 @@ struct Authorization {
 }
 
 impl Answer {
-    /// Returns the value of the metric's `outcome` label.
+    /// Returns the value of the `outcome` label of the metric `brew_gateway_call_seconds`.
     pub(crate) fn outcome(&self) -> &'static str {
         match self {
             Self::Settled(_) | Self::NotNeeded => "settled",

@@ -30,7 +30,7 @@ pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<()
     serve_with(settings, Guard::default(), shutdown).await
 }
 
-/// Like [`serve`], with authentication and TLS.
+/// Runs the service until `shutdown`, with the authentication and TLS that `guard` provides.
 ///
 /// # Errors
 /// Returns the same errors as [`serve`].

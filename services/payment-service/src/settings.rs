@@ -58,7 +58,8 @@ pub struct Gateway {
     pub retry_max_ms: u64,
     /// How long the provider retains an idempotency key.
     pub key_retention_ms: u64,
-    /// The number of consecutive provider calls without a definite response that opens the circuit breaker.
+    /// The circuit breaker opens after this many consecutive provider calls get no response that shows whether the
+    /// operation ran.
     pub circuit_failures: u32,
     /// How long the circuit breaker stays open before it lets one call through to test the provider.
     pub circuit_open_ms: u64,
@@ -84,7 +85,8 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(settings)
 }
 
-/// Like [`load`], but also returns the `[auth]` and `[tls]` tables.
+/// Loads the settings from the defaults, `file` and the environment, together with the authentication and TLS settings
+/// in `[auth]` and `[tls]`.
 ///
 /// # Errors
 /// Returns an error that lists every unknown key and invalid value.

@@ -35,7 +35,8 @@ use crate::{
 
 static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::GATEWAY_CALLS));
 
-/// A lease outlasts the call's timeout by this much, which leaves time to store the response.
+/// A replica leases a provider call for the call's timeout plus this margin, which leaves time to store the response.
+/// No other replica sends the call during the lease.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 const RETRY_DATABASE_AFTER: Duration = Duration::from_secs(1);
 /// After a response arrives, the `Worker` waits for more responses, to store them in one transaction. The wait is this
@@ -63,8 +64,9 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Returns whether provider calls are overdue for sending although the circuit breaker is closed. The delay is then
-    /// not the provider's fault, so it counts as a pipeline stall, which suspends order timeouts.
+    /// Returns whether provider calls are overdue for sending although the circuit breaker is closed. Such a delay is
+    /// this service's fault and not the provider's. order-service then treats the pipeline as stalled, and does not
+    /// cancel orders for timing out.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
         let is_open = self.circuit().is_open();
         Ok(!is_open && with_timeout(calls::is_backlogged(&self.db)).await?)
@@ -144,8 +146,8 @@ impl Worker {
                 Answer::Denied(_) | Answer::NotNeeded => {}
             }
         }
-        // Try to store all definite responses in one transaction. If that fails, store them one by one, so that a bad
-        // or locked payment does not block the others.
+        // Try to store all definite responses (those that show whether the operation ran) in one transaction. If that
+        // fails, store them one by one, so that an invalid or locked payment does not block the others.
         if definite.len() > 1 && with_timeout(self.settle(&definite)).await.is_ok() {
             answers.retain(|(_, answer)| !matches!(answer, Answer::Settled(_)));
         }
@@ -232,7 +234,8 @@ async fn execute_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
     (leased.call, answer)
 }
 
-/// Returns `first` and the responses that arrive soon after it.
+/// Collects responses so that one transaction can store them. Returns `first` and the responses that arrive within
+/// `GATHER_PER_CALL` times the number of calls in flight, or within `GATHER_MAX` if that is shorter.
 async fn gather(first: (Call, Answer), in_flight: &mut InFlight) -> Result<Vec<(Call, Answer)>, JoinError> {
     let until = Instant::now() + GATHER_MAX.min(GATHER_PER_CALL * in_flight.len() as u32);
     let mut answers = vec![first];

@@ -66,7 +66,7 @@ async fn get_order_finds_an_order_by_id_and_list_orders_returns_pages_newest_fir
 }
 
 #[tokio::test]
-async fn watch_order_streams_the_current_order_and_then_each_new_version() {
+async fn watch_order_rpc_streams_the_current_order_and_then_each_new_version() {
     let mut shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let watch = WatchOrderRequest { order_id: "order-1".to_owned() };
@@ -118,7 +118,7 @@ async fn shutdown_completes_while_a_grpc_health_watch_stream_is_open() {
 }
 
 #[tokio::test]
-async fn watch_order_is_rejected_while_max_watches_streams_are_open() {
+async fn watch_order_rpc_is_rejected_while_the_maximum_number_of_watch_streams_is_open() {
     let mut shop = Shop::open_with(|settings| settings.grpc.max_watches = 1).await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let watch = || WatchOrderRequest { order_id: "order-1".to_owned() };

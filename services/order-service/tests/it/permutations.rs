@@ -68,8 +68,8 @@ async fn order_reaches_the_same_final_status_for_every_permutation_of_duplicated
         let (status, messages) = &expected[&row.get::<_, i64>(0)];
         assert_eq!(row.get::<_, &str>(1), *status, "after {messages:?}");
     }
-    // Check that each transition has appended exactly one outbox event. This would catch a duplicate that had an
-    // effect, which the inbox count above cannot.
+    // Check that no order has two outbox events of the same type. A second event would show that a duplicate was
+    // applied, which counting the inbox rows cannot detect.
     let twice =
         "select count(*) from (select from outbox group by aggregate_id, event_type having count(*) > 1) t";
     assert_eq!(shop.database.number(twice).await, 0);

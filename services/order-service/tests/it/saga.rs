@@ -129,7 +129,7 @@ async fn concurrent_expiry_tasks_cancel_each_overdue_order_exactly_once() {
         }
     };
     let (one, two, three) = tokio::join!(sweep(), sweep(), sweep());
-    // Run the expiry once more, because a task that found only locked rows may have stopped early.
+    // Expire the overdue orders once more, because a task stops early if other tasks have locked all remaining rows.
     assert_eq!(one + two + three + sweep().await, 250);
     let cancelled = "select count(*) from outbox where event_type = 'order.cancelled'";
     assert_eq!(shop.database.number(cancelled).await, 250);
@@ -170,7 +170,7 @@ async fn order_reaches_exactly_one_final_status_when_a_cancellation_races_with_i
 
 /// Also checks that `CancelOrder` rejects a malformed or unknown order id.
 #[tokio::test]
-async fn cancel_order_called_twice_appends_one_order_cancelled_event() {
+async fn cancelling_an_order_twice_appends_only_one_cancellation_event() {
     let mut shop = Shop::open().await;
     let cancel = |id: &str| CancelOrderRequest { order_id: id.to_owned() };
     assert_eq!(shop.client.cancel_order(cancel("42")).await.unwrap_err().code(), Code::InvalidArgument);

@@ -14,7 +14,7 @@ use crate::settings::Settings;
 const RECENT_OFFSETS: i64 = 40;
 const MAX_BYTES: usize = 8 << 20;
 /// Progress records older than this are ignored, because partition maintenance may have deleted the rows that they
-/// list. Such a record would look as if another outbox had written it.
+/// list. `doctor` would not find those rows, and would wrongly conclude that another outbox wrote the record.
 const MAX_RECORD_AGE: Duration = Duration::from_secs(3600);
 
 /// Checks that the outbox is in polling mode and that no other outbox writes to this outbox's progress topic. Returns

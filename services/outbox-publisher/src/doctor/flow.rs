@@ -12,13 +12,14 @@ use super::{query::texts, report::Report};
 /// A row counts as late once it has been pending for this many seconds. The alert `OutboxDoesNotFlow` uses the same
 /// limit.
 const LATE_SECONDS: f64 = 60.0;
-/// How long `doctor` waits for a connected publisher to publish the oldest late row before it reports a problem.
+/// If the oldest pending row is older than `LATE_SECONDS`, `doctor` waits this long for a connected publisher to
+/// publish it, and then reports a problem.
 const PROGRESS_WAIT: Duration = Duration::from_secs(10);
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
-/// Lists the Postgres sessions of running publishers, except the session that runs this query. Returns no rows behind a
-/// pooler. A pooled session keeps the `application_name` of its last client, so the name does not prove that a
-/// publisher is still connected.
+/// Lists the Postgres sessions of running publishers, except the session that runs this query. Behind a pooler, the
+/// query deliberately returns no rows. A pooled session keeps the `application_name` of its last client, so the name
+/// would not prove that a publisher is still connected.
 const PUBLISHER_SESSIONS: &str = "
     select pid::text from pg_stat_activity
      where datname = current_database() and application_name = 'brew-relay' and pid <> pg_backend_pid()

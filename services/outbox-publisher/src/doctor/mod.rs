@@ -15,8 +15,8 @@ use report::Report;
 
 /// Checks the settings from `file` and the environment, and then the Postgres and Kafka servers that the settings name.
 ///
-/// The topics of recent outbox rows are always checked, and `topics` names more topics to check. Prints the findings,
-/// and returns the number of problems.
+/// The topics of recent outbox rows are always checked, and `topics` names more topics to check. Prints the result of
+/// each check, and returns the number of problems.
 pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize {
     let mut report = Report::default();
     report.subject = "settings".to_owned();

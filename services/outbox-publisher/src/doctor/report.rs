@@ -1,4 +1,4 @@
-//! Collects and prints the findings of the `doctor` command.
+//! Collects and prints the results of `doctor`'s checks. Each result is a pass, a warning or a problem.
 
 use std::fmt::Display;
 
@@ -24,7 +24,7 @@ struct Finding {
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// The label for the findings that are added next. It names what is being checked, such as `kafka` or
+    /// The label for the check results that are recorded next. It names what is being checked, such as `kafka` or
     /// `sources.orders`.
     pub(super) subject: String,
     findings: Vec<Finding>,
@@ -36,13 +36,13 @@ impl Report {
         self.push(Level::Ok, found, None);
     }
 
-    /// Records a warning. A warning does not make `doctor` fail, so use it only if publishing can work despite the
-    /// finding.
+    /// Records a warning and its fix. A warning does not make `doctor` fail, so use it only for a condition that does
+    /// not prevent publishing.
     pub(super) fn warning(&mut self, found: impl Display, fix: impl Display) {
         self.push(Level::Warning, found, Some(fix.to_string()));
     }
 
-    /// Records a finding that makes `doctor` exit with 1.
+    /// Records a problem and its fix. Any problem makes `doctor` exit with status 1.
     pub(super) fn problem(&mut self, found: impl Display, fix: impl Display) {
         self.push(Level::Problem, found, Some(fix.to_string()));
     }

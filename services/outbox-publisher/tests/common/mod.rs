@@ -46,7 +46,7 @@ impl Stage {
         Self::cdc_in(testkit::database(outbox::migrations("shop")).await, kafka).await
     }
 
-    /// Like [`Self::cdc`], but in the given database.
+    /// Creates a `Stage` whose outbox is in `database`, and switches that outbox to CDC mode.
     pub(crate) async fn cdc_in(database: TestDatabase, kafka: KafkaOptions) -> Self {
         testkit::stream(&database).await;
         let topic = testkit::topic(&kafka, None).await;
@@ -90,7 +90,7 @@ impl Stage {
         self.drain_with(&[]).await;
     }
 
-    /// Like [`Self::drain`], with the additional settings `more`.
+    /// Runs a publisher with the additional settings `more` until no rows are pending.
     pub(crate) async fn drain_with(&self, more: &[(&str, &str)]) {
         let run = run_to_end(PROGRAM, &["--exit-when-drained"], &self.settings(more)).await;
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
@@ -126,7 +126,8 @@ impl Stage {
         settings
     }
 
-    /// Waits until every row is published, terminates `publishers`, and calls [`Self::assert_delivered`].
+    /// Waits until every row is published, terminates `publishers`, and asserts that every event is in the topic, in
+    /// order per aggregate.
     pub(crate) async fn finish(&self, publishers: impl IntoIterator<Item = Service>) -> History {
         self.until_published().await;
         for publisher in publishers {
@@ -163,8 +164,8 @@ pub(crate) async fn terminate(service: Service) {
     assert!(status.success(), "{status}");
 }
 
-/// The steps of a batch at which a test can crash the publisher, by their names in `FAILPOINTS`. Each is paired with
-/// whether a crash at that step causes duplicate records.
+/// The fail points at which a test can crash the publisher during a batch, named as in the `FAILPOINTS` environment
+/// variable. Each is paired with whether a crash at that point causes duplicate records.
 pub(crate) const CRASH_POINTS: [(&str, Repeats); 6] = [
     ("relay-claimed", Repeats::None),
     ("producer-enqueued", Repeats::Any),

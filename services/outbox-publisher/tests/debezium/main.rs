@@ -111,7 +111,8 @@ async fn debezium_and_brews_publisher_send_the_same_records_for_the_same_rows() 
         assert_eq!(copies[0], copies[1], "row {id}, Debezium's and Brew's");
         assert!(copies[0].3.iter().all(Option::is_some), "row {id}: {copies:?}");
     }
-    // A consumer sees Brew's records as duplicates of Debezium's.
+    // Each event is in the topic twice with the same id, so a consumer would skip Brew's copy as a duplicate of
+    // Debezium's.
     let history = stage.assert_delivered().await;
     assert_eq!((history.ids.len(), history.repeats), (EVENTS, EVENTS));
     std::fs::remove_dir_all(folder).unwrap();

@@ -160,10 +160,10 @@ async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
 
 /// Tests the safeguards that docs/design/producer.md describes under "Preventing false acks", on real brokers.
 ///
-/// A frozen follower broker drops out of the in-sync replicas, so the partition leader rejects records until the
-/// follower returns. A new producer with several requests in flight could then report success for records that no
-/// broker stored. The test sets a short send deadline, because a publisher replaces its producer after each timeout.
-/// Every marked row must be in the topic.
+/// A frozen follower broker drops out of the in-sync replicas. Too few replicas are then in sync, so the partition
+/// leader rejects records until the follower returns. A new producer with several requests in flight could then report
+/// success for records that no broker stored. A publisher replaces its producer after each timeout, so the test sets a
+/// short send deadline to get many new producers. Every marked row must be in the topic.
 #[tokio::test]
 async fn every_marked_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_sync_replicas() {
     let broker = Broker::start().await;

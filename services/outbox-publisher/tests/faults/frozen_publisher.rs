@@ -21,7 +21,7 @@ async fn publisher_frozen_during_a_claim_causes_duplicates_but_no_loss_or_reorde
         stage.append(1000, 50).await;
         let points = format!("relay-claimed={}*off->1*delay(2000)->off", rng.u32(0..10));
         let frozen = stage.publisher(&[&SHORT_TIMEOUTS[..], &[("FAILPOINTS", &points)]].concat());
-        // Find the claim that the fail point is delaying. No other claim stays idle for 600 ms.
+        // Wait until the fail point is delaying a claim. That claim is the only transaction that stays idle for 600 ms.
         let in_claim = "select count(*) from pg_stat_activity
                          where datname = current_database() and application_name = 'brew-relay'
                            and state = 'idle in transaction'

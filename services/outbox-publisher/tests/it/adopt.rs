@@ -97,7 +97,7 @@ async fn adopt_keeps_a_million_rows_intact_despite_concurrent_writers_and_an_int
 }
 
 #[tokio::test]
-async fn adopt_refuses_an_unsuitable_table_with_the_reason_and_creates_no_tables() {
+async fn adoption_of_an_unsuitable_table_fails_with_the_reason_and_creates_no_tables() {
     for (change, difference) in [
         ("alter table outbox add tenant text", "column tenant is not one of the six"),
         ("alter table outbox drop topic", "column topic is missing"),
@@ -125,7 +125,7 @@ async fn adopt_refuses_an_unsuitable_table_with_the_reason_and_creates_no_tables
 
 /// Also checks that the table's owner can adopt it without being a superuser.
 #[tokio::test]
-async fn adopted_rows_are_kept_until_an_operator_enables_pruning() {
+async fn partition_maintenance_keeps_adopted_rows_until_an_operator_allows_their_deletion() {
     let database =
         old_outbox("insert into outbox values (1, 'a', 't', '1', '2020-01-01', '2020-01-01')").await;
     let (mut client, owner) = (database.client().await, database.url.rsplit('/').next().unwrap());

@@ -50,8 +50,9 @@ async fn cdc_publisher_sends_no_duplicates_after_a_clean_restart() {
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// In one case the test creates the slot again, and in the other case the next publisher does. A new slot cannot
-/// deliver the rows that were written before it existed, so the publisher must find those rows in the table.
+/// The test runs twice. In one run, the test itself recreates the dropped slot. In the other, the next publisher
+/// recreates it. A new slot cannot deliver the rows that were written before it existed, so the publisher must find
+/// those rows in the table.
 #[tokio::test]
 async fn cdc_loses_no_event_if_the_slot_is_dropped_while_no_publisher_runs() {
     for is_recreated in [false, true] {
@@ -229,9 +230,10 @@ async fn cdc_ignores_the_stored_lsns_of_an_outbox_that_was_copied_from_another_s
     }
 }
 
-/// The publisher exits although rows are pending. After the outbox is resumed, the next run publishes those rows.
+/// With `--exit-when-drained`, the publisher of a paused outbox exits although rows are pending. After the outbox is
+/// resumed, the next run publishes those rows.
 #[tokio::test]
-async fn cdc_publisher_with_exit_when_drained_exits_if_the_outbox_is_paused() {
+async fn cdc_publisher_run_with_the_exit_when_drained_flag_exits_if_the_outbox_is_paused() {
     let stage = Stage::cdc(testkit::kafka()).await;
     stage.append(100, 10).await;
     let mut client = stage.database.client().await;
@@ -278,7 +280,7 @@ async fn cdc_publishes_an_aggregates_later_rows_in_order_after_its_parked_row_is
 }
 
 #[tokio::test]
-async fn setup_cdc_checks_creates_and_removes_the_publication() {
+async fn setup_cdc_command_can_check_create_and_remove_the_publication() {
     let stage = Stage::polling(testkit::kafka()).await;
     let mut client = stage.database.client().await;
     let decider = outbox::Decider { who: "a test", why: "" };

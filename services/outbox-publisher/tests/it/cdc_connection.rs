@@ -50,7 +50,7 @@ async fn cdc_opens_its_replication_connection_as_a_role_with_an_md5_password() {
 }
 
 #[tokio::test]
-async fn setup_cdc_check_fails_and_the_publisher_polls_if_replication_connections_are_refused() {
+async fn refused_replication_connection_fails_the_cdc_setup_check_and_makes_the_publisher_poll() {
     let database = testkit::database(outbox::migrations("shop")).await;
     testkit::stream(&database).await;
     let proxy = testkit::Proxy::start().await;

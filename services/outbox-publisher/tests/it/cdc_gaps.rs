@@ -108,7 +108,7 @@ async fn cdc_does_not_send_an_event_while_its_commit_waits_for_synchronous_repli
 }
 
 #[tokio::test]
-async fn cdc_publisher_with_exit_when_drained_advances_the_replication_slot() {
+async fn cdc_publisher_run_with_the_exit_when_drained_flag_advances_the_replication_slot() {
     let stage = Stage::cdc(testkit::kafka()).await;
     for _ in 0..2 {
         stage.append(100, 10).await;

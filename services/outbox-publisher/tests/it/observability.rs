@@ -45,8 +45,8 @@ async fn an_idle_publisher_is_ready_only_after_a_broker_responds() {
             ("BREW__ADMIN__ADDRESS", &admin),
         ];
         let publisher = Service::start(PROGRAM, &[], &settings);
-        // Wait until `/readyz` no longer reports the relay as unready, so that the response depends only on the broker
-        // check.
+        // Wait until `/readyz` no longer reports the relay as unready. From then on, the response depends only on
+        // whether a Kafka broker has responded.
         testkit::until("the expected readiness", async || {
             let answer = testkit::http_get(&admin, "/readyz").await?;
             let wanted = if ready { "200 OK" } else { "broker: no broker is reachable" };

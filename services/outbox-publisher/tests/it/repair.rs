@@ -119,7 +119,7 @@ async fn rows_behind_a_parked_row_stay_blocked_after_migrate_rebuilds_the_outbox
 }
 
 #[tokio::test]
-async fn migrate_adopts_an_application_table_that_replaced_brews_outbox_after_the_printed_fix() {
+async fn table_that_replaced_brews_outbox_is_adopted_once_the_sql_that_migrate_prints_is_run() {
     let database = testkit::database(outbox::migrations("shop")).await;
     database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
     assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");

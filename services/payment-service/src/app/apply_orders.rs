@@ -18,8 +18,9 @@ use crate::{
 /// Applies the events in `batch` that `consumer` has not applied yet. Returns the inbox's result for each event (such
 /// as new or duplicate), in batch order.
 ///
-/// Every batch takes its locks in the same order, so two batches cannot deadlock: first `dead_letter_waits`, then
-/// `processed_outbox_ids`, then the payments by order id.
+/// Every batch takes its locks in the same order, so two batches cannot deadlock. It first takes its locks in the inbox
+/// tables `dead_letter_waits` (the blocked aggregates) and `processed_outbox_ids`, and then locks the payments by order
+/// id.
 ///
 /// # Errors
 /// Returns an error if a query fails or an event is invalid. The whole batch is then rolled back.

@@ -32,8 +32,8 @@ impl Rebuild for Rebuilder {
             return Ok(false);
         };
         store::payments::save(tx, &before, &[(order_id, payment.clone())].into()).await?;
-        // Mark the payment's unfinished provider call as done. A payment has at most one such call, and the event in
-        // `lost` reports its result.
+        // Mark the payment's unfinished provider call as done. A payment has at most one such call, and `lost`, the
+        // payment event that was recovered from Kafka, already reports its result.
         store::calls::close_all(tx, order_id).await?;
         store::payments::force_lookup(tx, Some(vec![order_id.to_string()])).await?;
         if let Some(operation) = next_call {
@@ -48,8 +48,9 @@ impl Rebuild for Rebuilder {
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        // Apply the events one at a time, so that a new payment gets `ask_provider` before its cancellation is applied.
-        // Without the flag, the cancellation would delete an authorization call that the provider may have executed.
+        // Apply the events one at a time, so that a new payment gets the flag `ask_provider` before its cancellation is
+        // applied. The flag forces a lookup at the provider. Without it, the cancellation would delete an authorization
+        // call that the provider may have executed before the restore.
         for &(envelope, event) in events {
             apply(tx, &[(envelope, event)]).await?;
             store::payments::force_lookup(tx, Some(vec![event.order_id().to_string()])).await?;

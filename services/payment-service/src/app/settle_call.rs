@@ -37,7 +37,9 @@ pub(crate) struct Settled {
     pub(crate) new_calls: usize,
 }
 
-/// Like [`settle_call`], but stores many responses in one transaction.
+/// Applies the provider's responses to several calls in one transaction. For each response, it updates the payment,
+/// stores any follow-up call, and appends the payment event to the outbox. `fence` sets whether the database must have
+/// passed a restore check, or may also be one that was never checked.
 pub(crate) async fn settle_calls(
     fence: Fence,
     db: &DatabaseConnection,
@@ -69,7 +71,8 @@ pub(crate) async fn settle_calls(
     Ok(Settled { answers: applied, new_calls: calls.len() })
 }
 
-/// Schedules a retry of `call` after `delay`, because the provider gave no definite response.
+/// Schedules a retry of `call` after `delay`. Use this when the attempt did not show whether the provider executed the
+/// call.
 ///
 /// # Errors
 /// Returns an error if the query fails.

@@ -53,8 +53,9 @@ const INSERT: &str = "
 insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
 select order_id, operation, idempotency_key, request, trace from jsonb_populate_recordset(null::gateway_calls, $1)";
 
-/// Deletes authorization calls that have never been attempted, unless their payment has the flag `ask_provider`.
-/// Leasing a call sets `first_tried_at`, so this never deletes a call that may have been sent.
+/// Deletes authorization calls that have never been attempted. Leasing a call for sending sets `first_tried_at`, which
+/// protects it from this statement. Calls whose payment has the flag `ask_provider` are also kept, because they may
+/// have been sent before a database restore.
 const WITHDRAW: &str = "
 delete from gateway_calls c
  where order_id = any ($1::text[]) and operation = 'authorize' and state not in ('done', 'stuck')
@@ -173,7 +174,8 @@ pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> R
     rows.iter().map(|row| parse_id(&row.try_get::<String>("", "order_id")?)).collect()
 }
 
-/// Leases up to `limit` calls that are due. They become due again when the lease ends.
+/// Reserves up to `limit` due provider calls for this replica to send. A call that is still unfinished when its lease
+/// ends becomes due again.
 pub(crate) async fn lease_due(
     fence: Fence,
     db: &DatabaseConnection,

@@ -145,10 +145,11 @@ async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body(
     assert_eq!(fixture.status().await, Status::Authorizing);
 }
 
-/// A provider call that never gets a response keeps becoming due. If the open circuit breaker picked that call to test
-/// the provider, every trial would fail, and other customers' calls would never be sent.
+/// A provider call that never gets a response becomes due again after each attempt. An open circuit breaker sends one
+/// trial call at a time to test the provider. If it always picked the unanswered call, every trial would fail, and
+/// other customers' calls would never be sent.
 #[tokio::test]
-async fn circuit_breaker_trial_prefers_a_provider_call_that_was_never_attempted() {
+async fn open_circuit_breaker_prefers_to_test_the_provider_with_a_call_that_was_never_attempted() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.take(Duration::ZERO).await.unwrap();

@@ -112,7 +112,7 @@ fn payment_gives_up_its_pending_authorization_call_only_if_the_order_is_cancelle
 }
 
 #[test]
-fn payment_is_not_authorized_if_order_created_arrives_after_the_cancellation() {
+fn payment_is_not_authorized_if_the_order_created_event_arrives_after_the_cancellation() {
     let (mut payment, next) = Payment::begin(&cancelled()).unwrap().unwrap();
     assert_eq!(next, Next::default());
     assert_eq!(payment.apply(&created(100)).unwrap(), Next::default());
