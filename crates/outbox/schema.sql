@@ -321,7 +321,8 @@ begin
     return new;
 end
 $$;
--- Grant EXECUTE, because attaching a partition copies the trigger, which requires it. Writers do not need it.
+-- Attaching a partition copies the size check trigger to it, and the attaching role needs EXECUTE on this function for
+-- that. Writers do not need the privilege.
 grant execute on function outbox_check_size to public;
 
 create or replace trigger outbox_check_size before insert on outbox for each row

@@ -149,7 +149,7 @@ impl Queue {
         })
     }
 
-    /// Like [`Self::read`], but refuses a topic with more than 10,000 records.
+    /// Reads the whole dead letter topic, but returns an error if it has more than 10,000 records.
     pub async fn read_bounded(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
         let topic = subscription.dead_letter_topic();
         let partitions = messaging::admin::offsets(kafka, &topic, TIMEOUT).await?;
@@ -200,8 +200,8 @@ impl Queue {
         Ok(expired)
     }
 
-    /// Stops a dead letter that Kafka has deleted from blocking its aggregate. `position` is one of the positions that
-    /// [`Self::expired`] returns.
+    /// Removes the block that an expired dead letter, one that Kafka has deleted, still places on its aggregate.
+    /// `position` is one of the positions that [`Self::expired`] returns.
     pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
         Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
     }
@@ -211,9 +211,9 @@ impl Queue {
         let remaining: BTreeSet<EventId> =
             self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
         for letter in letters {
-            // An event that was published twice may have a second dead letter. In that case, record the decision
-            // without the event. Otherwise a discard would add the event to the inbox, and the consumer would skip a
-            // redrive of the second dead letter as a duplicate.
+            // An event that was published twice may have a second dead letter. In that case, do not pass the event's
+            // envelope to `record_decision`. Otherwise a discard would add the event to the inbox, and the consumer
+            // would skip a redrive of the second dead letter as a duplicate.
             let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
             let (place, origin, first_place) =
                 (&letter.received.place(), &letter.origin, &letter.first_place);

@@ -1,4 +1,4 @@
-//! Divides facts into buckets that each fit into memory, as a hash join does.
+//! Divides database rows and Kafka records into buckets that each fit into memory, as a hash join does.
 //!
 //! A **fact** is one database row or Kafka record that a `verify` command has read. Every check compares only facts
 //! about one event or one aggregate, so the buckets can be checked one at a time. A **spool** stores all of its buckets
@@ -19,7 +19,7 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 use crate::{Error, Result, error::Context};
 
 const FACTS_PER_BUCKET: u64 = 40_000;
-/// The total size of one spool's write buffers.
+/// The total size of the in-memory write buffers of one [`Spool`], which has one buffer per bucket.
 const BUFFER_BYTES: usize = 4 << 20;
 const QUEUED_FACTS: usize = 4096;
 
@@ -27,9 +27,9 @@ pub(crate) fn hash(key: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
-/// Stores facts in buckets, in a temporary file. Each bucket is a linked list of chunks, and only its newest chunk is
-/// in memory. A chunk begins with the byte range of the bucket's previous chunk in the file. That range is empty in a
-/// bucket's first chunk.
+/// Stores database rows and Kafka records in hash buckets, in a temporary file. Each bucket is a linked list of chunks,
+/// and only its newest chunk is in memory. A chunk begins with the byte range of the bucket's previous chunk in the
+/// file. That range is empty in a bucket's first chunk.
 pub(crate) struct Spool<F> {
     file: SpooledTempFile,
     buckets: Vec<Vec<u8>>,
@@ -47,7 +47,7 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
         Ok(Self { file: SpooledTempFile::new(0), buckets, chunk_bytes, facts: PhantomData })
     }
 
-    /// Appends `fact` to the bucket that the hash of `key` selects, so facts with equal keys share a bucket.
+    /// Appends a row or record to the bucket that the hash of `key` selects, so items with equal keys share a bucket.
     pub(crate) fn add(&mut self, key: impl Hash, fact: &F) -> Result<()> {
         let bucket = hash(key) % self.buckets.len() as u64;
         let chunk = &mut self.buckets[bucket as usize];
@@ -64,8 +64,8 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
         Ok(())
     }
 
-    /// Loads one bucket at a time and passes it to `visit`, while showing a progress bar. Within a bucket, the facts
-    /// keep the order in which they were added.
+    /// Loads one hash bucket at a time into memory and passes it to `visit`, while showing a progress bar. Within a
+    /// bucket, the rows and records keep the order in which they were added.
     pub(crate) fn for_each_bucket<B: Default + Extend<F>>(
         mut self,
         mut visit: impl FnMut(B) -> Result<()>,
@@ -79,8 +79,9 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
     }
 }
 
-/// Fills `spools` with the facts that `read` sends to its channel. `add` stores each fact, and runs on a blocking
-/// thread. Returns the filled `spools` and the result of `read`.
+/// Runs `read`, and stores the rows and records that it sends to its channel in `spools`, which holds one or more
+/// [`Spool`]s. `add` stores each item, and runs on a blocking thread. Returns the filled `spools` and the result of
+/// `read`.
 pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
     mut spools: S,
     add: fn(&mut S, &F) -> Result<()>,
@@ -101,7 +102,7 @@ pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
     Ok((spooling.await??, read?))
 }
 
-/// Sends a fact to [`fill`].
+/// Sends a database row or Kafka record to the thread that [`fill`] has started to store it.
 pub(crate) async fn send<F>(facts: &mpsc::Sender<F>, fact: F) -> Result<()> {
     facts.send(fact).await.map_err(|_| Error::Unfinished("the temporary file was closed".to_owned()))
 }

@@ -1,5 +1,6 @@
--- Returns the days that have rows in the default partition, or whose table partition maintenance has created but not
--- attached. The result is limited to the oldest 366 days, in case a writer supplies arbitrary values for created_at.
+-- Returns the days that need a partition attached. Such a day has rows in the default partition, or has a table that
+-- was created by partition maintenance but not yet attached. The result is limited to the oldest 366 days, in case a
+-- writer supplies arbitrary values for created_at.
 select day
   from (select (created_at at time zone 'UTC')::date as day from outbox_default
          union

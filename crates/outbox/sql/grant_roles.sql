@@ -15,9 +15,10 @@ declare
     writers oid[];
     item record;
 begin
-    -- Every migrator takes this lock. Concurrent GRANTs on one object would fail.
+    -- Take the advisory lock that migrations also take, because concurrent GRANTs on one object would fail.
     perform pg_advisory_xact_lock(4711001);
-    -- This is well below the default deadlock_timeout, so that this transaction gives way to a service's.
+    -- This timeout is well below the default deadlock_timeout of one second. In a deadlock with a service's
+    -- transaction, this script therefore fails before Postgres would abort the service's transaction.
     set local lock_timeout = '250ms';
 
     if pg_has_role(service, migrator, 'member') or pg_has_role(service, outbox_role, 'member')
@@ -39,7 +40,8 @@ begin
         select oid::regclass as name, relowner::regrole as owner
           from pg_class
          where relnamespace = home and relname ~ outbox_names and relkind in ('r', 'p') and relowner <> outbox_role
-         -- A publisher locks the shards first, then the parent table, then its partitions.
+         -- Avoid deadlocks by locking the tables in the same order as a publisher: outbox_shard, then outbox, then its
+         -- partitions.
          order by relname <> 'outbox_shard', relname
     loop
         if not pg_has_role(item.owner, 'usage') then
@@ -48,7 +50,8 @@ begin
         end if;
         execute format('alter table %s owner to %s', item.name, outbox_role);
     end loop;
-    -- A SECURITY DEFINER function must not read the outbox role's tables with the rights of the database's owner.
+    -- Transfer the SECURITY DEFINER functions too. They run with their owner's rights, and must not read the outbox
+    -- role's tables with the rights of the database's owner.
     for item in
         select oid::regprocedure as name
           from pg_proc
@@ -57,8 +60,9 @@ begin
         execute format('alter function %s owner to %s', item.name, outbox_role);
     end loop;
 
-    -- 2. Close the outbox to PUBLIC and to roles that receive default privileges. Default privileges never name a
-    -- column, so the grant of `select (id)` in docs/outbox/writers.md identifies a writer that an operator has named.
+    -- 2. Revoke access to the outbox from PUBLIC and from the roles that receive default privileges. Writers that an
+    -- operator has granted access explicitly must still be able to insert. They are recognised by the column grant
+    -- `select (id)` from docs/outbox/writers.md, because default privileges never apply to a single column.
     writers := array(
         select acl.grantee
           from pg_attribute, aclexplode(attacl) acl
@@ -83,7 +87,8 @@ begin
         execute format('grant insert, select (id) on outbox to %s', item.writer);
         execute format('grant usage on sequence outbox_id_seq to %s', item.writer);
     end loop;
-    -- The outbox role's own default privileges would expose every future partition.
+    -- Revoke the default privileges on tables that the outbox role creates, because they would give other roles access
+    -- to every future partition.
     for item in
         select distinct case when defaclnamespace <> 0 then format('in schema %s', home) end as scope,
                coalesce(nullif(acl.grantee, 0)::regrole::text, 'public') as grantee
@@ -101,7 +106,7 @@ begin
             select oid, relacl, service as grantee, case
                        when relname in ('seaql_migrations', 'outbox_migrations') then '{SELECT}'
                        when relname in ('outbox', 'dead_letter_decisions', 'operator_actions') then '{SELECT, INSERT}'
-                       -- The pipeline probe checks whether rows are waiting for a publisher.
+                       -- The service reads these tables to check whether its rows are waiting for a publisher.
                        when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked') then '{SELECT}'
                        when relname ~ outbox_names and relname <> 'outbox_id_seq' then '{}'
                        -- The restore check calls setval, which needs UPDATE.
@@ -121,7 +126,7 @@ begin
         execute format('grant %s on %s to %s', item.privileges, item.name, item.grantee);
     end loop;
 
-    -- The database may withhold EXECUTE from PUBLIC.
+    -- Grant EXECUTE on the outbox functions explicitly, because this database may not grant it to PUBLIC.
     for item in
         select p.oid::regprocedure as name, grantee
           from pg_proc p

@@ -1,6 +1,7 @@
--- Locks up to $4 of the shards $1, from shard $3 onwards, and skips the shards that another publisher holds.
--- $2: only shards whose `streamed` column has this value are locked. Postgres rechecks this condition after locking the
--- shard's row.
+-- Locks up to $4 of the shards in the array $1, and skips those that another publisher holds. Tries them in ascending
+-- order, starting at shard $3 and wrapping around.
+-- $2: only shards whose `streamed` column has this value are locked (true for CDC, false for polling). Postgres
+-- rechecks this condition after locking the shard's row.
 select shard
   from outbox_shard
  where shard = any ($1::smallint[])

@@ -1,5 +1,6 @@
 -- Stores the watermark $1 for other sessions. $2 is the `generation` that observe_ids.sql returned when the watermark
--- was computed. If the generation has changed since, ids may have been reused, so nothing is stored.
+-- was computed. That value changes after a TRUNCATE, a restart or a failover. Ids may then have been reused, so nothing
+-- is stored if it has changed.
 update outbox_bound
    set low = $1
  where low < $1

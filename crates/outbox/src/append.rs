@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::{Error, MAX_PAYLOAD_BYTES};
 
 /// The limit on the total size of an event's header names and values. This limit plus [`MAX_PAYLOAD_BYTES`] stays below
-/// a broker's default message size limit.
+/// the default of the broker's `message.max.bytes`, which is about 1 MB.
 const MAX_HEADERS_BYTES: usize = 16_384;
 
 /// An event to publish if the transaction commits.

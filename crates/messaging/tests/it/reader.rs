@@ -26,7 +26,8 @@ async fn write(topic: &str, numbers: std::ops::Range<u32>) {
     testkit::send(&kafka(), records).await;
 }
 
-/// Also checks that `Ends` and `fold` count all records, including the earlier ones.
+/// Also checks that the sum of the topic's end offsets and a full read both include the records that were written
+/// before the follower started.
 #[tokio::test]
 async fn topic_follower_receives_only_the_records_written_after_it_started() {
     let topic = topic(&kafka(), None).await;
@@ -165,7 +166,7 @@ async fn topic_readers_wait_for_an_open_transaction_and_return_only_committed_re
 }
 
 #[tokio::test]
-async fn read_all_finishes_with_no_records_if_a_partition_has_only_aborted_records() {
+async fn reading_a_whole_topic_finishes_with_no_records_if_it_has_only_aborted_records() {
     let topic = topic(&kafka(), None).await;
     let aborted = Producer::connect_transactional(&kafka(), "test", &topic, (TIMEOUT, TIMEOUT)).await;
     let mut aborted = aborted.unwrap();

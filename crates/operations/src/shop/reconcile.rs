@@ -32,9 +32,9 @@ pub struct Report {
 /// One line of a [`Report`].
 #[derive(Serialize)]
 pub struct Item {
-    /// What the finding is about, which is usually an order id.
+    /// What was recovered, lost or found missing. This is usually an order id.
     pub subject: String,
-    /// A description of the finding.
+    /// The details for the operator.
     pub detail: String,
 }
 

@@ -76,8 +76,8 @@ begin
 end
 $$;
 
--- Creating the triggers waits for open writer transactions. Every row therefore either has an id up to last_id, and is
--- copied in a batch, or is logged by a trigger.
+-- CREATE TRIGGER waits for open writer transactions to end. Every row is therefore either committed before last_id is
+-- read below, and then copied by the batches up to that id, or written later and logged by a trigger.
 set local lock_timeout = '500ms';
 create trigger brew_adopt after insert or update or delete on outbox
     for each row execute function brew_adopt.log_change();

@@ -33,7 +33,8 @@ begin
                    aclexplode(acl))
         select format('grant %s %s to %s', privilege_type, target, role) from granted
          union all
-        -- An identity column needed no such grant.
+        -- Let every role that may insert use the new id sequence. If the old id was an identity column, these roles
+        -- needed no privilege on its sequence, so there is no grant to copy.
         select format('grant usage on brew_adopt.outbox_id_seq to %s', role)
           from granted where privilege_type = 'INSERT'
          union all

@@ -152,8 +152,8 @@ async fn lock_and_read(tx: &Transaction<'_>, outbox_id: i64) -> Result<Option<Re
     if tx.query(lock, &[&outbox_id]).await?.is_empty() {
         return Ok(None);
     }
-    // Read the row in a separate statement. Its new snapshot includes the changes of the transaction that held the
-    // shard's lock before.
+    // Read the row in a separate statement, which gets a new snapshot. That snapshot includes the changes of the
+    // transaction that last held the shard's lock.
     let row = tx.query_opt(PARKED, &[&outbox_id, &outbox_id, &1_i64]).await?;
     row.as_ref().map(RejectedRow::from_row).transpose()
 }

@@ -25,9 +25,9 @@ pub struct Status {
 /// The metrics of an outbox.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Gauges {
-    /// The number of rows waiting to be published. If more than 10,000 rows are ready to send, their number is
-    /// estimated from their ids. At most 100,000 held rows are counted. Those wait for a retry or behind a rejected
-    /// row.
+    /// The number of rows waiting to be published, which is the sum of two counts. The rows that are ready to send are
+    /// counted up to 10,000, and estimated from their ids beyond that. The held rows, which wait for a retry or behind
+    /// a rejected row, are counted up to 100,000.
     pub pending: i64,
     /// The age of the oldest pending row in seconds, or 0 if no row is pending. Rows behind a parked row are ignored.
     pub oldest_pending_age_s: f64,

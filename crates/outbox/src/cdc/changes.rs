@@ -76,7 +76,8 @@ impl Changes {
         Ok(())
     }
 
-    /// Starts reading `slot` at the LSN `from`, and confirms that LSN. Tries each server in the URL in order.
+    /// Starts reading `slot` at the LSN `from`, and confirms that LSN, so the server may remove earlier WAL. Tries the
+    /// hosts of the database URL in order.
     pub(super) async fn open(options: &SessionOptions, slot: &str, from: u64) -> Result<Self, Error> {
         let mut server = 0;
         let client = loop {
@@ -139,8 +140,8 @@ impl Changes {
         Ok(std::mem::take(&mut self.batch))
     }
 
-    /// Receives up to `max_rows` for the [next](Self::next) batch while the caller awaits other work. The future never
-    /// completes. Dropping it loses no rows.
+    /// Receives up to `max_rows` rows in advance, for the batch that [`Self::next`] will return. The future never
+    /// completes, so run it in a `select!` beside other work. Dropping it loses no rows.
     pub async fn gather(&mut self, max_rows: usize) -> Infallible {
         self.fill(max_rows).await;
         std::future::pending().await

@@ -99,7 +99,8 @@ impl Leader {
         Ok(self.client.query_one(lock, &[]).await?.try_get(0)?)
     }
 
-    /// Calls [`effective_mode`] on this session.
+    /// Returns the mode in which this session's login role can publish the outbox. If CDC is requested but one of its
+    /// prerequisites is not met, returns polling together with the reason.
     ///
     /// # Errors
     /// Returns an error if a query fails.
@@ -136,8 +137,8 @@ impl Leader {
         let mut setup = check_stream(&self.client).await?;
         setup.usable()?;
 
-        // 2. Take over the slot. A previous leader may still send the rows that it has read, which only causes
-        //    duplicates.
+        // 2. Take over the slot by terminating the session that uses it. A previous leader may still send the rows that
+        //    it has read, which only causes duplicates.
         if let SlotState::Usable { active_pid: Some(pid), .. } | SlotState::Making { pid } = setup.slot {
             query_as_login(&self.client, "select pg_terminate_backend($1, 5000)", &[&pid]).await?;
         }
@@ -240,8 +241,8 @@ impl Leader {
     /// Records that a sweep has finished. A sweep queries the table for pending rows and publishes them.
     /// Returns the LSN up to which the replication stream may deliver those rows again.
     ///
-    /// `marked`, if given, is the LSN from which the stream delivers all remaining rows. `epochs` is the value of
-    /// [`StreamStatus::epochs`] before the sweep.
+    /// `marked`, if given, is stored as `outbox_stream.marked_lsn`. Every row that was committed up to that LSN must be
+    /// marked already. `epochs` is the value of [`StreamStatus::epochs`] before the sweep.
     ///
     /// # Errors
     /// Returns an error if the update fails.

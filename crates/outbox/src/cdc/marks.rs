@@ -69,7 +69,8 @@ impl Marks {
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
         // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows, but it also
-        // undoes that transaction's update of `marked_lsn`. The rows are sent again, which only causes duplicates.
+        // undoes that transaction's update of `marked_lsn`, the LSN at which the stream resumes. The rows are therefore
+        // sent again, which only causes duplicates.
         let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
         configure_session(&client, &format!("{plans}set synchronous_commit = off")).await?;
         let (mark, oldest_xid) =

@@ -80,8 +80,8 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
         SlotState::Missing | SlotState::Making { .. } => {}
         SlotState::Foreign(_) => setup.usable()?,
     }
-    // Clear `marked_lsn`, because it belongs to the previous slot. In a copied database, it even comes from another
-    // server's WAL.
+    // Clear `marked_lsn`, the LSN at which the stream would resume, because it belongs to the previous slot. In a
+    // copied database, it even comes from another server's WAL.
     client.batch_execute("update outbox_stream set marked_lsn = null").await?;
     // Postgres 17 can synchronise the slot to a standby, so that it survives a failover.
     let failover = if setup.version >= 170_000 { ", failover => true" } else { "" };
@@ -127,8 +127,8 @@ pub(super) async fn drop_slot(client: &Client, if_active: IfActive) -> Result<bo
     Ok(!query_as_login(client, sql, &[&(if_active == IfActive::Keep)]).await?.is_empty())
 }
 
-/// Like [`drop_slot`], but a missing privilege is logged and not returned as an error. A role that may not drop the
-/// slot can still publish by polling.
+/// Drops the outbox's slot. If the role lacks the privilege, logs that instead of returning an error, because such a
+/// role can still publish by polling.
 pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> Result<(), Error> {
     match drop_slot(client, if_active).await {
         Err(Error::Session(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -150,7 +150,7 @@ pub(super) async fn query_as_login(
 ) -> Result<Vec<Row>, Error> {
     client.batch_execute("begin; set local role none").await?;
     let rows = client.query(sql, parameters).await;
-    // After an error, Postgres turns the commit into a rollback.
+    // Commit even if the query failed, to end the transaction. Postgres then rolls it back instead.
     client.batch_execute("commit").await?;
     Ok(rows?)
 }

@@ -118,21 +118,22 @@ pub(super) enum Fact {
 }
 
 impl Fact {
-    /// Returns the event id that selects this fact's bucket under [`Grouping::ByEvent`]. Returns `None` if no per-event
-    /// check needs this fact.
+    /// Returns the event id by which this row or record is grouped for the per-event checks. Returns `None` if none of
+    /// those checks needs it.
     pub(super) fn event_id(&self) -> Option<Uuid> {
         match self {
             Self::Row(Row { event_id, .. })
             | Self::Processed { event_id, .. }
             | Self::DeadLetter(event_id) => Some(*event_id),
-            // A record without an event id cannot belong to any outbox row, so any bucket will do. Choose a random one.
+            // A record without an event id cannot belong to any outbox row, so it need not be grouped with one. Give it
+            // a random id.
             Self::Record(record) => Some(record.event_id.unwrap_or_else(Uuid::new_v4)),
             _ => None,
         }
     }
 
-    /// Returns the aggregate id or SKU that selects this fact's bucket under [`Grouping::ByAggregate`]. Returns `None`
-    /// if no per-aggregate check needs this fact.
+    /// Returns the aggregate id or SKU by which this row or record is grouped for the per-aggregate checks. Returns
+    /// `None` if none of those checks needs it.
     pub(super) fn aggregate(&self) -> Option<&str> {
         match self {
             Self::Row(row) => Some(&row.aggregate),
@@ -149,7 +150,8 @@ impl Fact {
     }
 }
 
-/// Whether facts are assigned to buckets by event id or by aggregate id. Facts with the same id share a bucket.
+/// Whether rows and records are grouped by event id or by aggregate id. Those with the same id are loaded into memory
+/// and checked together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grouping {
     ByEvent,

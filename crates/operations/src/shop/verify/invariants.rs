@@ -1,4 +1,4 @@
-//! The shop's invariants, as pure functions of the [`Evidence`].
+//! The shop's invariants, as pure functions of the database rows and Kafka records in an [`Evidence`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,7 +83,7 @@ const FINAL_STATES: [(&str, &str, &[&str]); 4] = [
     ("cancelled", "", &["", "cancelled", "voided", "declined", "refunded"]),
 ];
 
-/// The result of running one check on one bucket of rows and records.
+/// The result of running one check on the subset of rows and records that is in memory.
 struct Checked {
     count: usize,
     violations: Vec<String>,
@@ -116,7 +116,8 @@ const INVARIANTS: [(&str, &[Check]); 10] = [
     ("drained: no row pending, no call open", &[(ByAggregate, drained)]),
 ];
 
-/// Creates an empty finding for each invariant. [`check_bucket`] adds each bucket's results to these findings.
+/// Creates an empty result for each invariant. The rows and records are then checked one subset at a time, and
+/// [`check_bucket`] adds each subset's counts and violations to these results.
 pub(super) fn unchecked() -> Vec<Finding> {
     INVARIANTS
         .map(|(invariant, _)| Finding { invariant, looked_at: 0, broken: Vec::new(), violations: 0 })

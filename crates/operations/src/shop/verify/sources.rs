@@ -81,8 +81,8 @@ impl Sources {
         Ok(facts.unsigned_abs())
     }
 
-    /// Sends every row and record to `facts`. The outboxes are read before the topics, so that the record of every row
-    /// that was seen as published is already in Kafka when the topics are read.
+    /// Sends every row and record to the channel `facts`. The outboxes are read before the topics, so that the record
+    /// of every row that was seen as published is already in Kafka when the topics are read.
     pub(super) async fn read(&self, facts: Sender<Fact>) -> Result<()> {
         self.read_outboxes(&facts).await.context("failed to read an outbox")?;
         self.read_topics(&facts).await.context("failed to read the topics")?;

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::{Finding, Totals, audit};
 use crate::{Result, shop::Servers};
 
-/// The minimum pause between two audits. If an audit takes longer than this, the pause is as long as that audit took,
-/// so that auditing a large shop does not starve its services.
+/// The minimum pause between two checks of the shop's invariants. If a check takes longer than this, the pause is as
+/// long as that check took, so that checking a large shop does not starve its services.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// The time limits after which [`audit_until_settled`] stops waiting for all invariants to hold.
@@ -16,11 +16,12 @@ const MIN_PAUSE: Duration = Duration::from_millis(500);
 pub struct WaitLimits {
     /// The limit on the total time spent waiting.
     pub whole: Duration,
-    /// The limit on how long successive audits may return unchanged counts.
+    /// Waiting also ends once the shop's [`Totals`] and the numbers of violations have not changed for this long.
     pub quiet: Duration,
 }
 
-/// Audits the shop until all invariants hold or one of the `limits` is reached. Returns the last audit's result.
+/// Checks the shop's invariants repeatedly, until all of them hold or one of the `limits` is reached. Returns the
+/// result of the last check.
 pub async fn audit_until_settled(servers: &Servers, limits: WaitLimits) -> Result<(Totals, Vec<Finding>)> {
     let deadline = Instant::now() + limits.whole;
     let (mut previous, mut changed_at) = (None, Instant::now());

@@ -88,8 +88,9 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 2. Decide for each row without a record whether it is missing or cannot be checked. The decision depends on the
-    // earliest row whose record each partition still has, which step 1 has found.
+    // 2. Decide for each row without a record whether it is missing or cannot be checked. Retention may explain the
+    // absence only if the row is older than the records that its partition still has. Step 1 has found the oldest of
+    // those in each partition.
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];

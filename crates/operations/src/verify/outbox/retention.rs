@@ -23,9 +23,11 @@ impl Partition {
         self.first_mark = Some(self.first_mark.map_or(published_at, |first| first.min(published_at)));
     }
 
-    /// Returns whether retention or compaction may have removed the record of a row that was created at `created_at`. A
-    /// row that was created after `first_mark` was sent after a record that Kafka still has. Retention deletes the
-    /// lowest offsets first, so that row's record cannot have expired. Both times come from the database's clock.
+    /// Returns whether retention or compaction may have removed the record of a row that was created at `created_at`.
+    ///
+    /// Retention deletes the lowest offsets first. If the row was created after another row was marked, its record has
+    /// a higher offset than that row's record. It therefore cannot have expired while Kafka still has the other record.
+    /// `first_mark` is the earliest such marking time. Both times come from the database's clock.
     pub(super) fn may_have_removed(&self, created_at: SystemTime) -> bool {
         self.may_be_compacted
             || (self.may_have_expired && self.first_mark.is_none_or(|mark| created_at <= mark))

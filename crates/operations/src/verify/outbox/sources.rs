@@ -98,8 +98,9 @@ pub(super) async fn estimate(
     Ok((rows, records))
 }
 
-/// Sends the rows in `window` to `facts`, followed by the records of their topics. Returns, for each partition of those
-/// topics, whether retention or compaction may have removed records. A topic that does not exist has no partitions.
+/// Sends the rows in `window` to the channel `facts`, followed by the records of their topics. Returns, for each
+/// partition of those topics, whether retention or compaction may have removed records. For a topic that does not
+/// exist, the list of partitions is empty.
 pub(super) async fn read(
     client: &mut Client,
     kafka: &KafkaOptions,
@@ -116,7 +117,7 @@ pub(super) async fn read(
     Ok(topics)
 }
 
-/// Sends the rows in `window` to `facts`. Returns the earliest `created_at` among the rows of each topic.
+/// Sends the rows in `window` to the channel `facts`. Returns the earliest `created_at` among the rows of each topic.
 async fn read_rows(
     client: &mut Client,
     window: &Window,
