@@ -15,7 +15,7 @@ use crate::{Arrival, Error};
 /// The dead letter that blocks a record. It is the earliest dead letter of the record's aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocker {
-    /// The original position of the dead-lettered record.
+    /// The position at which the dead-lettered record was first published.
     pub place: Place,
     /// The outbox id of the dead-lettered record, if it had one.
     pub outbox_id: Option<i64>,
@@ -23,13 +23,14 @@ pub struct Blocker {
 
 /// A topic and an aggregate id.
 type AggregateKey = (String, String);
-/// The outbox ids of one aggregate's dead letters, by original partition and offset.
+/// The dead letters of one aggregate. Maps the partition and offset at which each record was first published to its
+/// outbox id, if it has one.
 type DeadLetters = BTreeMap<(i32, i64), Option<i64>>;
 
 /// Returns the dead letter that blocks each event in `batch`, if there is one, and updates `dead_letter_waits`.
 ///
-/// A blocked event is added to that table, because it becomes a dead letter too. An event that is no longer blocked is
-/// removed from the table, because this transaction applies it.
+/// A blocked event is added to `dead_letter_waits`, because it becomes a dead letter too. An event that is no longer
+/// blocked is removed from the table, because this transaction applies it.
 pub(crate) async fn find_blockers(
     tx: &DatabaseTransaction,
     consumer: &str,

@@ -42,8 +42,9 @@ pub struct DeadLetter<'a> {
     pub event: Option<&'a Envelope>,
 }
 
-/// Returns the dead letters in the dead-letter topic `topic` that were redriven or discarded. Each is a pair of
-/// [`DeadLetter::place`] and [`DeadLetter::origin`].
+/// Returns the dead letters in the dead-letter topic `topic` that were redriven or discarded. Each is a pair of its
+/// position in `topic` ([`DeadLetter::place`]) and the position at which the consumer read the failed record
+/// ([`DeadLetter::origin`]).
 ///
 /// # Errors
 /// Returns an error if the query fails.
@@ -118,7 +119,7 @@ pub async fn blocked_aggregates(
     rows.iter().map(|row| Ok((row.try_get("aggregate_id")?, row.try_get("dead_letters")?))).collect()
 }
 
-/// Returns the original positions of the dead-lettered records that block one aggregate of `topic`.
+/// Returns the positions at which the dead-lettered records that block one aggregate of `topic` were first published.
 ///
 /// # Errors
 /// Returns an error if the query fails.

@@ -108,7 +108,7 @@ impl Accepted {
         }
     }
 
-    /// The dead-letter reason for a blocked event, or `None` if the event is not blocked.
+    /// The reason to write into a blocked event's dead letter, or `None` if the event is not blocked.
     #[must_use]
     pub fn blocked_reason(&self) -> Option<String> {
         let Self::Waits(blocker) = self else { return None };
@@ -185,7 +185,7 @@ pub async fn accept(
     let mut inserted = insert(tx, consumer, keys).await.map_err(Error::Accept)?;
     let outcome = |(arrival, blocker): (&Arrival<'_>, Option<Blocker>)| match blocker {
         Some(blocker) => Accepted::Waits(blocker),
-        // Removing the key makes a second copy in this batch a duplicate.
+        // `remove` returns true only once per key, so a second copy of the event in this batch counts as a duplicate.
         None if inserted.remove(&event_key(arrival.envelope)) => Accepted::New,
         None => Accepted::Known,
     };

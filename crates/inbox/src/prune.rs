@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 
-/// The longest wait before the first pruning run, and before a retry when the topics' retention could not be read.
+/// The wait before the first pruning run, and before the next run if the topics' retention could not be read. If
+/// `prune_every_ms` is shorter, it is used instead.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The inbox's retention and pruning settings.
@@ -20,7 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Options {
     /// How long the inbox retains the row of an applied event. 0 disables pruning.
     pub retention_ms: u64,
-    /// How long a replay or a redrive may still deliver an event after Kafka has deleted the original record.
+    /// How long after Kafka has deleted a record its event can still be delivered again, for example as a redriven dead
+    /// letter.
     pub longest_replay_ms: u64,
     /// The interval between pruning runs.
     pub prune_every_ms: NonZeroU64,
@@ -52,7 +54,8 @@ impl Options {
     }
 }
 
-/// Reads the topics' retention with `topic_retention` and passes it to [`Options::check`].
+/// Checks that the inbox retains its rows for longer than their events can be redelivered. Reads the topics' retention
+/// with `topic_retention` and passes it to [`Options::check`].
 ///
 /// Returns true if the check passed. Logs a warning and returns false if the retention could not be read.
 ///

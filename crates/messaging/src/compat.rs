@@ -30,7 +30,8 @@ pub struct Delivery {
     pub event: Event,
     /// The record's position in Kafka.
     pub place: Place,
-    /// The record's original position. It differs from `place` if the record was redriven from a dead-letter topic.
+    /// The position at which the record was first published. It differs from `place` if the record was redriven from a
+    /// dead-letter topic.
     pub first_place: Place,
 }
 
@@ -68,7 +69,8 @@ impl Tally {
 }
 
 impl Processing {
-    /// Like [`Self::of`], for a batch of the shop's events.
+    /// Starts timing an attempt to apply a batch of the shop's events, and starts a span for each event if spans are
+    /// exported. See [`Self::of`] for the effect on the events' trace context.
     #[must_use]
     pub fn begin(group: &'static str, batch: &mut [Arc<Delivery>]) -> Self {
         Self::of(group, batch.iter_mut().map(Arc::make_mut).map(|one| (&mut one.envelope, &one.place)))

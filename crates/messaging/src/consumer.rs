@@ -116,8 +116,8 @@ impl Consumer {
     ) -> Result<Self, Error> {
         let members = match mode {
             ConsumeMode::Forever => options.members.get(),
-            // Use one member. With several, the last one running would have to wait for a rebalance to receive the
-            // partitions of the members that had already stopped.
+            // Run only one group member. With several, each would stop at the end of its own partitions, and the last
+            // one running would have to wait for a rebalance to receive the partitions of the others.
             ConsumeMode::UntilIdle => 1,
         };
         let member = |_| {
@@ -182,8 +182,8 @@ impl Consumer {
                         total.dead_letters += dead_letters;
                         source.settle(&records);
                     }
-                    // Both results mean that shutdown has begun. A failed dead-letter write is retried, and its error
-                    // is returned only at shutdown. The batch's offsets stay uncommitted.
+                    // Both results mean that shutdown has begun: a failed dead-letter write is retried until shutdown,
+                    // and returns its error only then. The batch's offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
                     Err(error) => return Err(error),
                 }

@@ -92,8 +92,8 @@ pub struct Committed {
 /// A client for one group's offsets. Topics that do not exist are left out of every result.
 pub struct Group {
     client: Arc<BaseConsumer<LogContext>>,
-    /// Dropping this sender makes a background task close the client on a blocking thread. It must stay the last field,
-    /// so that `client` is dropped first and that task is left with the last reference to the client.
+    /// Dropping this sender makes a background task close the client on a blocking thread. The sender must stay the
+    /// last field, so that the `client` field is dropped first and the task holds the last reference to the client.
     _alive: tokio::sync::oneshot::Sender<()>,
 }
 

@@ -123,7 +123,7 @@ impl KafkaOptions {
         self.with_overrides(config)
     }
 
-    /// Applies `kafka.client` on top of Brew's defaults.
+    /// Applies the user's librdkafka properties from the `kafka.client` setting on top of Brew's defaults in `config`.
     pub(crate) fn with_overrides(&self, mut config: ClientConfig) -> ClientConfig {
         config.extend(
             self.client
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn kafka_client_accepts_only_valid_librdkafka_properties_that_brew_does_not_reserve() {
+    fn kafka_client_setting_rejects_invalid_and_reserved_librdkafka_properties() {
         let checked = |key: &str, value: &str| -> Result<_, value::Error> {
             checked_properties(BTreeMap::from([(key, value)]).into_deserializer())
         };

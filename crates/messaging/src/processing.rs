@@ -33,8 +33,9 @@ pub struct Processing {
 }
 
 impl Processing {
-    /// Starts timing an attempt, and starts a span for each event if spans are exported. Each envelope's trace context
-    /// is replaced with that of the new span, so that the work caused by the event becomes a child of that span.
+    /// Starts timing an attempt to apply `events`, and starts a span for each event if spans are exported. Each
+    /// envelope's trace context is replaced with that of the new span, so that the work caused by the event becomes a
+    /// child of that span.
     #[must_use]
     pub fn of<'a>(group: &'static str, events: impl Iterator<Item = (&'a mut Envelope, &'a Place)>) -> Self {
         let spans = if spans::enabled() {
@@ -45,8 +46,8 @@ impl Processing {
         Self { group, started: Instant::now(), spans }
     }
 
-    /// Awaits `apply` and records its outcome in the spans and metrics. Each SQL statement of `apply` covers the whole
-    /// batch, so the statements are traced under the first event's span.
+    /// Awaits `apply` and records its outcome in the spans and metrics. The SQL statements of `apply` are traced under
+    /// the first event's span, because each statement covers the whole batch and can have only one parent span.
     ///
     /// `is_new` maps an event's result to true if the event was applied, to false if it was a duplicate, and to `None`
     /// if a dead letter blocks it.

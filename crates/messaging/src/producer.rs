@@ -241,7 +241,8 @@ impl Producer {
     ) -> Result<(), ProducerFailure> {
         let started = Instant::now();
         let max_wait = deadline.saturating_duration_since(started) * 3 / 4;
-        // The number of missing reports at the last poll, and when the latest report arrived.
+        // `missing` is the number of delivery reports that were outstanding at the last poll. `last_report` is the time
+        // from `started` to the latest report.
         let (mut missing, mut last_report) = (self.acks.outstanding(), Duration::ZERO);
         loop {
             tokio::time::sleep_until(deadline.min(Instant::now() + ACK_POLL_INTERVAL)).await;
@@ -336,10 +337,10 @@ impl Producer {
         Ok(())
     }
 
-    /// Records which partitions have acknowledged a record, and returns the failure of the phase that just ended, if
-    /// any. The result is `failure`, a fatal librdkafka error that no delivery report carried, or `PartitionsChanged`
-    /// for an ack from an unexpected partition. Such an ack means that the producer computed the wrong partitions, so
-    /// it may not have sent each partition's first record alone.
+    /// Records which partitions have acknowledged a record, and returns the failure, if any, of the latest round of
+    /// sending. The result is the `failure` argument, a fatal librdkafka error that no delivery report carried, or
+    /// `PartitionsChanged` for an ack from an unexpected partition. Such an ack means that the producer computed the
+    /// wrong partitions. It may then have broken the rule that the first record for each partition is sent alone.
     fn check_phase(
         &mut self,
         targets: &[Option<TopicPartition>],

@@ -64,7 +64,7 @@ pub async fn fold<T: Send + 'static>(
 pub struct PartitionChunk {
     /// The records, in offset order.
     pub records: Vec<Received>,
-    /// Whether reading stopped at the size limit, so that the partition may have more records.
+    /// Whether reading stopped at the `max_bytes` limit of [`read_from`]. If so, the partition may have more records.
     pub more: bool,
     bytes: usize,
 }
@@ -72,7 +72,8 @@ pub struct PartitionChunk {
 /// Reads the committed records of one partition from `offset` to its current end. Stops early after the record that
 /// brings the total payload size to `max_bytes` or more.
 ///
-/// An `offset` beyond the end means that the topic was deleted and created again, so reading starts at the beginning.
+/// If `offset` is beyond the partition's end, the topic must have been deleted and created again. Reading then starts
+/// at the beginning of the partition.
 ///
 /// # Errors
 /// Returns the same errors as [`read_all`].
@@ -109,8 +110,9 @@ pub struct RangeReader {
 
 impl RangeReader {
     const BATCH: usize = 200;
-    /// How long to wait for the next record. It exceeds the time for which a crashed publisher's open Kafka transaction
-    /// can block the reader.
+    /// How long to wait for the next record. A crashed publisher's open Kafka transaction blocks the reader until
+    /// `transaction.timeout.ms` expires, so this must be longer. The relay sets that timeout to `send_deadline_cap_ms`
+    /// plus 5 seconds, which is 25 seconds by default.
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Starts reading `topic` in the background, from the offsets `from` up to but excluding `to`. Needs a tokio

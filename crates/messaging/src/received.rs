@@ -57,8 +57,8 @@ impl Received {
         Place { topic: self.topic.clone(), partition: self.partition, offset: self.offset }
     }
 
-    /// The record's original position, which determines its order within the aggregate. It differs from [`Self::place`]
-    /// only if the record was redriven from a dead-letter topic.
+    /// The position at which the record was first published, which determines its order within the aggregate. It
+    /// differs from [`Self::place`] only if the record was redriven from a dead-letter topic.
     #[must_use]
     pub fn first_place(&self) -> Place {
         first_place(&self.headers, self.place())
@@ -80,8 +80,9 @@ impl Received {
     }
 }
 
-/// The position in the `redriven-from` header, or `current` if there is no such header. A position in another partition
-/// is ignored, because offsets of different partitions are not comparable.
+/// Returns the position at which a record was first published, which a redrive stores in the `redriven-from` header.
+/// Returns `current` if there is no such header. Also returns `current` if the header names another partition, because
+/// offsets of different partitions are not comparable.
 pub(crate) fn first_place(headers: &[(String, Vec<u8>)], current: Place) -> Place {
     let original = headers.iter().rfind(|(name, _)| name == header::REDRIVEN_FROM);
     let original = original.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<Place>().ok());

@@ -30,9 +30,10 @@ pub struct DeadLetter {
     pub at: String,
     /// The name of the consumer that dead-lettered the record.
     pub consumer: String,
-    /// The position of the failed record in its topic.
+    /// The topic, partition and offset at which the consumer read the failed record.
     pub origin: Place,
-    /// The failed record's original position. It differs from `origin` if the record had been redriven before.
+    /// The position at which the failed record was first published. It differs from `origin` if the record had been
+    /// redriven before.
     pub first_place: Place,
 }
 

@@ -71,7 +71,7 @@ async fn redriven_records_are_applied_in_order_before_newer_records() {
     assert_eq!(deliver(&pool, &[6]).await, ["5"]);
     assert_eq!(deliver(&pool, &[5, 9, 6]).await, ["+", "6", "+"]);
     assert_eq!(deliver(&pool, &[10]).await, ["9"]);
-    // A record that is redriven twice is applied once.
+    // Records 5 and 6 arrive again and are skipped as duplicates. Record 9 is redriven twice and applied once.
     assert_eq!(deliver(&pool, &[5, 6, 9, 9]).await, ["=", "=", "+", "="]);
     assert_eq!(deliver(&pool, &[10, 11]).await, ["+", "+"]);
     assert_eq!(database.number("select count(*) from dead_letter_waits").await, 0);

@@ -60,8 +60,8 @@ async fn prune_deletes_only_the_given_consumers_rows_from_before_the_retention_c
     assert_eq!(database.number("select count(*) from processed_outbox_ids where consumer = 'd'").await, 7);
     assert_eq!(prune(&pool, "c", 7 * DAY, 10).await.unwrap(), 0);
 
-    // A retained event is still a duplicate. A pruned event counts as new again, so the retention check must ensure
-    // that Kafka can no longer deliver it.
+    // An event whose inbox row was retained is still a duplicate. An event whose row was pruned counts as new again.
+    // That is why a row may be pruned only when Kafka can no longer deliver its event.
     let tx = pool.begin().await.unwrap();
     assert_eq!(accept(&tx, "c", &[&envelope(101, "a", 101), &envelope(1, "a", 1)]).await, [false, true]);
 }
@@ -140,15 +140,16 @@ async fn pruner_deletes_no_inbox_rows_until_the_retention_check_passes() {
     insert_processed(&database, "c", 1, 25, 8).await;
     let left = "select count(*) from processed_outbox_ids";
 
-    // The broker is unreachable at first, and then reports too long a retention. The pruner returns an error.
+    // The broker is unreachable at first. It then reports a topic retention of nine days, which exceeds the inbox's
+    // three days. The pruner returns an error.
     let token = CancellationToken::new();
     let late = retention_stub(&[None, Some(9 * DAY_MS)]);
     let result = run_pruner(database.pool().await, "c", options(), late, false, token.clone()).await;
     assert!(matches!(result, Err(Error::Forgets { .. })), "{result:?}");
     assert_eq!(database.number(left).await, 25);
 
-    // The topic's retention is raised while the service runs, and then lowered again. The pruner must keep running, and
-    // prune once the check passes.
+    // The topic's retention is raised above the inbox's while the service runs, and then lowered again. The pruner must
+    // keep running, and prune once the topic's retention is short enough.
     let altered = retention_stub(&[Some(9 * DAY_MS), None, Some(DAY_MS)]);
     let task = tokio::spawn(run_pruner(database.pool().await, "c", options(), altered, true, token.clone()));
     testkit::until("the old rows to be pruned", async || (database.number(left).await == 0).then_some(()))

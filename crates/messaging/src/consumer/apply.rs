@@ -32,7 +32,8 @@ pub(super) enum Applied {
 
 type Item<'r, T> = (Arc<T>, &'r Received);
 
-/// The parts of a member that a batch uses to wait for a retry and to write dead letters.
+/// The Kafka clients and the shutdown token that are needed to wait before a batch is retried, and to write its dead
+/// letters.
 pub(super) struct BatchIo<'a> {
     pub(super) source: &'a mut Source,
     pub(super) writer: &'a mut DeadLetters,
@@ -110,8 +111,9 @@ where
 }
 
 impl BatchIo<'_> {
-    /// Dead-letters `record`, then retries `on_dead_letter` until it succeeds. No later record of the aggregate may be
-    /// applied until it has succeeded. Returns true if shutdown interrupted the retries.
+    /// Dead-letters `record`, then calls the `on_dead_letter` callback, with retries, to block the record's aggregate.
+    /// No later record of the aggregate may be applied until the callback has succeeded. Returns true if shutdown
+    /// interrupted the retries.
     ///
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
     /// causes only a duplicate dead letter. In the opposite order, it could leave a blocked aggregate without a dead
@@ -140,8 +142,8 @@ impl BatchIo<'_> {
         Ok(true)
     }
 
-    /// Writes dead letters, and retries until it succeeds or shutdown begins. The member keeps its partitions
-    /// meanwhile, because another member could not write these dead letters either.
+    /// Writes dead letters, and retries until it succeeds or shutdown begins. This consumer group member keeps its
+    /// partitions meanwhile, because another member could not write these dead letters either.
     async fn write(&mut self, mut letters: Vec<(&Received, String)>) -> Result<(), Error> {
         let mut delays = backoff();
         while let Err(error) = self.writer.write(&mut letters).await {

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn consumer_lag_sums_fetched_partitions_from_their_stored_or_else_committed_offset() {
+    fn lag_counts_only_active_partitions_and_prefers_the_stored_offset_to_the_committed_one() {
         let partitions = [
             partition("active", 3, 9),
             partition("active", -1, 5),

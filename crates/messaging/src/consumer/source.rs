@@ -132,8 +132,8 @@ impl Source {
         Ok(Collected::Records(records))
     }
 
-    /// Waits for `delay` with the partitions paused. Keeps polling, so that the group does not revoke them. Returns
-    /// true if shutdown interrupted the wait.
+    /// Waits for `delay` with the partitions paused. Keeps polling Kafka, so that the consumer group does not revoke
+    /// the partitions. Returns true if shutdown interrupted the wait.
     pub(super) async fn wait(
         &mut self,
         delay: Duration,

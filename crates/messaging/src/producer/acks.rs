@@ -60,12 +60,12 @@ impl Acks {
         *self.batch() = Batch { acks: vec![None; records], ..Batch::default() };
     }
 
-    /// Adds `records` to the number of outstanding reports.
+    /// Raises the number of outstanding delivery reports by `records`.
     pub(super) fn expect(&self, records: usize) {
         self.batch().outstanding += records;
     }
 
-    /// Subtracts `records` that were not enqueued from the number of outstanding reports.
+    /// Lowers the number of outstanding delivery reports by `records`, the number of records that were not enqueued.
     pub(super) fn expect_fewer(&self, records: usize) {
         let mut batch = self.batch();
         batch.outstanding = batch.outstanding.saturating_sub(records);

@@ -11,17 +11,18 @@ use tokio::time::Instant;
 
 use super::{Producer, TopicPartition};
 
-/// How long to wait for a partition's first ack if other partitions have responded. The timeout doubles with each
-/// backoff of the partition, up to [`MAX_ACK_TIMEOUT`], so that a partition that is merely slow can recover.
+/// How long to wait for the ack of the first record sent to a partition. If the ack is then missing although other
+/// partitions have responded, the producer starts to skip the partition. The timeout doubles each time the partition is
+/// skipped again, up to [`MAX_ACK_TIMEOUT`], so that a partition that is merely slow can recover.
 const INITIAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A partition counts as unresponsive only once the wait for its ack is also this many times as long as the wait for
-/// the slowest partition that did respond. That keeps a busy machine or broker, which slows all partitions, from
-/// causing a backoff.
+/// Before it skips a partition, the producer waits at least this factor times the response time of the slowest
+/// partition that did respond. A busy machine or broker slows all partitions, and must not make the producer skip one
+/// of them.
 pub(super) const SLOWDOWN_FACTOR: u32 = 5;
 
-/// An unresponsive partition is skipped for this many times its ack timeout.
+/// A partition that missed its ack timeout is skipped for that timeout multiplied by this factor.
 const BACKOFF_FACTOR: u32 = 10;
 
 /// How long an expired backoff is extended if the partition has no leader. It is also the timeout of the metadata
@@ -50,8 +51,8 @@ pub(super) struct Backoff {
 #[derive(Clone, Copy)]
 pub(super) struct AckTimeout {
     pub(super) duration: Duration,
-    /// Whether all of these partitions have been skipped before. If so, the timeout applies even if none of them
-    /// responds. Otherwise it applies only once at least one has responded.
+    /// Whether every partition that the producer is waiting for has been skipped before. If so, the timeout applies
+    /// even if none of them responds. Otherwise it applies only after at least one has responded.
     pub(super) all_backed_off: bool,
 }
 
@@ -117,8 +118,8 @@ impl Producer {
         AckTimeout { duration, all_backed_off }
     }
 
-    /// Starts skipping the partition `target`. If it has been skipped before, its ack timeout doubles, up to
-    /// [`MAX_ACK_TIMEOUT`], and the backoff grows with it.
+    /// Starts skipping the partition `target` for [`BACKOFF_FACTOR`] times its ack timeout. If the partition has been
+    /// skipped before, that timeout first doubles, up to [`MAX_ACK_TIMEOUT`].
     pub(super) fn back_off(&mut self, target: TopicPartition, reason: &'static str) {
         let index = self.backoff_index(target);
         let ack_timeout =

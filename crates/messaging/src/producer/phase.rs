@@ -11,14 +11,16 @@ use super::{Ack, Producer, ProducerFailure, Record, RefusedReason, TopicPartitio
 /// A generous estimate of the protocol overhead per record.
 const OVERHEAD_BYTES: usize = 1024;
 
-/// Records that are sent together. The next phase starts after their acks.
+/// A group of a batch's records that are sent together. The producer waits for their acks before it sends the next
+/// group.
 #[derive(Debug)]
 pub(super) struct Phase {
-    /// The records' indexes in the batch.
+    /// The indexes in the batch of the records to send together.
     pub(super) positions: Vec<usize>,
-    /// Whether each record is the only one that this phase sends to its partition, so that it has its own request.
+    /// Whether this group of records has at most one record per partition. If so, a record can fail without failing
+    /// another record for the same partition.
     pub(super) alone: bool,
-    /// The index and the reason of each record that cannot be sent. This covers the whole batch, not only this phase.
+    /// The index of each record in the whole batch that cannot be sent, with the reason.
     pub(super) refused: Vec<(usize, RefusedReason)>,
 }
 
@@ -70,8 +72,9 @@ impl Producer {
         Phase { positions: rest, alone: false, refused }
     }
 
-    /// Starts skipping the partitions that did not acknowledge their first record, and clears the backoff of those that
-    /// did. Returns [`ProducerFailure::Silent`] if it started to skip any.
+    /// Starts skipping each partition that did not acknowledge its record in `sent`, which has at most one record per
+    /// partition. Clears the backoff of the partitions that did. Returns [`ProducerFailure::Silent`] if it started to
+    /// skip any partition.
     pub(super) fn back_off_unresponsive(
         &mut self,
         sent: &[usize],

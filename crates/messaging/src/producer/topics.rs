@@ -98,7 +98,7 @@ impl Topics {
         acked_at.is_some_and(|at| now.duration_since(at) < WARM_FOR)
     }
 
-    /// Records an ack from `target`.
+    /// Stores `now` as the time of the last ack from `target`.
     pub(super) fn mark_warm(&mut self, target: TopicPartition, now: Instant) {
         let topic = self.topics.get_mut(target.topic);
         if let Some(last) = topic.and_then(|topic| topic.last_acks.get_mut(target.partition)) {

@@ -82,7 +82,7 @@ async fn restarted_consumer_does_not_receive_records_that_it_already_applied() {
     assert!(seen.is_empty(), "redelivered: {seen:?}");
 }
 
-/// These records exceed the consumer's fetch size and fill its prefetch queue.
+/// The test's records are larger than the consumer's `fetch.message.max.bytes`, and fill its prefetch queue.
 #[tokio::test]
 async fn consumer_applies_records_that_are_close_to_the_topic_size_limit() {
     let large: Vec<String> = ["b", "c", "d"].map(|fill| fill.repeat(950_000)).into();
@@ -164,7 +164,7 @@ async fn consumer_stopped_during_a_database_outage_commits_no_offset() {
 /// With `dead_letter_aggregates_wait`, the records after a bad record are dead-lettered too. `on_dead_letter` must
 /// succeed before `apply` receives those later records.
 #[tokio::test]
-async fn consumer_completes_on_dead_letter_before_it_handles_later_records_of_the_aggregate() {
+async fn dead_letter_callback_succeeds_before_the_consumer_handles_the_aggregates_later_records() {
     let topic = topic_with(&["a", "bad", "b", "unreadable", "c"]).await;
     let (recorded, applied, attempts) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
     let apply = |batch: Vec<Arc<String>>| {
@@ -184,7 +184,7 @@ async fn consumer_completes_on_dead_letter_before_it_handles_later_records_of_th
     };
     let on_dead_letter = |record: Received| {
         *attempts.lock().unwrap() += 1;
-        // The first attempt fails, and the consumer must retry it before it does anything else.
+        // The first call of this callback fails. The consumer must retry it before it handles another record.
         let is_first_attempt = *attempts.lock().unwrap() == 1;
         if !is_first_attempt {
             recorded.lock().unwrap().push(String::from_utf8(record.payload).unwrap());

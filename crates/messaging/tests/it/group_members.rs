@@ -210,7 +210,7 @@ async fn two_group_members_apply_batches_concurrently_and_keep_each_key_in_order
     let (applying, overlap, shutdown) = (AtomicUsize::new(0), Notify::new(), CancellationToken::new());
     let have_overlapped = AtomicBool::new(false);
     // Wait at most `OVERLAP_WAIT` for the other member to start a batch. A member does not poll Kafka while it waits
-    // here, so without a limit it would never hand over any partitions.
+    // here. An unlimited wait would therefore stall the rebalance that gives the other member its partitions.
     let before_batch = async || {
         if applying.fetch_add(1, Relaxed) == 1 {
             have_overlapped.store(true, Relaxed);

@@ -29,8 +29,8 @@ fn batch(keys: &[String]) -> Vec<Record<'_>> {
     (0..10).flat_map(each).collect()
 }
 
-/// Asserts that, for each key in the partition [`LEADERLESS`], the first record is refused and none is acknowledged.
-/// All records for the other partitions must be acknowledged.
+/// Asserts that, for each key in the partition [`LEADERLESS`], the first record is refused and no record is
+/// acknowledged. Also asserts that all records for the other partitions are acknowledged.
 fn assert_only_leaderless_is_refused(keys: &[String], outcome: &SendOutcome) {
     let is_leaderless =
         |position: usize| partition_of(keys[position % keys.len()].as_bytes(), PARTITIONS) == LEADERLESS;

@@ -6,7 +6,7 @@ use messaging::{Headers, Producer, Record, partition_of};
 use tokio::time::Instant;
 
 #[tokio::test]
-async fn partition_of_returns_the_same_partition_that_librdkafka_chooses() {
+async fn partition_computed_for_a_key_is_the_one_that_librdkafka_chooses() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
