@@ -157,7 +157,7 @@ impl Shop {
         tokio::process::Command::from(self.command(arguments)).output().await.unwrap()
     }
 
-    /// Runs a command that must succeed, and returns its output.
+    /// Runs `brew` with the space-separated `arguments`, asserts that it succeeds, and returns its stdout.
     pub async fn brew(&self, arguments: &str) -> String {
         let Output { status, stdout, stderr } = self.try_brew(arguments).await;
         let stdout = String::from_utf8(stdout).unwrap();

@@ -12,7 +12,7 @@ async fn outbox() -> TestDatabase {
     testkit::database(outbox::migrations("ratings")).await
 }
 
-/// Runs the selftest on `writer`, and returns its exit code and output.
+/// Runs `brewctl outbox selftest` on the command line `writer`, and returns its exit code and output.
 async fn selftest(database: &TestDatabase, writer: &[&str]) -> (Option<i32>, String) {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut command = Command::new(env!("CARGO_BIN_EXE_brew"));
@@ -78,7 +78,7 @@ async fn selftest_fails_for_an_incorrect_writer_and_explains_its_mistake() {
 }
 
 #[tokio::test]
-async fn the_selftest_reports_a_missing_or_altered_outbox() {
+async fn selftest_command_reports_a_missing_or_altered_outbox_schema() {
     let empty = testkit::database(Vec::new()).await;
     let (code, output) = selftest(&empty, &[]).await;
     assert_eq!(code, Some(1), "{output}");

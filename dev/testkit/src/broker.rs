@@ -33,7 +33,7 @@ impl Broker {
     /// Starts a broker that advertises the address of `proxy`.
     ///
     /// # Panics
-    /// Panics in the same cases as [`start`](Self::start).
+    /// Panics if the broker does not start, or if this machine cannot run Kafka from its jars.
     pub async fn behind(proxy: &Proxy) -> Self {
         let address = crate::free_address();
         // Point the proxy at the broker first, because `brewctl local up` checks the new broker through its advertised
@@ -96,7 +96,8 @@ impl Broker {
         self.with_login("").await
     }
 
-    /// Like [`Self::guarded`], but the broker enforces ACLs, and no ACL grants the user `ada` any access.
+    /// Starts a second broker that enforces ACLs, and returns the address of its SASL listener too. The user `ada` can
+    /// log in there, but no ACL grants that user any access.
     pub async fn without_acls(&self) -> (Second, String) {
         let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
         self.with_login(&format!("authorizer.class.name={authorizer}\nsuper.users=User:ANONYMOUS")).await
@@ -175,7 +176,8 @@ fn property_for_second(line: &str, address: &str, data: &Path) -> String {
 pub struct Second(Child);
 
 impl Second {
-    /// Suspends the broker with SIGSTOP. After a few seconds, Kafka removes it from the in-sync replicas.
+    /// Suspends the broker with SIGSTOP. Kafka removes it from the in-sync replicas once `replica.lag.time.max.ms` or
+    /// `broker.session.timeout.ms` has passed.
     pub fn freeze(&self) {
         self.signal(Signal::SIGSTOP);
     }

@@ -6,12 +6,13 @@ use nix::unistd::Pid;
 use serde_json::Value as Json;
 use tokio::process::Command;
 
-/// Starts the servers of `profile` and returns its `state.json`. `fast` turns durability off, so a crash can lose data.
+/// Runs `brewctl local up` for `profile`, which names a separate set of local servers. Returns the profile's
+/// `state.json`, which describes the running servers. `fast` turns durability off, so a crash can lose data.
 pub(crate) async fn up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Json {
     try_up(profile, fast, variables).await.unwrap_or_else(|stderr| panic!("{stderr}"))
 }
 
-/// Like [`up`], but returns the command's stderr if it fails.
+/// Starts the servers as [`up`] does, but returns the command's stderr instead of panicking if it fails.
 pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Result<Json, String> {
     // Find the `brew` binary relative to this test binary, which is in `<target folder>/<cargo profile>/deps`.
     let test = std::env::current_exe().unwrap();
@@ -28,7 +29,7 @@ pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]
     Ok(serde_json::from_slice(&std::fs::read(folder(profile).join("state.json")).unwrap()).unwrap())
 }
 
-/// The pid of a process entry in `state.json`.
+/// Returns the pid of a server, given its entry in the `state.json` that `brewctl local up` wrote.
 pub(crate) fn pid(process: &Json) -> Pid {
     let pid = process["pid"].as_i64().expect("a process entry with a pid");
     Pid::from_raw(i32::try_from(pid).unwrap())

@@ -54,7 +54,7 @@ pub async fn database(migrations: Vec<Migration>) -> TestDatabase {
     database_on(&crate::variable("BREW_TEST_POSTGRES"), migrations).await
 }
 
-/// Like [`database`], with an encoding other than UTF-8.
+/// Creates a database with the character set `encoding` instead of UTF-8, and applies `migrations`.
 pub async fn database_encoded(encoding: &str, migrations: Vec<Migration>) -> TestDatabase {
     create(&crate::variable("BREW_TEST_POSTGRES"), &format!("encoding {encoding} locale 'C'"), migrations)
         .await
@@ -190,7 +190,8 @@ pub(crate) async fn connect(url: &str) -> Client {
     let (client, connection) = config.application_name("fixture").connect(NoTls).await.unwrap();
     tokio::spawn(connection);
     // Switch to read committed and UTC, but only on a direct connection to Postgres. Behind a connection pooler, the
-    // next client would inherit these settings.
+    // next client would inherit these settings. The query recognizes a direct connection by an `application_name` that
+    // came from the client's startup message.
     let usual = "
         select set_config('default_transaction_isolation', 'read committed', false),
                set_config('timezone', 'UTC', false)

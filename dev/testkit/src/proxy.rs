@@ -29,7 +29,7 @@ pub enum Replies {
 /// The rules for delaying and refusing requests. A *hold* is a period during which the proxy delays traffic.
 #[derive(Clone, Copy)]
 struct Holds {
-    /// The number of times that a hold started or ended. It is odd during a hold.
+    /// The number of times that the proxy has started or stopped delaying traffic. It is odd while traffic is delayed.
     changes: u64,
     /// Returns true for the request at which the proxy starts to delay a connection's traffic.
     first: fn(&[u8]) -> bool,
@@ -195,8 +195,8 @@ async fn forward_requests(
     }
 }
 
-/// Waits until the current hold ends, unless the connection was opened during that hold. Returns false if the proxy was
-/// dropped.
+/// Waits until the proxy stops delaying traffic. Returns at once if the connection was opened after the delay began.
+/// Returns false if the proxy was dropped.
 async fn wait_for_release(held: &mut watch::Receiver<Holds>, opened_at: u64) -> bool {
     held.wait_for(|holds| !is_held(*holds, opened_at)).await.is_ok()
 }

@@ -66,7 +66,7 @@ impl Server {
         Self::if_any().await.expect("PostgreSQL's server package is installed")
     }
 
-    /// Like [`Self::start`], but reports the test as skipped and returns `None` if Postgres is not installed.
+    /// Starts a private Postgres server. If Postgres is not installed, reports the test as skipped and returns `None`.
     ///
     /// # Panics
     /// Panics if the server does not start.
@@ -162,7 +162,8 @@ impl Server {
         let copied = tokio::process::Command::new("cp").arg("-a").args([&self.data, &data]).status().await;
         assert!(copied.unwrap().success());
         configure_standby(&data, self.proxy.address, sync_slots);
-        // The standby's state file is a copy of the primary's, with a different data folder.
+        // `brewctl local up` finds a server's data folder in `state.json`. Give the standby a copy of the primary's
+        // file that names the standby's data folder.
         let state = std::fs::read_to_string(local::folder(&self.primary.profile).join("state.json")).unwrap();
         let mut state: Json = serde_json::from_str(&state).unwrap();
         state["postgres"]["how"]["System"]["data"] = data.to_str().into();

@@ -17,7 +17,7 @@ pub fn session_options(url: &str) -> SessionOptions {
     }
 }
 
-/// Marks all rows of `claim`, and returns their number.
+/// Marks all rows of `claim` as published, and returns their number.
 ///
 /// # Panics
 /// Panics if the claim's transaction fails.

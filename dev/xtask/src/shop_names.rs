@@ -55,7 +55,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn tidy_reports_shop_types_in_the_general_purpose_outbox_crates() {
+    fn tidy_command_reports_shop_types_in_the_general_purpose_outbox_crates() {
         for code in [
             "use events::Event;",
             "use events::{\n    Envelope,\n    OrderId,\n};",
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn tidy_accepts_an_outbox_crate_that_names_shop_types_only_in_comments_and_unit_tests() {
+    fn tidy_command_accepts_shop_types_in_the_comments_and_unit_tests_of_an_outbox_crate() {
         let code = "use events::{Envelope, header, topic::{self, PROGRESS_PARTITIONS}};
                     // events::OrderId
                     let name = events::header::TOMBSTONE;

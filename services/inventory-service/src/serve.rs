@@ -36,10 +36,10 @@ pub async fn serve(
     serve_with(settings, Guard::default(), options, tally, shutdown).await
 }
 
-/// Like [`serve`], with authentication and TLS.
+/// Runs the service until `shutdown`. Unlike [`serve`], it supports authentication and TLS.
 ///
 /// # Errors
-/// Returns the same errors as [`serve`].
+/// Returns an error if a setting is invalid or a task fails.
 pub async fn serve_with(
     settings: Settings,
     guard: Guard,

@@ -58,7 +58,8 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(settings)
 }
 
-/// Like [`load`], but also returns the `[auth]` and `[tls]` tables.
+/// Loads the settings from the defaults, `file` and the environment. Unlike [`load`], it also returns the `[auth]` and
+/// `[tls]` tables.
 ///
 /// # Errors
 /// Returns an error that lists every unknown key and invalid value.

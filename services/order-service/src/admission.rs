@@ -26,17 +26,17 @@ use tonic::Status;
 
 use crate::store::open_orders::{self, Census};
 
-/// The limit that is derived from recent throughput never falls below this many open orders, so that an idle shop can
-/// accept a burst of orders.
+/// The limit on open orders follows the recent throughput, but throughput never lowers it below this number. An idle
+/// shop, whose throughput is zero, can therefore accept a burst of orders.
 const MIN_BACKLOG: i64 = 1000;
 /// The pipeline counts as stalled if no order was confirmed or completed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// If more orders than this have finished between two counts of the open orders, the pipeline counts as running. Up to
-/// this many could all be cancellations by customers, which succeed even during an outage.
+/// The pipeline is considered running if more orders than this have finished since the open orders were last counted. A
+/// smaller number is no evidence, because customers can cancel orders even during an outage.
 const MAX_CANCELLED_BY_CUSTOMERS: i64 = 20;
 const CENSUS_INTERVAL: Duration = Duration::from_millis(250);
-/// While fewer than `MIN_BACKLOG / 2` orders are open, they are counted again only after this many new orders, or when
-/// `quota` is used up.
+/// Saves queries at low load. While fewer than `MIN_BACKLOG / 2` orders are open, the query that counts them is skipped
+/// until this many new orders have been placed, or until `Admission::quota` reaches zero.
 const CENSUS_AFTER_ORDERS: i64 = 100;
 
 /// Builds a `RESOURCE_EXHAUSTED` status that tells the client to retry after `retry_after`. The delay is sent in the
@@ -60,7 +60,8 @@ pub(crate) struct Limits {
 #[derive(Clone)]
 pub(crate) struct Admission {
     limits: Limits,
-    /// How many more orders may be placed before the open orders are counted again.
+    /// How many more orders this replica may accept. Each placed order decrements it, and it is recomputed whenever the
+    /// open orders are counted.
     quota: Arc<AtomicI64>,
 }
 
@@ -119,7 +120,7 @@ struct History {
 }
 
 impl History {
-    /// Records `census` and returns how many more orders may be placed.
+    /// Records the latest count of the open orders, and returns how many more orders may be placed.
     fn record(&mut self, census: Census, limits: Limits, now: Instant) -> i64 {
         let finished = (self.last.open - census.still_open).max(0);
         if census.confirmed_checksum != self.last.confirmed_checksum || finished > MAX_CANCELLED_BY_CUSTOMERS

@@ -21,7 +21,8 @@ use crate::{
     domain::{NewOrder, Order},
 };
 
-/// Minimum queue length for a batch. With a shorter queue, each `PlaceOrder` call uses its own transaction.
+/// Minimum number of queued orders that are placed in one shared transaction. If fewer are queued, each `PlaceOrder`
+/// call uses its own transaction.
 const MIN_BATCH: usize = 10;
 
 struct Waiting {

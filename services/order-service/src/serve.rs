@@ -41,10 +41,11 @@ pub async fn serve(
     serve_with(settings.into(), Guard::default(), listener, shutdown).await
 }
 
-/// Like [`serve`], with authentication, TLS and the settings that were added after the first release.
+/// Runs the service until `shutdown`. Unlike [`serve`], it supports authentication, TLS and the other settings in
+/// [`AllSettings`].
 ///
 /// # Errors
-/// Returns the same errors as [`serve`].
+/// Returns an error if a setting is invalid, the admin port is in use or a task fails.
 pub async fn serve_with(
     settings: AllSettings,
     guard: Guard,

@@ -129,7 +129,8 @@ impl From<Settings> for AllSettings {
     }
 }
 
-/// Like [`load`], but also returns the settings that were added after the first release.
+/// Loads the settings from the defaults, `file` and the environment. Unlike [`load`], it also returns the settings that
+/// were added after the first release.
 ///
 /// # Errors
 /// Returns an error that lists every unknown key and invalid value.

@@ -1,9 +1,10 @@
 //! Cancels orders whose stock or payment result is overdue. Time during which the pipeline was stalled does not count
 //! towards an order's deadline.
 //!
-//! A probe repeatedly checks that events flow through the other services and back. An overdue order is cancelled only
-//! once a probe has succeeded after the order's deadline, or once the order is `max_wait` old. The first successful
-//! probe after a stall extends the deadlines by the length of the stall.
+//! A **probe** checks that events flow: it waits until the other services have consumed the order events written so
+//! far, and this service has applied their replies. Probes run continuously. An overdue order is cancelled only once a
+//! probe has succeeded after the order's deadline, or once the order is `max_wait` old. The first successful probe
+//! after a stall extends the deadlines by the length of the stall.
 
 use std::time::Duration;
 
@@ -31,8 +32,8 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Waits for the restore check, then probes the pipeline and cancels overdue orders until `shutdown`. Failures are
-    /// logged and retried.
+    /// Waits for the restore check, then runs two loops until `shutdown`. One checks that events flow through the
+    /// pipeline, and the other cancels overdue orders. Failures are logged and retried.
     pub(crate) async fn run(
         self,
         service: Service,
@@ -49,8 +50,8 @@ impl Sweeper {
     }
 
     /// Repeatedly checks that events flow through the pipeline, and records each success. The loop needs no sleep after
-    /// a success, because each probe takes about a second: it waits until the other services next report their
-    /// progress.
+    /// a success, because each check takes about a second: the other services report which events they have processed
+    /// once a second, and the check waits for their next reports.
     async fn probe_pipeline(&self, mut probe: Probe) {
         loop {
             let round = async {

@@ -20,12 +20,14 @@ use crate::{
 /// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting stock events to the
 /// outbox, for `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
-/// Every batch takes its locks in the same order, so that batches do not deadlock: `dead_letter_waits`,
-/// `processed_outbox_ids`, existing reservations by order id, new reservations by order id, and the stock by SKU.
+/// Every batch takes its locks in the same order, so that batches do not deadlock: the inbox's tables
+/// `dead_letter_waits` and `processed_outbox_ids`, then existing reservations by order id, new reservations by order
+/// id, and the stock by SKU.
 ///
-/// If two batches create the same order's reservation concurrently, one of them must be retried. A retried batch may
-/// lock the stock before it inserts new reservations. That differs from the lock order above, so it can deadlock.
-/// Postgres then aborts one of the deadlocked batches, and its caller must retry it.
+/// There is one exception. If a concurrent change to the stock invalidates the first attempt, this function tries again
+/// and locks the stock before it inserts the new reservations. That second attempt can deadlock with another batch that
+/// creates a reservation for the same order. Postgres then aborts one of the deadlocked batches, and its caller must
+/// retry it.
 ///
 /// # Errors
 /// Returns [`Error::Overtaken`] if a concurrent batch has created one of the reservations. Also returns an error if a

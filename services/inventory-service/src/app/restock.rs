@@ -15,7 +15,7 @@ pub async fn restock(db: &DatabaseConnection, sku: &Sku, quantity: i32, key: &st
     restock_as(None, db, sku, quantity, key).await
 }
 
-/// Like [`restock`], but also records the change in the audit trail if `operator` is set.
+/// Adds stock as [`restock`] does. If `operator` is set, also records in the audit trail who added it.
 pub(crate) async fn restock_as(
     operator: Option<&str>,
     db: &DatabaseConnection,

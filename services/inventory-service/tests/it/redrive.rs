@@ -1,5 +1,5 @@
-//! Redriving dead letters. A redriven event takes effect once, however often it is redriven. With
-//! `dead_letter_aggregates_wait`, the events of its aggregate also stay in order.
+//! Redriving dead letters. A redriven event takes effect once, however often it is redriven. With the setting
+//! `consumer.dead_letter_aggregates_wait`, the events of its aggregate also stay in order.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,7 +22,7 @@ impl Inventory {
         self.database.client().await.batch_execute(sql).await.unwrap();
     }
 
-    /// Consumes to the end of the topic, with `dead_letter_aggregates_wait` on.
+    /// Consumes to the end of the topic, with the setting that makes a dead letter block its aggregate's later events.
     async fn consume_in_order(&self) -> Counts {
         let mut settings = self.settings("a");
         settings.consumer.dead_letter_aggregates_wait = true;

@@ -116,7 +116,8 @@ async fn spans_of_a_consumed_event_have_the_expected_names_kinds_parents_links_a
         "success has no error.type"
     );
 
-    // The outbox row and the Kafka record both carry exactly the `create` span's context.
+    // The outbox row and the Kafka record both carry exactly the context of the `create` span, which covers appending
+    // the stock event to the outbox.
     let context = &create.span_context;
     let parent = format!("00-{}-{}-01", context.trace_id(), context.span_id());
     let row = outbox_traceparent(&inventory).await;
@@ -134,7 +135,7 @@ async fn sql_spans_join_the_trace_of_the_first_new_event_when_a_batch_starts_wit
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     // Every Kafka partition gets at least one of these 40 orders. Consumer group `b` below starts at the first record,
-    // so it reads a duplicate before it reads the new order.
+    // so it reads a duplicate before the new order, whichever partition the new order is in.
     let old: Vec<Order> = (1..=40).map(|number| traced(number, "01").0).collect();
     inventory.send(&old).await;
     assert_eq!(inventory.consume("a").await, (40, 0, 0));
@@ -225,7 +226,7 @@ async fn span_that_sends_a_dead_letter_belongs_to_the_trace_of_the_failed_record
 }
 
 #[tokio::test]
-async fn only_server_and_consumer_spans_start_a_trace() {
+async fn idle_consumer_and_relay_create_no_root_spans_except_of_kind_server_or_consumer() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     // The consumer joins its group and finds no records. The relay then polls an empty outbox.

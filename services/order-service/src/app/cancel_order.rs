@@ -21,7 +21,7 @@ pub async fn cancel_order(db: &DatabaseConnection, topic: &str, id: OrderId) -> 
     cancel_order_as(None, Fence::Optional, db, topic, id).await
 }
 
-/// Like [`cancel_order`], but also records the change in the audit trail if `operator` is set.
+/// Cancels order `id` as [`cancel_order`] does. If `operator` is set, also records in the audit trail who cancelled it.
 pub(crate) async fn cancel_order_as(
     operator: Option<&str>,
     fence: Fence,

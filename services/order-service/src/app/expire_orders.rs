@@ -24,8 +24,8 @@ pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize
     expire_unless_stalled(Fence::Optional, db, topic, Duration::ZERO).await
 }
 
-/// Like [`expire_orders`], but while the pipeline is stalled it does not cancel an overdue order until the order is
-/// `max_wait` old.
+/// Cancels up to [`BATCH`] overdue pending orders, and returns their number. While the pipeline is stalled, an overdue
+/// order is not cancelled until it is `max_wait` old.
 pub(crate) async fn expire_unless_stalled(
     fence: Fence,
     db: &DatabaseConnection,

@@ -126,9 +126,11 @@ pub struct Saga {
     pub currency: String,
     /// The order's status.
     pub status: OrderStatus,
-    /// The most advanced stock state reported so far.
+    /// The furthest state that inventory-service has reported for the order's reservation. A late event cannot move it
+    /// backwards.
     pub stock: StockAnswer,
-    /// The most advanced payment state reported so far.
+    /// The furthest state that payment-service has reported for the order's payment. A late event cannot move it
+    /// backwards.
     pub payment: PaymentAnswer,
     /// The reason for the cancellation. It is set if and only if the order is cancelled.
     pub cancel_reason: Option<CancelReason>,

@@ -25,7 +25,7 @@ pub(crate) struct Census {
     /// The number of open orders that were created in the last minute. Only these count as backlog, because older
     /// orders may be waiting for an operator and do not delay new orders.
     pub(crate) recent: i64,
-    /// The number of open orders that already existed at the previous count.
+    /// The number of open orders that already existed when the open orders were last counted.
     pub(crate) still_open: i64,
     pub(crate) newest_id: i64,
 }

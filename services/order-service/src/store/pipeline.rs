@@ -1,5 +1,4 @@
-//! Table `pipeline_probe`, which records when the probe in `sweeper.rs` last confirmed that events flow through all
-//! services.
+//! Table `pipeline_probe`, which records when `sweeper.rs` last confirmed that events flow through all services.
 
 use std::time::Duration;
 
@@ -7,8 +6,8 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
 
 use super::statement;
 
-/// Extends the deadlines of pending orders by the time that they waited through a pipeline stall. A gap of more than
-/// five seconds between two successful probes counts as a stall. This query and the Kafka consumer both lock orders
+/// Extends the deadlines of pending orders by the time that they waited through a pipeline stall. A stall is a gap of
+/// more than five seconds between two calls of [`record_flowing`]. This query and the Kafka consumer both lock orders
 /// sorted by id, so they cannot deadlock.
 const EXTEND_DEADLINES: &str = "
     with stalled as (
@@ -37,7 +36,7 @@ pub(crate) async fn record_flowing(db: &DatabaseConnection, max_wait: Duration) 
     tx.commit().await
 }
 
-/// Returns the seconds since a probe last confirmed that events flow through the pipeline.
+/// Returns the seconds since order-service last confirmed that events flow through the pipeline.
 pub(crate) async fn stall_s(db: DatabaseConnection) -> Result<f64, DbErr> {
     let sql = "select extract(epoch from now() - flowing_at)::float8 from pipeline_probe";
     db.query_one_raw(statement(sql, [])).await?.map_or(Ok(0.0), |row| row.try_get_by_index(0))

@@ -48,7 +48,8 @@ pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Resu
 }
 
 /// Prepares the sequence of order numbers for use after a restore check. If data was lost, advances the sequence past
-/// every number that may have been issued. After a clean Postgres restart, lets the numbers continue without a gap.
+/// every number that may have been issued. If Postgres only restarted and lost no data, the numbers continue without a
+/// gap.
 pub(crate) async fn update_numbering(tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
     let resume = "
         update order_numbering set incarnation = database_incarnation()

@@ -41,9 +41,9 @@ select h.order_id, h.version, h.from_status, h.to_status, h.cause, nullif(h.even
   from unnest($1::bigint[], $2::bigint[], $3::text[], $4::text[], $5::text[], $6::text[])
        as h(order_id, version, from_status, to_status, cause, event_id)";
 
-/// Finds the oldest pending and the oldest confirmed order, each through an index. An order's deadline is a fixed time
-/// after its creation, so `answer_due_at` also sorts pending orders by age. The result is approximate after a pipeline
-/// stall has extended deadlines.
+/// Returns the age in seconds of the oldest open order, with one index lookup each for pending and confirmed orders.
+/// Pending orders are indexed by their deadline, `answer_due_at`. That sorts them by age too, because the deadline is a
+/// fixed time after an order's creation. The result is approximate after a pipeline stall has extended deadlines.
 const OLDEST_OPEN: &str = "
 select greatest(
        (select extract(epoch from now() - created_at) from orders
