@@ -1,5 +1,5 @@
-//! Caches the token issuer's public keys. An incoming request reloads them when they are out of date, so a key rotation
-//! needs no restart.
+//! Caches the token issuer's public keys. When the keys are out of date, the next request reloads them, so a key
+//! rotation needs no restart.
 
 use std::{
     collections::HashMap,
@@ -20,7 +20,8 @@ use crate::Denied;
 /// The keys are reloaded when they are this old. A key that the issuer has removed is therefore accepted until the next
 /// reload that succeeds.
 const MAX_AGE: Duration = Duration::from_secs(60);
-/// A token with an unknown key causes a reload only if the last reload was at least this long ago.
+/// A token that is signed with an unknown key triggers a reload of the keys, but only if the last reload was at least
+/// this long ago.
 const MIN_AGE: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_BYTES: usize = 1 << 20;

@@ -69,8 +69,8 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Like [`Self::new`], but also logs a warning if `address` is not a loopback address and authentication or TLS is
-    /// off.
+    /// Creates a guard for the listener at `address`. Logs a warning if authentication or TLS is off and `address` is
+    /// not a loopback address.
     pub async fn for_listener(options: &Options, address: SocketAddr) -> Result<Self, Error> {
         let guard = Self::new(options).await?;
         match (address.ip().is_loopback(), guard.checks_tokens(), &guard.certificate) {

@@ -50,8 +50,8 @@ impl Options {
     }
 
     /// Fails if `[auth]` or `[tls]` is set. Each service keeps an older `settings::load` function for compatibility,
-    /// which cannot return these settings. It calls this method, because silently dropping the settings would leave the
-    /// listener unprotected.
+    /// and that function cannot return these two tables. It calls this method to reject them, because silently dropping
+    /// them would leave the listener unprotected.
     pub fn require_off(&self) -> Result<(), settings::Error> {
         if self.auth.is_set() || self.tls.is_set() {
             let problem = "`auth` and `tls` need `settings::load_all` and `serve_with`";
@@ -61,7 +61,8 @@ impl Options {
     }
 }
 
-/// Like [`settings::load`] on the process environment, but returns the `[auth]` and `[tls]` tables separately.
+/// Loads a service's settings from `defaults`, `file` and the environment variables, with [`settings::load`]. Returns
+/// the `[auth]` and `[tls]` tables as [`Options`], and all other settings as `T`.
 pub fn load<T: DeserializeOwned>(
     defaults: &str,
     file: Option<&Path>,

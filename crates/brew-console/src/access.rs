@@ -81,7 +81,7 @@ impl Access {
     }
 }
 
-/// Reads the token from the `Authorization` header, or else from the cookie.
+/// Reads the request's token from the `Authorization` header, or else from the cookie that the sign-in page sets.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
     let mut cookies =
         headers.get_all("cookie").iter().flat_map(HeaderValue::to_str).flat_map(|line| line.split(';'));

@@ -55,7 +55,7 @@ pub(crate) struct Progress {
     pub(crate) steps_done: i32,
     /// Each outbox id, and whether its row is marked as published.
     pub(crate) rows: Vec<(i64, bool)>,
-    /// Each record's outbox id, and whether the record is a duplicate.
+    /// For each Kafka record in the lab's topic: its outbox id, and whether the record is a duplicate.
     pub(crate) records: Vec<(i64, bool)>,
     pub(crate) receipts: Vec<i32>,
 }
@@ -106,7 +106,8 @@ impl CrashLab {
         })
     }
 
-    /// Runs one step of the lab. `Step::Place` resets the lab and is always allowed. The other steps must run in order.
+    /// Runs one step of the crash lab. `Step::Place` resets the lab and places its orders, and is always allowed.
+    /// `Crash`, `Publish` and `Consume` must follow it in that order.
     pub(crate) async fn run(&self, step: Step) -> Result<()> {
         let current = self.current_run().await?;
         let mut run = match current {

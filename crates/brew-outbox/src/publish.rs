@@ -51,7 +51,7 @@ impl Relay {
     /// Publishes until no row is pending, and returns the number of events that it published.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Self::run`].
+    /// Returns an error if the database URL or the options are invalid.
     pub async fn drain(self) -> Result<usize, Error> {
         self.setup.source.url.parse::<database::ConnectionString>()?;
         Ok(relay::run(Setup { mode: Mode::UntilDrained, ..self.setup }, CancellationToken::new())

@@ -8,7 +8,8 @@ use messaging::KafkaOptions;
 use operations::shop::{DATABASES, Servers};
 use serde::de::DeserializeOwned;
 
-/// Selects one local Postgres and Kafka. Several profiles can run at the same time.
+/// Selects a profile, which is a named local environment with its own Postgres and Kafka. Several profiles can run at
+/// the same time.
 #[derive(clap::Args, Clone)]
 pub struct Profile {
     /// Name of the local environment. Each profile has its own Postgres and Kafka.
@@ -36,7 +37,8 @@ impl Profile {
         state_root().join(&self.profile)
     }
 
-    /// Reads the state file. Returns `None` if the profile has not been started.
+    /// Reads the profile's `state.json`, in which `brewctl local up` stores the servers' addresses. Returns `None` if
+    /// the profile has not been started.
     pub fn read_state<T: DeserializeOwned>(&self) -> anyhow::Result<Option<T>> {
         let file = self.folder().join("state.json");
         if !file.exists() {

@@ -48,8 +48,9 @@ struct Source {
 }
 
 impl Target {
-    /// Returns the sources of `--config`. Without that option, returns the database at `DATABASE_URL` if it has Brew's
-    /// tables and is not the shop's, and otherwise the shop's databases.
+    /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists, or
+    /// `DATABASE_URL` if it lists none. Without `--config`, returns the database at `DATABASE_URL` if it has Brew's
+    /// tables and is not one of the shop's. Otherwise returns the shop's databases.
     pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
         if self.config.is_some() {
             let sources = self.settings()?.sources.into_iter().filter(|(name, _)| name != "_");
@@ -87,8 +88,8 @@ impl Target {
     }
 
     /// Returns the Kafka options. With `--config`, the brokers come from that file, or else from `KAFKA_BROKERS`.
-    /// Without `--config`, they come from the running shop or from `KAFKA_BROKERS`. If both are available, the shop's
-    /// brokers are used only if `for_shop` is set.
+    /// Without `--config`, `for_shop` decides: if it is true, the running shop's brokers take precedence over
+    /// `KAFKA_BROKERS`, and if it is false, `KAFKA_BROKERS` takes precedence.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
         let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);

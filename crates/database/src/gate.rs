@@ -14,11 +14,11 @@ const RESERVED_CONNECTIONS: u32 = 2;
 /// Admits incoming requests to a connection pool, a limited number at a time.
 ///
 /// sqlx opens a connection inside the request that needs it, and discards the half-open connection if that request is
-/// cancelled. When requests outnumber connections, each request spends most of its deadline in the queue. On a busy
-/// machine, no request then has enough time left to open a connection, and the pool never recovers.
+/// cancelled. When requests outnumber connections, each request waits in the pool's queue until shortly before its
+/// deadline. On a busy machine, no request then has enough time left to open a connection, and the pool never recovers.
 ///
-/// Requests therefore queue here for a [`Permit`]. The holder of a permit either finds an open connection, or has a
-/// separate task open one. That connection stays in the pool even if the request is cancelled.
+/// Requests therefore queue at this gate for a [`Permit`]. If the pool has no idle connection for the admitted request,
+/// a separate task opens one. That connection stays in the pool even if the request is cancelled.
 pub struct Gate {
     db: DatabaseConnection,
     permits: Arc<Semaphore>,

@@ -42,7 +42,7 @@ pub enum Error {
          %23 for `#` and %40 for `@`"
     )]
     Url,
-    /// [`await_schema`] timed out.
+    /// [`await_schema`] timed out while it waited for another process to apply the migrations.
     #[error(
         "the database schema is still not up to date after {waited_s} s: {why}; check that the migration \
          job runs"
@@ -64,7 +64,8 @@ pub struct Options {
     pub url: SecretString,
     /// The maximum size of the pool.
     pub max_connections: u32,
-    /// How long a request waits at the [`Gate`], and how long a [`pinger`] waits for a response.
+    /// How long a request may wait for a connection in [`Gate::enter`], and how long the readiness check ([`pinger`])
+    /// waits for the database to respond.
     pub acquire_timeout_ms: u64,
 }
 
@@ -119,9 +120,9 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
     let timeout = CONNECT_TIMEOUT.max(Duration::from_millis(options.acquire_timeout_ms));
-    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. A pooler
-    // cannot forward the client's start-up packet. A connection is therefore direct if its `application_name` came from
-    // that packet, which `pg_settings` shows as `source = 'client'`.
+    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. The
+    // query detects a direct connection by `source = 'client'` in `pg_settings`, which means that `application_name`
+    // came from the start-up packet. A pooler cannot forward the client's start-up packet, so the source differs there.
     let configure = format!(
         "{} and exists (select from pg_settings where name = 'application_name' and source = 'client')",
         session::set_sql(settings, false)
@@ -224,14 +225,14 @@ pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFut
     }
 }
 
-/// The time limit of [`with_timeout`]. No database operation of a background task takes this long while the server is
-/// responding.
+/// How long [`with_timeout`] lets a background task's database operation run. The operation is expected to take this
+/// long only if the server has stopped responding.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `work` with a timeout of one minute. `work` should be at most one transaction.
 ///
-/// Use this in background tasks, which have no caller to cancel them. The driver's sockets have no TCP keepalive, so
-/// the driver does not notice that the server has become unreachable.
+/// Use this in background tasks, which have no caller to cancel them. Without a timeout, such a task could hang on an
+/// unreachable server, because the driver's sockets have no TCP keepalive.
 ///
 /// # Errors
 /// Returns the error of `work`, or a timeout error. After a timeout, the outcome of a commit in progress is unknown.
@@ -239,5 +240,5 @@ pub async fn with_timeout<T, E: From<DbErr>>(work: impl Future<Output = Result<T
     tokio::time::timeout(BACKGROUND_TIMEOUT, work).await.map_err(|_| TIMED_OUT)?
 }
 
-/// A running readiness check, as started by a [`pinger`].
+/// The future of one call to the readiness check that [`pinger`] returns.
 pub type PingFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;

@@ -42,8 +42,8 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 /// A database that a later version of Brew has migrated is left unchanged. If a deployment is rolled back, the earlier
 /// version therefore runs on the later schema.
 ///
-/// If a long query blocks a table lock, the migration retries for up to 5 minutes. Each attempt waits only 2 seconds
-/// for the lock, because writes to that table are blocked while the migration waits.
+/// If another transaction holds a table lock that a migration needs, this function retries for up to 5 minutes. Each
+/// attempt waits only 2 seconds for the lock, because writes to that table queue behind the waiting migration.
 ///
 /// # Errors
 /// Returns an error if a statement fails. The database is then unchanged.
@@ -88,7 +88,7 @@ async fn migrate_once(
     tx.commit().await
 }
 
-/// Like [`migrate`], but opens its own connection and closes it afterwards.
+/// Opens a connection, applies the missing `migrations` with [`migrate`], and closes the connection.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed or [`migrate`] fails.
@@ -96,8 +96,8 @@ pub async fn migrate_at(options: &Options, migrations: Vec<Migration>) -> Result
     migrate_and_grant(options, migrations, None).await
 }
 
-/// Like [`migrate_at`], but also runs the SQL script `grants`. The script runs in the same transaction as the
-/// migrations, so no service sees a new table before it has the privileges to use it.
+/// Opens a connection, applies the missing `migrations` and runs the SQL script `grants`. The script runs in the same
+/// transaction as the migrations, so no service sees a new table before it has the privileges to use it.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed, or if a migration or `grants` fails.
@@ -115,9 +115,9 @@ pub async fn migrate_and_grant(
     Ok(db.close().await?)
 }
 
-/// Creates the schema that the URL's `schema` parameter names. Fails if Brew's tables already exist in another schema.
-/// The first release ignored the parameter, so it may have created them elsewhere. A second, empty set of tables would
-/// hide their data.
+/// Creates the schema that the URL's `schema` parameter names. Fails if Brew's tables already exist in another schema,
+/// because Brew would then use a second, empty set of tables instead of the existing data. This can happen after an
+/// upgrade from the first release, which ignored the parameter.
 async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
     let name = format!("\"{}\"", schema.replace('"', "\"\""));
     let exists = async |sql| {
@@ -206,8 +206,8 @@ impl MigratorTraitSelf for Migrator {
         self.0.iter().map(|one| Box::new(one.clone()) as Box<dyn MigrationTrait>).collect()
     }
 
-    /// Ignores unknown migrations in the history. They come from a later version of Brew, or from the application that
-    /// owns the database.
+    /// Returns the migration history table's rows for this migrator's own migrations. The table's other rows are left
+    /// out, because they come from a later version of Brew, or from the application that owns the database.
     async fn get_migration_models<C: ConnectionTrait>(
         &self,
         db: &C,

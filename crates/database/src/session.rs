@@ -1,8 +1,9 @@
 //! The Postgres settings that Brew depends on.
 //!
-//! The database's administrator can change any default for the server, the database or the role. Brew
-//! therefore applies [`SETTINGS`] to each direct connection. Behind a pooler, other clients would inherit session
-//! settings. Each of Brew's transactions therefore also applies them locally, for that transaction only.
+//! The database's administrator can change any default for the server, the database or the role. Brew therefore applies
+//! [`SETTINGS`] to the whole session on its own direct connections. It does not do so behind a pooler, where other
+//! clients would inherit them. [`begin`] and [`transaction_sql`] apply the settings to one transaction, which also
+//! works behind a pooler. [`begin_on_pool`] sets only the isolation level.
 
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, IsolationLevel, TransactionTrait};
 use tokio_postgres::{Client, Transaction};
@@ -10,19 +11,20 @@ use tokio_postgres::{Client, Transaction};
 pub(crate) const SETTINGS: [(&str, &str); 12] = [
     // A statement that follows a lock must see what was committed while the transaction waited for that lock.
     ("default_transaction_isolation", "read committed"),
-    // Make a query fail if a row-level security policy could hide rows from it. This setting bypasses no policy.
+    // With `off`, a query fails if a row-level security policy could hide rows from it. The value does not bypass the
+    // policies.
     ("row_security", "off"),
     // Brew needs its triggers, which do not fire if this setting is `replica`. Only a superuser can change it, so any
     // other role gets an error unless the value is already `origin`.
     ("session_replication_role", "origin"),
-    // Disable these timeouts, because Brew sets its own. A short server default would cancel the same fetch or index
-    // build on every retry.
+    // Disable these timeouts, because Brew sets its own. If the server's default were too short for a slow fetch or
+    // index build, every retry of that statement would be cancelled too.
     ("statement_timeout", "0"),
     ("lock_timeout", "0"),
     ("transaction_timeout", "0"),
     ("idle_session_timeout", "0"),
-    // Brew disables some plan types, which inflates the estimated costs enough to trigger JIT compilation. Compiling
-    // such a query takes over a second.
+    // Brew turns off planner options such as `enable_seqscan`. A plan that still needs such a step gets a very high
+    // cost estimate, which triggers JIT compilation. Compiling the query takes over a second.
     ("jit", "off"),
     // Use fixed text formats, because Brew converts partition bounds and table names to and from text.
     ("datestyle", "ISO, MDY"),
@@ -37,8 +39,8 @@ pub fn session_sql() -> String {
     set_sql(SETTINGS, false)
 }
 
-/// Returns the SQL statements that apply Brew's settings at the start of a transaction. They also work at the start of
-/// a multi-statement query.
+/// Returns SQL that applies Brew's settings until the current transaction ends. Run it first in the transaction, or put
+/// it at the start of a multi-statement query, which Postgres runs as one implicit transaction.
 #[must_use]
 pub fn transaction_sql() -> String {
     // Add an idle timeout, so that a client that freezes does not keep its locks.
@@ -46,7 +48,7 @@ pub fn transaction_sql() -> String {
     format!("set local transaction isolation level read committed; {};", set_sql(settings, true))
 }
 
-/// Begins a transaction with Brew's settings, whatever the session settings of `client` are.
+/// Begins a transaction and applies Brew's settings to it, overriding the session settings of `client`.
 ///
 /// # Errors
 /// Returns an error if the transaction cannot start or a setting cannot be applied.

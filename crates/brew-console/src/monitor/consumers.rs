@@ -29,8 +29,8 @@ pub(crate) struct Consumers {
 pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
-    /// The number of unread records. `None` if the topics have records but the consumer group of this name has never
-    /// committed an offset.
+    /// The number of unread records. `None` if the topics have records, but the Kafka consumer group called `name` has
+    /// never committed an offset.
     pub(crate) lag: Option<i64>,
     pub(crate) applied: Option<i64>,
     pub(crate) skipped: Option<i64>,
@@ -108,7 +108,8 @@ async fn scrape((url, client): &(Url, reqwest::Client)) -> Result<String> {
     panel(&source, async { get.await.map_err(|error| Problem::unavailable(error.without_url())) }).await
 }
 
-/// Sums a consumer group's event counters for one outcome. `metrics` is in the Prometheus text format.
+/// Returns how many events consumer group `group` has handled with `outcome`, by summing the matching `CONSUMER_EVENTS`
+/// samples. `metrics` is in the Prometheus text format.
 fn events(metrics: &str, group: &str, outcome: &str) -> Option<i64> {
     let labels = [format!("group=\"{group}\""), format!("outcome=\"{outcome}\"")];
     let samples = metrics.lines().filter(|line| {

@@ -13,10 +13,10 @@ use crate::{options::Options, problem::Result};
 pub(crate) use consumers::Consumers;
 pub(crate) use outboxes::Backlog;
 
-/// The minimum time for which a result is cached, and the pause between updates of the Pipeline page.
+/// The minimum time for which a backlog or lag is cached. It is also the pause between updates of the Pipeline page.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// A result is cached for the duration of its read multiplied by this factor, up to `MAX_INTERVAL`.
+/// A backlog or lag is cached for this many times as long as it took to read, up to `MAX_INTERVAL`.
 const CACHE_FACTOR: u32 = 25;
 
 /// The name and the backlog of each outbox.

@@ -38,8 +38,8 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     /// The fraction of the recently published rows that this replica sent.
     pub(crate) share: f64,
-    /// The replica's publish rate. It needs two samples, so it is null unless the console also read this outbox within
-    /// the previous minute.
+    /// The replica's publish rate, calculated from two reads of the outbox. It is null if the console has no earlier
+    /// read from the last minute.
     pub(crate) rows_per_second: Option<f64>,
 }
 

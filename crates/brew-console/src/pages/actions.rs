@@ -25,7 +25,8 @@ enum Action {
 #[derive(Deserialize)]
 pub(crate) struct Decision {
     source: String,
-    /// Outbox ids or dead letter positions, in page order and separated by spaces.
+    /// The outbox ids or dead letter positions to act on, separated by spaces, in the order in which the page listed
+    /// them.
     ids: String,
     action: Action,
     reason: String,

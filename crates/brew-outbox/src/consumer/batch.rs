@@ -34,7 +34,7 @@ pub trait BatchHandler {
     /// serialization failure, the batch is retried.
     ///
     /// # Errors
-    /// After an error, the batch is retried.
+    /// Returns an error if the transaction cannot start. The consumer then retries the batch.
     async fn begin(&self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
         db.begin().await
     }
@@ -60,8 +60,8 @@ pub trait BatchHandler {
 pub struct Batch<'a, E> {
     /// The events with their envelopes. There is at least one, and the events of each aggregate are in order.
     pub events: &'a [(&'a Envelope, &'a E)],
-    /// Whether the previous attempt at this batch conflicted with another transaction. If so, a handler may take its
-    /// locks earlier to avoid a second conflict.
+    /// Whether the previous attempt at this batch conflicted with another transaction. If so, a handler that normally
+    /// reads rows without locking them can lock them first, to avoid a second conflict.
     pub after_conflict: bool,
 }
 
@@ -122,8 +122,8 @@ impl Consumer {
         records: Vec<Arc<Option<Decoded<H::Event>>>>,
     ) -> Result<Vec<HeldBack>, ApplyError> {
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
-        // Copy the envelopes, because each attempt at the batch creates its own tracing spans and writes their trace
-        // context into the envelopes.
+        // Work on copies of the envelopes, because each attempt at the batch overwrites their trace context with that
+        // of its own tracing spans.
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));

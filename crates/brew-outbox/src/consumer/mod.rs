@@ -29,7 +29,7 @@ pub struct Consumer {
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
     /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Nothing is
-    /// pruned if a topic's retention is so long that a pruned event could be delivered again.
+    /// pruned if a topic retains its records for so long that Kafka could redeliver an event after its id was pruned.
     pub inbox: inbox::Options,
 }
 
@@ -49,7 +49,7 @@ impl Consumer {
         Self::with_options(name, db, kafka, options)
     }
 
-    /// Like [`Self::new`], with options from a settings file.
+    /// Creates a consumer from explicit options, such as those in a settings file. [`Self::new`] uses the defaults.
     #[must_use]
     pub fn with_options(
         name: &'static str,
@@ -91,7 +91,8 @@ impl Consumer {
     /// Consumes events until it reaches the end of the topics, and then returns.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Self::run`].
+    /// Returns an error if Kafka is unreachable or a topic is missing at start-up, or if the Kafka client has a fatal
+    /// error.
     pub async fn drain(self, handler: impl BatchHandler) -> Result<Consumption, Error> {
         self.prepare_topics().await?;
         Ok(self.consume(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)

@@ -15,12 +15,12 @@ use uuid::Uuid;
 
 use super::{Check, database::open};
 
-/// How long a writer may take to exit or to block on a lock.
+/// How long the check waits for the writer program to exit, or to become blocked on a lock.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The key of the advisory lock on which the gate trigger blocks. The number is arbitrary, and is repeated in
-/// `CREATE_GATE`.
+/// The key of the advisory lock that pauses a writer during its commit. The check holds the lock, and the trigger in
+/// `CREATE_GATE` waits for it. The number is arbitrary, and is repeated in that trigger.
 const GATE: i64 = 4_711_002;
 
 const CREATE_GATE: &str = "
@@ -129,7 +129,8 @@ async fn readable(client: &Client, aggregate: &str) -> anyhow::Result<Result<Str
     Ok(Ok(format!("`{event_type}` for {topic}; {trace}")))
 }
 
-/// Returns two counts of this database's sessions: those blocked in the gate trigger, and those blocked on any lock.
+/// Returns two counts of this database's sessions: those that the `CREATE_GATE` trigger has paused during their commit,
+/// and those that wait for any lock.
 async fn lock_waits(client: &Client) -> anyhow::Result<(i64, i64)> {
     let sql = "select count(*) filter (where locktype = 'advisory' and objid::bigint = $1
                                              and mode = 'ShareLock') as at_gate, count(*) as total
@@ -140,7 +141,8 @@ async fn lock_waits(client: &Client) -> anyhow::Result<(i64, i64)> {
     Ok((row.get("at_gate"), row.get("total")))
 }
 
-/// Polls [`lock_waits`] until `condition` holds. Returns false if the writer exits or times out first.
+/// Polls the counts of blocked sessions from [`lock_waits`] until they satisfy `condition`. Returns false if the writer
+/// exits or `WRITER_TIMEOUT` passes first.
 async fn poll_until(
     client: &Client,
     writer: &Running,
@@ -169,7 +171,7 @@ async fn in_order(
     }
     let second = run();
     // Wait until both writers are blocked. A correct second writer blocks on a lock that the first writer holds. An
-    // incorrect second writer reaches its commit, and blocks in the gate trigger.
+    // incorrect second writer reaches its commit, where the `CREATE_GATE` trigger pauses it like the first writer.
     let both_wait = poll_until(client, &second, |(_, all)| all == 2).await?;
     let (gate, _) = lock_waits(client).await?;
     client.execute("select pg_advisory_unlock($1)", &[&GATE]).await?;

@@ -20,13 +20,13 @@ use crate::target::Target;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Show each outbox's pending rows, the age of the oldest, its parked rows, and the share of recent rows that each
-    /// polling replica published.
+    /// Show each outbox's number of pending rows, the age of its oldest pending row, its parked rows, and the share of
+    /// recent rows that each polling replica published.
     Status {
         #[command(flatten)]
         selector: OutboxSelector,
-        /// Count pending, published and discarded rows exactly. This scans the whole outbox, which takes minutes for
-        /// many millions of rows.
+        /// Count pending, published and discarded rows exactly. This scans the whole outbox table, so the time that it
+        /// takes grows with the table's size.
         #[arg(long)]
         count: bool,
         /// Print JSON, for scripts.
@@ -68,9 +68,9 @@ pub(crate) enum Command {
     },
     /// Pause publishing after the batches in flight have finished.
     ///
-    /// New events stay in the outbox, and none is lost. In the shop, the paused time does not count towards an order's
-    /// `orders.answer_timeout_ms`. Orders that are still pending after `orders.max_wait_ms` (one hour by default) are
-    /// cancelled.
+    /// New events stay in the outbox, and none is lost. In the shop, the paused time does not count towards
+    /// `orders.answer_timeout_ms`, the time that an order waits for the inventory and payment services. Orders that are
+    /// still pending after `orders.max_wait_ms` (one hour by default) are cancelled.
     Pause(control::Change),
     /// Resume publishing.
     Resume(control::Change),
@@ -83,9 +83,9 @@ pub(crate) enum Command {
     PruneAdopted(control::Change),
     /// Change the outbox's name. Two outboxes with exactly-once delivery must not share a name on one Kafka cluster.
     ///
-    /// Stop publishers that use exactly-once delivery first. Afterwards, run `brewctl topics --outbox NAME` to create
-    /// the progress topic that they need under the new name. Existing rows keep the old name in their `outbox-source`
-    /// header.
+    /// Before renaming, stop the publishers that use exactly-once delivery. Afterwards, run `brewctl topics --outbox
+    /// NAME` to create the progress topic that they need under the new name. Existing rows keep the old name in their
+    /// `outbox-source` header.
     Rename {
         /// Up to 63 lowercase letters, digits and hyphens, starting with a letter.
         name: String,
@@ -156,8 +156,8 @@ impl OutboxSelector {
         Ok(Databases::Own(vec![self.one().await?]))
     }
 
-    /// Like [`Self::all`], but uses `BREW_OUTBOX_URL` only if no other outbox is known. Scripts written for the first
-    /// release expect `status` to ignore that variable.
+    /// Returns the outboxes that `brewctl outbox status` shows. Unlike [`Self::all`], it uses `BREW_OUTBOX_URL` only if
+    /// no other outbox is known, because scripts written for the first release expect `status` to ignore that variable.
     async fn all_for_status(&self) -> anyhow::Result<Databases> {
         if self.url().is_some()
             && self.url == std::env::var("BREW_OUTBOX_URL").ok()

@@ -98,10 +98,11 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
             let lines = lines.iter().map(|text| order_line(text)).collect::<anyhow::Result<_>>()?;
             let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
             let placed = match client.place_order(request.clone()).await {
-                // The first request left `customer` empty, so that order-service takes it from the bearer token. An
-                // operator's token names no customer, so order-service rejects such a request. Retry with the default
-                // customer, `me`. If the retry fails with `PermissionDenied`, the token does name a customer. In that
-                // case the first request had some other invalid field, so report the first error.
+                // The first request left `customer` empty, so that order-service would take it from the bearer token.
+                // An operator's token names no customer, so order-service rejects such a request. Retry with the
+                // default customer, `me`. A `PermissionDenied` from the retry shows that the token belongs to a
+                // customer. An empty `customer` was then valid, and the first request failed on another field, so
+                // report the first error.
                 Err(first) if is_implied && first.code() == Code::InvalidArgument => {
                     let request = PlaceOrderRequest { customer: "me".to_owned(), ..request };
                     let retried = client.place_order(request).await;

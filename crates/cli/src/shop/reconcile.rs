@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// How long to wait for the services to finish their restore checks.
     #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// List the findings without recording that an operator has seen them.
+    /// List what was recovered and what was lost, without recording that an operator has seen the list.
     #[arg(long)]
     dry_run: bool,
     /// Print JSON.

@@ -20,7 +20,8 @@ pub(crate) struct Args {
     /// Repeat the check for up to this long until all invariants hold. Use it while orders are in progress.
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     wait: Duration,
-    /// Also check that the database has every order listed in this file, which `brewctl storm --journal` writes.
+    /// Also check that the database has every acknowledged order in this file. `brewctl storm --journal` writes the
+    /// file.
     #[arg(long)]
     acknowledged: Option<PathBuf>,
     /// Print JSON, for scripts.

@@ -99,7 +99,8 @@ impl FromStr for ConnectionString {
 }
 
 impl ConnectionString {
-    /// Returns a parameter by its libpq name. `sslmode` is always set. `schema` is the schema of Brew's tables.
+    /// Returns a parameter's value by its libpq name. `sslmode` always has a value. The extra parameter `schema` names
+    /// the Postgres schema that holds Brew's tables.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
@@ -256,8 +257,9 @@ impl ConnectionString {
             .map_err(|_| Malformed("have a valid port, and values that libpq accepts for its parameters"))
     }
 
-    /// Returns the `options` parameter, extended by a `search_path` of the configured schema and `further_schemas`. No
-    /// `search_path` is added for `schema=public`, because poolers reject start-up options.
+    /// Returns the `options` parameter. If the `schema` parameter is set, appends an option that sets `search_path` to
+    /// that schema followed by `further_schemas`. Nothing is appended for `schema=public`, so that such a string works
+    /// through poolers, which reject start-up options.
     fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
         let schema = self.get("schema").filter(|schema| *schema != "public");
         let path = schema.map(|schema| format!("\"{}\"{further_schemas}", schema.replace('"', "\"\"")));

@@ -38,7 +38,7 @@ pub enum Event {
     /// Stock was reserved for every line of the order.
     #[serde(rename = "stock.reserved")]
     StockReserved(StockReserved),
-    /// No stock was reserved, because at least one line could not be filled.
+    /// No stock was reserved, because at least one of the ordered products is not available in the requested quantity.
     #[serde(rename = "stock.rejected")]
     StockRejected(StockRejected),
     /// The reserved stock was permanently removed from the inventory.
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn decode_rejects_a_payload_whose_type_or_aggregate_differs_from_the_headers() {
+    fn envelope_decoding_rejects_a_payload_whose_type_or_aggregate_differs_from_the_headers() {
         let envelope = envelope_of("stock.reserved");
         let good = br#"{"type":"stock.reserved","order_id":"order-7","version":1,"lines":[]}"#;
         assert!(envelope.decode(good).is_ok());
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn decode_rejects_a_payload_nested_beyond_the_json_recursion_limit() {
+    fn envelope_decoding_rejects_a_payload_nested_beyond_the_json_recursion_limit() {
         let payload = format!(r#"{{"type": "stock.reserved", "x": {}"#, "[".repeat(100_000));
         let error = envelope_of("stock.reserved").decode(payload.as_bytes()).unwrap_err();
         assert!(format!("{error:?}").contains("recursion limit"), "{error:?}");
@@ -254,7 +254,8 @@ mod tests {
         }
     }
 
-    /// For example, an `order.created` event from an older version of order-service has no payment token.
+    /// One case of a missing field is the payment token, which `order.created` lacks in older versions of
+    /// order-service.
     #[test]
     fn events_from_older_and_newer_versions_deserialize_despite_missing_or_unknown_fields() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],
