@@ -25,7 +25,7 @@ pub struct Args {
     /// Number of rows in the batch that the crash interrupts. Must not exceed --count.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     batch_size: u32,
-    /// URL of order-service in a running stack. The demo then starts and kills no processes.
+    /// URL of order-service in a running shop. With this option, the demo does not start or kill any process.
     ///
     /// It checks one trace if JAEGER_URL is set. It runs `verify` if DATABASE_URL and KAFKA_BROKERS are set.
     #[arg(long, env = "BREW_ORDER_SERVICE")]
@@ -81,7 +81,8 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     ))
 }
 
-/// Prints PASS and `meaning` if every step passed, and FAIL otherwise.
+/// Prints the demo's verdict and returns its exit code. The verdict is PASS if every step passed, and FAIL otherwise.
+/// `meaning` is printed after PASS, and says what the demo has proved.
 fn conclude(log: &StepLog, meaning: &str, began: Instant) -> ExitCode {
     let passed = log.0.iter().all(|step| step.passed);
     let text =

@@ -71,7 +71,8 @@ impl ServiceProcess {
         Ok(())
     }
 
-    /// Stops the process like [`Self::stop`], and returns its peak resident memory in megabytes.
+    /// Stops the process with SIGTERM, and returns its peak resident memory in megabytes. Fails unless it exits
+    /// successfully.
     pub(crate) async fn stop_with_peak_mb(self) -> anyhow::Result<f64> {
         let peak_mb = crate::resources::peak_resident_mb(self.pid()?)?;
         self.stop().await?;

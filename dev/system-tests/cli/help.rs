@@ -5,7 +5,7 @@ use tokio::process::Command;
 use crate::harness::BREW;
 
 #[tokio::test]
-async fn brewctl_lab_suggests_make_up_if_no_servers_have_been_started() {
+async fn brewctl_lab_suggests_the_make_up_command_if_no_servers_have_been_started() {
     let nowhere = std::env::temp_dir().join(format!("brew-lab-none-{}", std::process::id()));
     let output =
         Command::new(BREW).args(["lab", "db-count"]).env("BREW_STATE", nowhere).output().await.unwrap();

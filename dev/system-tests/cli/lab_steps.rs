@@ -32,8 +32,8 @@ pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
         let outboxes: serde_json::Value =
             serde_json::from_str(&lab.brew("outbox status --count --json").await).unwrap();
         assert_eq!((&outboxes[0]["published"], &outboxes[0]["pending"]), (&count.into(), &0.into()));
-        // The second outbox is inventory-service's. Its events, one for each order, stay pending, because
-        // `lab run-publisher` does not publish that outbox.
+        // The second outbox is inventory-service's. Its events, one for each order, are still pending, because `lab
+        // run-consumer` appended them after the publisher had exited.
         assert_eq!(outboxes[1]["pending"], count);
         assert!(outboxes[1]["oldest_pending_age_ms"].as_i64().unwrap() > 0);
         let topics: serde_json::Value = serde_json::from_str(&lab.brew("end-offsets --json").await).unwrap();

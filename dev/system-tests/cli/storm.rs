@@ -23,8 +23,8 @@ pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
     assert!(figures["completion"]["p50_ms"].as_f64().unwrap() >= 200.0, "an order takes two provider calls");
 
     assert!(figures["usage"]["cpu_ms_per_order"]["order-service"].as_f64().unwrap() > 0.0);
-    // `verify` must have checked the 5,000 stored orders and the 20 new ones. The test uses this many orders so that
-    // `verify` splits its data into several buckets, as it does to limit its memory use on a large shop.
+    // `verify` must have checked the 5,000 stored orders and the 20 new ones. The test stores this many so that
+    // `verify` has to split the data and check one part at a time, as it does to limit its memory use on a large shop.
     assert_eq!(figures["verify"][6]["looked_at"], 5020);
     lab.brew("local reset").await;
 }

@@ -27,8 +27,8 @@ pub(crate) async fn each_order_is_one_trace_in_jaeger(lab: &Lab) {
     };
     let traced = Traced { lab, jaeger, otlp, started: Instant::now() };
     the_demo_prints_a_whole_trace(&traced).await;
-    // Each scenario has a new database and so reuses the same order ids. Reset `started`, so that a scenario does not
-    // find the traces of the previous one.
+    // Each scenario has a new database, in which order ids start again at order-1. Searches in Jaeger ignore traces
+    // from before `started`, so reset it to hide the previous scenario's traces for the same order ids.
     let traced = Traced { started: Instant::now(), ..traced };
     an_order_is_one_trace_after_a_crash_and_a_replay(&traced).await;
     let traced = Traced { started: Instant::now(), ..traced };

@@ -17,9 +17,10 @@ const SHIFT_ORDERS: &str = "
     update orders set created_at = now(), answer_due_at = now() + interval '10 minutes'
      where status in ('pending', 'confirmed')";
 
-/// Resets the times of the dump's pending provider calls. The authorization becomes recent, so payment-service repeats
-/// it with its stored idempotency key. The capture becomes older than `gateway.key_retention_ms`, so its key may have
-/// expired. payment-service therefore first asks the provider whether the capture took effect.
+/// Resets the times of the dump's pending provider calls. The authorization call is dated now, so payment-service
+/// repeats it with its stored idempotency key. The capture call is dated two days ago, which is longer than
+/// `gateway.key_retention_ms`, so the provider may have forgotten its key. payment-service therefore asks the provider
+/// whether the capture took effect before it repeats the call.
 const SHIFT_CALLS: &str = "
     update gateway_calls
        set due_at = now(),

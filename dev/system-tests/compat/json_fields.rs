@@ -67,7 +67,7 @@ fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTree
     types.entry(path).or_default().insert(kind);
 }
 
-/// The commands that need a shop are covered in `upgrade.rs`.
+/// Checks the `--json` output of the commands that work without a shop. `upgrade.rs` checks the commands that need one.
 #[tokio::test]
 async fn brewctl_commands_that_need_no_shop_keep_the_json_fields_of_earlier_releases() {
     let database = testkit::database(outbox::migrations("compat")).await;
@@ -81,7 +81,7 @@ async fn brewctl_commands_that_need_no_shop_keep_the_json_fields_of_earlier_rele
 }
 
 #[test]
-fn breaking_changes_reports_a_json_field_that_was_removed_or_changed_its_type() {
+fn breaking_changes_function_reports_a_json_field_that_was_removed_or_changed_its_type() {
     let baseline = Fields::from([("$[].id".to_owned(), "integer".to_owned())]);
     assert!(breaking_changes(&baseline, &json!([{"id": 1, "added": true}]), false).is_empty());
     for output in [json!([{"renamed": 1}]), json!([{"id": "1"}]), json!([{"id": null}]), json!({"id": 1})] {

@@ -26,7 +26,8 @@ use tokio::{
 const RELEASES: [&str; 2] = ["f8d4d0e", "b08a9ce"];
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The path of a workspace binary. `make test` builds them all next to `brew`.
+/// Returns the path of a workspace binary. `make test` builds every binary into the same directory as the `brew`
+/// binary.
 fn binary(name: &str) -> String {
     Path::new(env!("CARGO_BIN_EXE_brew")).with_file_name(name).display().to_string()
 }
@@ -48,7 +49,7 @@ fn brokers() -> String {
     std::env::var("BREW_TEST_KAFKA").expect("run the tests with `make test`")
 }
 
-/// Runs `brew` against the test servers, in a temporary working directory.
+/// Runs the `brew` binary (another name for `brewctl`) against the test servers, in a temporary working directory.
 struct Brew {
     folder: PathBuf,
     env: BTreeMap<&'static str, String>,

@@ -29,8 +29,9 @@ struct Stored {
     value_hex: String,
 }
 
-/// Writes `records` to `topic`. Each record gets its own Kafka transaction, as each progress record originally did. A
-/// transaction's commit marker takes up an offset, so the progress records then land at their original offsets.
+/// Writes `records` to `topic`, each in its own Kafka transaction. The publisher wrote one progress record per
+/// transaction, and each commit marker takes up an offset. Writing them the same way puts the progress records at their
+/// original offsets.
 async fn produce(topic: &str, records: &[Stored]) {
     let mut producer =
         Producer::connect_transactional(&testkit::kafka(), "compat", topic, (TIMEOUT, TIMEOUT))

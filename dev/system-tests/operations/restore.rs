@@ -93,8 +93,9 @@ async fn running_shop_recovers_its_orders_after_each_services_database_is_restor
     assert_eq!(again["recovered"], serde_json::json!([]));
 }
 
-/// The authorizations' events were never published, so only the provider still knows about them. payment-service must
-/// capture or void each authorization, and must not authorize any order again.
+/// payment-service authorizes ten payments while its outbox is paused, and the restore then erases its rows. Kafka has
+/// no events for these authorizations, so only the provider still knows about them. payment-service must capture or
+/// void each one, and must not authorize any order again.
 #[tokio::test]
 async fn payment_service_settles_each_authorization_once_after_a_restore_erases_its_rows() {
     let mut shop = Shop::open().await;
@@ -120,7 +121,8 @@ async fn payment_service_settles_each_authorization_once_after_a_restore_erases_
     assert_eq!(shop.count(GATEWAY, "authorizations where status = 'voided'").await, 1);
 }
 
-/// The service must still accept new orders in the meantime, without reusing the ids of orders that the restore lost.
+/// While Kafka is unreachable, the restored order-service must still accept new orders. It must not give them the ids
+/// of orders that the restore lost.
 #[tokio::test]
 async fn restored_order_service_cancels_no_order_until_it_can_reach_kafka() {
     let mut shop = Shop::open().await;

@@ -17,7 +17,8 @@ use super::{
     seed::{self, aggregates, payload},
 };
 
-/// The textbook table and index for a polled outbox, plus the columns that `seed` fills.
+/// The textbook table and index for a polled outbox, plus the other columns into which the `seed` module inserts
+/// values.
 const TABLE: &str = "
     create table outbox (
         id           bigserial   not null,
@@ -111,7 +112,8 @@ pub(crate) struct Produce<'e> {
 }
 
 impl<'e> Produce<'e> {
-    /// Connects and sends `events` records `WARMUPS` times, so that a new broker's JVM compiles the produce path.
+    /// Connects to Kafka and warms up the broker with `WARMUPS` unmeasured rounds of `events` records each. The JVM of
+    /// a new broker has then JIT-compiled the code that handles produce requests.
     pub(crate) async fn open(env: &'e Environment, events: u64) -> anyhow::Result<Self> {
         let meter_client = env.create_database(Part::Produce).await?;
         let topic = env.create_topic(Part::Produce).await?;
@@ -124,7 +126,8 @@ impl<'e> Produce<'e> {
     }
 
     pub(crate) async fn round(&mut self, args: &Args) -> anyhow::Result<()> {
-        // The records are built before the measurement, because a relay does not generate events.
+        // Build the records before the measurement starts. This baseline is compared with a relay, which spends no time
+        // on generating events.
         let events = args.events * PRODUCE_FACTOR;
         let records: Vec<OwnedRecord> = build_records(args.events).collect();
         wait_for_quiet(self.env, args.quiet_wait).await?;

@@ -29,7 +29,7 @@ use super::{
 /// events are enough to measure its rate.
 const EVENTS_DIVISOR: u64 = 4;
 
-/// The results of all rounds.
+/// inventory-service's throughput in each round of the consumer benchmark, and its peak memory.
 #[derive(Debug, Serialize)]
 pub(crate) struct Consumed {
     pub(crate) rounds: Vec<Measurement>,
@@ -104,9 +104,9 @@ async fn wait_until_applied(
 ) -> anyhow::Result<f64> {
     let (began, mut progress_at, mut last) = (Instant::now(), Instant::now(), 0);
     let events = i64::try_from(events)?;
-    // Track progress through the outbox's id sequence, which is cheap to read and advances once per event, because each
-    // event causes one reply. The sequence runs up to one batch ahead of the commits, so count the inbox rows once the
-    // sequence has reached `events`.
+    // Applying an event appends one reply to the service's outbox, so the outbox's id sequence counts the events, and
+    // is cheaper to read than a row count. However, the sequence also counts the replies of a batch that has not
+    // committed yet. Once it has reached `events`, count the committed inbox rows instead.
     let replies = "select case when is_called then last_value else 0 end from outbox_id_seq";
     let applied = "select count(*) from processed_outbox_ids";
     while last < events && progress_at.elapsed() < STALL_TIMEOUT {

@@ -49,7 +49,7 @@ pub(crate) struct Round {
     pub(crate) samples: Vec<Sample>,
 }
 
-/// The results of all rounds of one publisher.
+/// The results of one publisher, with one round for each backlog that it drained.
 #[derive(Debug, Serialize)]
 pub(crate) struct Drained {
     pub(crate) rounds: Vec<Round>,
@@ -150,9 +150,9 @@ impl<'e> Drain<'e> {
     }
 }
 
-/// Returns the publisher settings that select CDC or exactly-once delivery if `part` measures one of them. For both,
-/// the settings include long timeouts, which keep a suspended publisher from losing its exactly-once lanes or its
-/// replication connection.
+/// Returns the publisher settings that select CDC or exactly-once delivery, if the benchmark scenario `part` measures
+/// one of them. They also raise the idle-in-transaction and keepalive timeouts. The benchmark suspends the publisher
+/// between rounds, and it must not lose its exactly-once lanes or its replication connection meanwhile.
 fn mode_settings(part: Part) -> Vec<(&'static str, String)> {
     let mode = match part {
         Part::Cdc => ("BREW__SOURCES__BENCH__MODE", "cdc".to_owned()),

@@ -19,7 +19,8 @@ use crate::local::{self, Profile, State, kafka_options};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time limit for reading a whole topic. Ten million records take minutes.
+/// The time limit for reading a whole topic to check its records. It must allow for a large `--backlog`, such as ten
+/// million events.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const RETENTION_MS: i64 = 24 * 3600 * 1000;
@@ -47,7 +48,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// The variant's name in snake case.
+    /// Returns the scenario's name in snake case, such as `exactly_once`.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
@@ -134,7 +135,7 @@ impl Environment {
         Ok(operations::connect(&self.url(part)?).await?)
     }
 
-    /// Creates an empty database for `part` and connects to it.
+    /// Creates an empty database for the benchmark scenario `part`, and connects to it.
     pub(crate) async fn create_database(&self, part: Part) -> anyhow::Result<Client> {
         let admin = operations::connect(self.state.postgres_url()?).await?;
         admin.batch_execute(&format!("create database {}", self.name(part, '_'))).await?;
@@ -145,13 +146,13 @@ impl Environment {
         Ok(client)
     }
 
-    /// Returns the name of the outbox for `part`. With exactly-once delivery, this name is also part of the Kafka
-    /// transactional ids.
+    /// Returns the name of the outbox for the benchmark scenario `part`. With exactly-once delivery, the Kafka
+    /// transactional ids also contain this name.
     pub(crate) fn outbox(&self, part: Part) -> String {
         self.name(part, '-').replace('_', "-")
     }
 
-    /// Creates the topic for `part` and returns its name.
+    /// Creates the topic for the benchmark scenario `part`, and returns the topic's name.
     pub(crate) async fn create_topic(&self, part: Part) -> anyhow::Result<String> {
         let (kafka, name) = (self.kafka()?, self.name(part, '.'));
         let spec = TopicSpec {

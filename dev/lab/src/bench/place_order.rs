@@ -73,8 +73,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Co
     let url = env.url(Part::PlaceOrder)?;
     migrate("order-service", &["migrate"], ("BREW__DATABASE__URL", url.clone())).await?;
     client.batch_execute(DISCARD_TRIGGER).await?;
-    // Use two connections. The pool checks a connection after each use, and the next order can use the other connection
-    // instead of waiting for that check.
+    // Use two connections, although orders are placed one at a time. The pool pings a connection after each use, and
+    // the next order can take the other connection instead of waiting for that ping.
     let options = database::Options { url: url.into(), max_connections: 2, acquire_timeout_ms: 10_000 };
     let mut db = database::connect_for_lookups(&options).await?;
     let (sender, last_append) = watch::channel(None);

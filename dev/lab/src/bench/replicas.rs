@@ -26,8 +26,9 @@ use super::{
 };
 
 const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
-/// The maximum delay that a proxy may make up for by briefly exceeding its bandwidth limit. The proxy's sleeps last
-/// longer than requested because of the timer's resolution, which would otherwise lower its bandwidth.
+/// How much unused link time a proxy may save up, and then spend by briefly exceeding its bandwidth limit. The timer's
+/// resolution makes the proxy sleep longer than requested. Without this allowance, the extra sleep would keep the proxy
+/// below [`LINK_BYTES_PER_SECOND`].
 const BURST: Duration = Duration::from_millis(10);
 /// How long to wait before a drain, so that each replica has registered itself in Postgres and has seen the others.
 const SETTLE: Duration = Duration::from_millis(1500);

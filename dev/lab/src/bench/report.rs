@@ -271,7 +271,7 @@ struct Summary {
     wal_bytes: f64,
     wal_bytes_without_images: Option<f64>,
     other_cores: Option<f64>,
-    /// Whether other processes disturbed at least one round.
+    /// Whether unrelated processes competed with the benchmark for the CPU in at least one round.
     disturbed: bool,
 }
 

@@ -11,7 +11,8 @@ pub(crate) const EVENT_TYPE: &str = "bench.event";
 /// Size of a payload as JSON text, in bytes.
 const PAYLOAD_BYTES: usize = 300;
 
-/// The number of concurrent writers. Each has its own aggregates, so an aggregate's outbox ids follow commit order.
+/// The number of concurrent writers. Only one writer inserts the events of a given aggregate, so those events commit in
+/// the order of their outbox ids.
 const WRITERS: u64 = 4;
 
 /// The maximum number of statements that one writer has in flight.
@@ -56,7 +57,8 @@ fn sampling_interval(part: Part) -> u64 {
     if part == Part::TracedTenth { 10 } else { 1 }
 }
 
-/// Inserts `events` events for `topic` into the outbox of `part`, in transactions of `rows` rows each.
+/// Inserts `events` events for `topic` into the outbox of the benchmark scenario `part`, in transactions of `rows` rows
+/// each.
 pub(crate) async fn fill(
     env: &Environment,
     part: Part,

@@ -8,7 +8,7 @@ use crate::service_process::{ServiceProcess, service_command};
 
 use super::environment::{Environment, Part};
 
-/// Starts a publisher for the outbox of `part`, with the `extra` settings.
+/// Starts a publisher with the `extra` settings, for the outbox of the benchmark scenario `part`.
 pub(crate) fn start_publisher(
     env: &Environment,
     part: Part,
@@ -30,8 +30,8 @@ pub(crate) async fn migrate(name: &str, arguments: &[&str], setting: (&str, Stri
     Ok(())
 }
 
-/// Creates the database of `part` and installs an outbox in it with `outbox-publisher migrate`, as a user of Brew would
-/// in their own database.
+/// Creates the database of the benchmark scenario `part`, and installs an outbox in it with `outbox-publisher migrate`,
+/// as a user of Brew would in their own database.
 pub(crate) async fn create_outbox(env: &Environment, part: Part) -> anyhow::Result<tokio_postgres::Client> {
     let client = env.create_database(part).await?;
     let url = || anyhow::Ok(("BREW__SOURCES__BENCH__URL", env.url(part)?));

@@ -40,8 +40,8 @@ impl Window {
         Ok(Self { orders, after_id })
     }
 
-    /// Waits until every order in the window is completed or cancelled. Gives up after `limits.whole` in total, or when
-    /// the same order has been the oldest unfinished one for `limits.quiet`.
+    /// Waits until every order placed since [`Self::open`] is completed or cancelled. Gives up after `limits.whole` in
+    /// total, or when the same order has been the oldest unfinished one for `limits.quiet`.
     pub(super) async fn await_final(&self, limits: WaitLimits) -> anyhow::Result<()> {
         let sql = "select min(id) from orders where id >= $1 and status in ('pending', 'confirmed')";
         let (began, mut progress_at, mut oldest) = (Instant::now(), Instant::now(), self.after_id + 1);
@@ -57,7 +57,8 @@ impl Window {
         Ok(())
     }
 
-    /// Returns the completion rate and latencies of the orders in the window, or `None` if none of them has completed.
+    /// Returns the completion rate and latencies of the orders placed since [`Self::open`], or `None` if none of them
+    /// has completed.
     pub(super) async fn completion(&self) -> anyhow::Result<Option<Completion>> {
         let Some(row) = self.orders.query_opt(COMPLETION, &[&self.after_id]).await? else { return Ok(None) };
         let completed = row.try_get::<_, i64>("completed")?.unsigned_abs();

@@ -51,8 +51,8 @@ pub struct Args {
     /// How long to place orders, from 100ms to 1h.
     #[arg(long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// If an overloaded shop rejects an order, count it as rejected instead of retrying it. Requests then keep to
-    /// --rate.
+    /// If an overloaded shop rejects an order, count it as rejected instead of retrying it. Retries would raise the
+    /// request rate above --rate.
     #[arg(long)]
     no_retry: bool,
     /// Make the sandbox payment provider take this many milliseconds for each call.
@@ -66,7 +66,8 @@ pub struct Args {
     stored_orders: Option<u32>,
     /// Do not wait for the orders to finish, and skip `verify`.
     ///
-    /// This option is implied unless `brewctl local up` has run or DATABASE_URL and KAFKA_BROKERS are set.
+    /// The command always behaves this way if it cannot find Postgres and Kafka. It finds them through DATABASE_URL and
+    /// KAFKA_BROKERS, or after `brewctl local up`.
     #[arg(long)]
     no_verify: bool,
     /// Print JSON, for scripts.
@@ -82,7 +83,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// The result of one [`Plan`].
+/// The measurements of one load run, which places orders at one rate for one duration.
 #[derive(Serialize)]
 pub(crate) struct Run {
     offered_per_second: u32,
@@ -92,8 +93,9 @@ pub(crate) struct Run {
     usage: Option<Usage>,
 }
 
-/// Places the orders, prints the measurements and verifies the shop's data. Exits with 1 if an order could not be
-/// placed because of an error, and otherwise with the exit code of `brewctl verify`.
+/// Places the orders, prints the measurements and verifies the shop's data. Skips the verification if `--no-verify` is
+/// set or no Postgres and Kafka are configured. Exits with 1 if an order could not be placed because of an error.
+/// Otherwise exits with the code of `brewctl verify`, or with 0 if the verification was skipped.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state =
         if args.shop { Some(shop::prepare(&args.profile).await?) } else { State::found(&args.profile)? };
@@ -159,7 +161,8 @@ async fn await_consumers(state: &State) -> anyhow::Result<()> {
         for (_, group) in CONSUMERS {
             let mut polls = 0;
             while polls < STABLE_POLLS {
-                // Stop waiting on an error, because the embedded broker cannot describe consumer groups.
+                // If the query fails, skip the rest of the wait. It always fails on the embedded broker, which cannot
+                // describe consumer groups.
                 let Ok(is_stable) = client.is_stable(group).await else { return };
                 polls = if is_stable { polls + 1 } else { 0 };
                 tokio::time::sleep(Duration::from_millis(100)).await;

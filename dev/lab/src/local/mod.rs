@@ -159,7 +159,8 @@ async fn stop(profile: &Profile, state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Like [`discard`], but also deletes the shop's databases and topics from external servers.
+/// Stops the servers that `up` started and deletes their data. On external servers, deletes the shop's databases and
+/// topics.
 pub(crate) async fn reset(profile: &Profile) -> anyhow::Result<()> {
     if let Some(state) = State::load(profile)? {
         if let Some(kafka) = &state.kafka {
@@ -198,7 +199,8 @@ fn status(profile: &Profile) -> anyhow::Result<()> {
 
 async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let (program, arguments) = command.split_first().context("no command given")?;
-    // Start Jaeger separately below, because a failure to start it must not fail the command.
+    // Start only Postgres and Kafka here. Jaeger is started separately below, so that the command still runs if Jaeger
+    // cannot start.
     let servers = Profile { jaeger: false, ..profile.clone() };
     let end = with_servers(&servers, async |mut state| {
         if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {

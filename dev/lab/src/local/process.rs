@@ -101,8 +101,9 @@ fn start_time(pid: i32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
-/// Like [`start_time`], but uses `ps`, for systems without `/proc`. The result is the digits of the printed start time
-/// joined into one number, so it is only useful for testing equality.
+/// Returns the start time of process `pid` according to `ps`, for systems without `/proc`. Returns `None` if the
+/// process has exited or is a zombie. The result is the digits of the printed start time joined into one number, so it
+/// is only useful for testing equality.
 fn start_time_from_ps(pid: i32) -> Option<u64> {
     let mut ps = Command::new("ps");
     ps.env("LC_ALL", "C").env("TZ", "UTC").args(["-o", "stat=", "-o", "lstart=", "-p", &pid.to_string()]);
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn start_time_from_ps_returns_a_time_for_a_live_process_and_none_after_it_exits() {
+    fn start_time_from_ps_function_returns_a_time_for_a_live_process_and_none_after_it_exits() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
         assert!(start_time_from_ps(pid).is_some());

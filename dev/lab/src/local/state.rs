@@ -83,7 +83,8 @@ impl State {
         profile.read_state()
     }
 
-    /// Like [`Self::found`], but fails if there are no servers.
+    /// Returns the servers that `DATABASE_URL` and `KAFKA_BROKERS` name, or else those in the state file. Fails if
+    /// neither names any servers.
     pub fn running(profile: &Profile) -> anyhow::Result<Self> {
         Self::found(profile)?.context(Addresses::NOT_RUNNING)
     }
@@ -141,7 +142,7 @@ impl State {
         self.jaeger.as_ref().context("Jaeger is not running; run `brewctl local up --jaeger`")
     }
 
-    /// Whether `brewctl` has started both Postgres and Kafka.
+    /// Whether neither Postgres nor Kafka is an external server, named by an environment variable.
     pub(crate) fn is_local(&self) -> bool {
         !matches!(self.postgres, Some(Postgres { how: PostgresKind::Given, .. }))
             && !matches!(self.kafka, Some(Kafka { how: KafkaKind::Given, .. }))

@@ -11,7 +11,7 @@ pub(crate) fn cpu_s(pid: i32) -> anyhow::Result<f64> {
     Ok((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
-/// Like [`cpu_s`], but adds the CPU time of the process's children, both running and exited.
+/// Returns the user and system CPU time of a process and its children, both running and exited, in seconds.
 pub(crate) fn family_cpu_s(pid: i32) -> anyhow::Result<f64> {
     let mut ticks = 0;
     for found in process::all_processes()? {
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_readings_of_a_busy_process_show_growing_cpu_time_and_peak_memory_above_1_mb() {
+    fn procfs_reports_growing_cpu_time_and_peak_memory_above_1_mb_for_a_busy_process() {
         let pid = i32::try_from(std::process::id()).unwrap();
         let before = family_cpu_s(pid).unwrap();
         let began = Instant::now();

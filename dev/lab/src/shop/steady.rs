@@ -15,15 +15,15 @@ const MAX_WAITING: usize = 200;
 
 #[derive(clap::Args)]
 pub(super) struct Steady {
-    /// Place orders on the running shop at this URL. The command then starts and kills no processes, and skips
-    /// `verify`.
+    /// Place orders on the running shop at this URL. With this option, the command does not start a shop, kill
+    /// processes or run `verify`.
     #[arg(long, conflicts_with_all = ["orders", "kills", "misbehave", "backlog", "restock"], requires = "journal")]
     pub(super) order_service: Option<String>,
     /// Orders per second, with --order-service.
     #[arg(long, default_value_t = 5, requires = "order_service")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     rate: u32,
-    /// How long to place orders, with --order-service. SIGTERM stops placing new orders earlier.
+    /// How long to place orders, with --order-service. SIGTERM ends this period early.
     #[arg(long, default_value = "10m", requires = "order_service", value_parser = humantime::parse_duration)]
     duration: Duration,
     /// Append each order that order-service accepts to this file, for `brewctl verify --acknowledged`.

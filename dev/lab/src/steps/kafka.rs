@@ -8,8 +8,9 @@ use operations::topics::{self, PARTITIONS, TopicNames};
 use crate::local::{State, kafka_options};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit for reading a topic. A Kafka transaction that a crashed publisher has left open blocks the read, so
-/// this limit is longer than the transaction timeout.
+/// The time limit for reading a topic. If a crashed publisher has left a Kafka transaction open, the read blocks until
+/// the broker aborts it. This limit therefore exceeds the publisher's `transaction.timeout.ms`, which is 25 s by
+/// default.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn topic_create(state: &State) -> anyhow::Result<Vec<String>> {

@@ -123,7 +123,8 @@ fn wait_before(span: &Span, all: &[Span], parent: Option<&Span>) -> Option<(&'st
     } else {
         return None;
     };
-    // There was no wait if the consumer received the record before the publisher received its ack.
+    // Show no wait if the span started before the previous span ended. For example, a consumer can receive a record
+    // before the publisher receives its ack.
     (from < span.start_us).then_some((text, from))
 }
 
