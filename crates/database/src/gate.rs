@@ -17,8 +17,8 @@ const RESERVED_CONNECTIONS: u32 = 2;
 /// cancelled. When requests outnumber connections, each request waits in the pool's queue until shortly before its
 /// deadline. On a busy machine, no request then has enough time left to open a connection, and the pool never recovers.
 ///
-/// Requests therefore queue at this gate for a [`Permit`]. If the pool has no idle connection for the admitted request,
-/// a separate task opens one. That connection stays in the pool even if the request is cancelled.
+/// Requests therefore queue at this gate for a [`Permit`]. If the admitted request needs a new connection, a separate
+/// task opens it. That connection stays in the pool even if the request is cancelled.
 pub struct Gate {
     db: DatabaseConnection,
     permits: Arc<Semaphore>,
