@@ -12,7 +12,8 @@ use crate::{
 
 /// How often the publish mode is read.
 const MODE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the publish mode is read during a switch to polling, while the CDC leader has not yet released the shards.
+/// How often the publish mode is read during a switch to polling, while polling must wait for the CDC leader to stop
+/// reading the WAL.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. A batch
@@ -20,7 +21,8 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
 ///
-/// # Errors Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
+/// # Errors
+/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
 pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
     let Setup { source, options, .. } = &setup;
     options.validate()?;
@@ -66,8 +68,8 @@ async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Repo
     Ok(tracker.report)
 }
 
-/// Returns the publish mode to run in. For polling, this first takes back any shards that are assigned to CDC. Returns
-/// `None` while another replica is still reading the WAL and so keeps those shards.
+/// Returns the publish mode to run in. Polling cannot claim the shards that a CDC leader has taken over, so a switch to
+/// polling first releases them. Returns `None` if that must wait, because another replica is still reading the WAL.
 async fn prepare_mode(
     setup: &Setup,
     setting_applied: &mut bool,
@@ -135,14 +137,14 @@ async fn run_mode(
     Ok((work.await?, false))
 }
 
-/// Waits until the stored publish mode differs from `mode`. While polling, this also returns if shards are still
-/// assigned to CDC, which happens when the CDC leader dies during a switch.
+/// Waits until the stored publish mode differs from `mode`. In polling mode, this also returns if some shards are still
+/// reserved for the CDC leader, which happens when that leader dies during a switch.
 async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
     let (mut client, mut last_error) = (None, String::new());
     loop {
-        // Apply the mode setting here, concurrently with publishing. A switch to CDC can take long, because creating a
-        // replication slot waits for all open transactions.
+        // Switch to the configured publish mode here, concurrently with publishing. A switch to CDC creates a
+        // replication slot, which waits for all open transactions and would otherwise delay publishing.
         if let Err(error) = apply_mode_setting(setup, setting_applied).await {
             let error = TurnError::from(error);
             metrics::failed(&setup.source.name, &error);

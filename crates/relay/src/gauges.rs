@@ -13,11 +13,12 @@ use tokio_util::sync::CancellationToken;
 /// The minimum wait between two checks of the outbox's status, which update the gauges. Each check opens its own
 /// connection.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
-/// The interval between searches for pending rows below the watermark. It applies to all replicas together, not to each
-/// replica.
+/// The interval between searches for pending rows below the watermark. The replicas share this interval, so only one of
+/// them searches in each.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The wait after a status check is at least this multiple of the check's duration. This limits the load on Postgres,
-/// because the check keeps getting slower while another session holds an old snapshot and prevents vacuuming.
+/// The wait after a check of the outbox's status, which updates the gauges, is at least this multiple of the check's
+/// duration. This limits the load on Postgres, because the check keeps getting slower while another session holds an
+/// old snapshot and prevents vacuuming.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
 /// Updates the gauges and requeues rows below the watermark, until `shutdown`.

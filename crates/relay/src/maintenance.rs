@@ -14,7 +14,8 @@ use crate::{Error, Options, Source, options::check_rules};
 pub struct UpkeepOptions {
     /// Whether maintenance runs. Disable it if the publisher's role may not alter tables.
     pub enabled: bool,
-    /// The interval between maintenance runs. If a run had to postpone a step, the next run starts within 30 s.
+    /// The interval between maintenance runs. If a run had to postpone part of its work, the next run starts within 30
+    /// s.
     pub every_ms: u64,
     /// The number of days after today for which partitions are created.
     pub days_ahead: u16,
@@ -72,7 +73,8 @@ impl UpkeepOptions {
 /// Any number of processes may run this, because a lock lets only one of them maintain partitions at a time. Failures
 /// are logged and retried. Publishing does not depend on maintenance.
 ///
-/// # Errors Never fails. It returns a `Result` only because `runtime::Supervisor` requires one from its tasks.
+/// # Errors
+/// Never fails. It returns a `Result` only because `runtime::Supervisor` requires one from its tasks.
 pub async fn upkeep(
     source: Source,
     relay: Options,

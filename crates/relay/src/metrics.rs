@@ -25,7 +25,7 @@ static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::rows(&catal
 static WAITS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_WAIT));
 static CLAIMS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::RELAY_CLAIM));
 
-/// The most common value of the `outcome` label.
+/// The `outcome` label of an iteration that made progress, which is the most common outcome.
 const MOVED: &str = "moved";
 
 /// The maximum number of rows per batch for which the time from creation to ack is recorded.

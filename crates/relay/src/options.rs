@@ -17,8 +17,8 @@ const MARGIN_MS: u64 = 5_000;
 pub struct Options {
     /// The maximum number of rows in one batch.
     pub batch_size: usize,
-    /// The maximum number of shards in one batch. If it is below 64, the total number of shards, replicas never stand
-    /// by, even at low load.
+    /// The maximum number of shards in one batch. An outbox has 64 shards. With a lower value, replicas never stand by,
+    /// even at low load.
     pub max_shards: usize,
     /// The minimum time between the starts of two batches, so that more rows accumulate. It does not apply if the last
     /// batch left pending rows behind.
@@ -30,7 +30,8 @@ pub struct Options {
     /// How long Kafka may take to acknowledge a batch. After a timeout, the next batch has half as many rows and twice
     /// as much time, up to `send_deadline_cap_ms`.
     pub send_deadline_ms: u64,
-    /// The upper limit for the doubled `send_deadline_ms`.
+    /// The longest time that Kafka may take to acknowledge a batch. `send_deadline_ms` doubles after each timeout, up
+    /// to this limit.
     pub send_deadline_cap_ms: u64,
     /// How long Postgres lets a frozen publisher keep its shard locks. At-least-once polling uses a third of this
     /// value.
@@ -115,7 +116,8 @@ pub struct Source {
     /// Whether this replica stands by at low load while another replica is publishing. Set it to false for a relay in
     /// the writer's process, which learns of that writer's commits before any other replica.
     pub stands_by: bool,
-    /// Whether to use prepared statements. See [`SessionOptions`].
+    /// Whether to use prepared statements. Set it to false behind a pooler in transaction mode that loses them, such as
+    /// PgBouncer before 1.21.
     pub prepared: bool,
     /// The number of workers, each with its own connection and producer. Only the first worker runs at low load. The
     /// others join it under a backlog.
@@ -163,7 +165,8 @@ impl Options {
     /// release the shards during a batch. The idle timeout must also be below `keepalive_ms`, so that Postgres ends a
     /// frozen publisher's claim before TCP keepalive drops the connection.
     ///
-    /// # Errors Returns an error that lists every violated rule and names the settings involved.
+    /// # Errors
+    /// Returns an error that lists every violated rule and names the settings involved.
     pub fn validate(&self) -> Result<(), Error> {
         let rules = [
             (self.batch_size >= 1 && self.batch_size <= 50_000, "batch_size must be 1 to 50000"),
@@ -220,7 +223,8 @@ impl Options {
         Duration::from_millis(self.send_deadline_cap_ms + 2 * self.keepalive_ms)
     }
 
-    /// The time after which the broker aborts an open transaction. It exceeds the longest possible send.
+    /// The time after which the broker aborts an open transaction. It is the longest possible send,
+    /// `send_deadline_cap_ms`, plus [`MARGIN_MS`].
     pub(crate) fn transaction_timeout(&self) -> Duration {
         Duration::from_millis(self.send_deadline_cap_ms + MARGIN_MS)
     }

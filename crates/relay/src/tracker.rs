@@ -33,7 +33,8 @@ impl<'a> Tracker<'a> {
     }
 
     /// Logs and counts `error`, and returns the delay before the retry. `exclusive` means that the caller has just
-    /// released a lock that another replica should get a chance to take.
+    /// released the CDC leader lock or a lane's lock. After a Kafka error, the delay is then at least
+    /// [`HANDOVER_DELAY`], so that another replica can take that lock.
     pub(crate) fn failed(&mut self, error: &TurnError, exclusive: bool) -> Duration {
         self.report.failed_turns += 1;
         if let TurnError::Send { acknowledged, .. } = error {

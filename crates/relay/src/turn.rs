@@ -32,7 +32,7 @@ pub enum Turn {
     Standby,
     /// Rows were fetched, but none could be sent, scheduled for a retry or parked.
     Held,
-    /// The batch made progress. Some rows may have been rejected, which is logged.
+    /// The batch made progress. Kafka may still have rejected some of its rows. The relay logs those rejections.
     Moved {
         /// The number of rows acknowledged and marked.
         rows: usize,

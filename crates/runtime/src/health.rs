@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 pub struct Health(Arc<Mutex<BTreeMap<String, Option<String>>>>);
 
 impl Health {
-    /// Marks `part` as not ready, with a reason. The service is ready when at least one part has reported and all parts
-    /// are ready.
+    /// Marks a part of the service, such as its database, as not ready, with a reason. The service is ready when at
+    /// least one part has reported and all parts are ready.
     pub fn not_ready(&self, part: impl Into<String>, why: impl Into<String>) {
         self.parts().insert(part.into(), Some(why.into()));
     }
@@ -99,7 +99,7 @@ pub async fn serve_admin(
     serve_admin_on(TcpListener::bind(address).await?, health, shutdown).await
 }
 
-/// Like [`serve_admin`], with a listener that is already bound.
+/// Serves the admin port until `shutdown`, on a listener that is already bound.
 pub(crate) async fn serve_admin_on(
     listener: TcpListener,
     health: Health,

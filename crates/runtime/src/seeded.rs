@@ -19,7 +19,7 @@ pub enum Bug {
     LeavesShards,
     /// inventory-service skips some events but commits their offsets.
     SwallowsEvents,
-    /// inventory-service replies to each event twice.
+    /// inventory-service appends each of its reply events to its outbox twice.
     AnswersTwice,
     /// inventory-service reserves stock without reducing the available quantity.
     LeavesShelf,

@@ -35,7 +35,7 @@ pub enum Error {
         /// The HTTP client's error.
         source: reqwest::Error,
     },
-    /// The service is not ready. The text lists the parts that it is waiting for.
+    /// The service is not ready. The text lists the parts of the service that are not ready, such as its database.
     #[error("not ready: {0}")]
     NotReady(String),
 }

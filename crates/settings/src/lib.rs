@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn user_named_settings_table_inherits_defaults_from_the_template_table() {
+    fn settings_section_with_a_user_chosen_name_inherits_defaults_from_the_template_section() {
         let loaded = load_value(&[("BREW__SOURCES__ORDERS__URL", "here")]).unwrap();
         let sources: BTreeMap<String, Value> = serde_json::from_value(loaded["sources"].clone()).unwrap();
         assert_eq!(sources.keys().collect::<Vec<_>>(), ["orders"]);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_file_can_change_the_defaults_of_all_user_named_tables() {
+    fn settings_file_can_change_the_defaults_of_all_sections_with_user_chosen_names() {
         let file = std::env::temp_dir().join(format!("brew-pattern-{}.toml", std::process::id()));
         std::fs::write(&file, "[sources._]\nworkers = 4\n[sources.orders]\nurl = \"x\"\n").unwrap();
         let loaded = load::<Value>(DEFAULTS, Some(&file), []);

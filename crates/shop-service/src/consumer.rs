@@ -17,8 +17,8 @@ pub trait Apply: Send + Sync + 'static {
     /// The consumer's name in the inbox and in the names of its dead-letter topics.
     const NAME: &'static str;
 
-    /// Whether the service can do its main job before its consumer has started. If so, it reports ready even while the
-    /// broker is unreachable or the restore check is pending.
+    /// Whether the service can do its main job, such as accepting orders, before its consumer has started. If so, it
+    /// reports ready even while the broker is unreachable or the restore check is pending.
     const READY_WITHOUT_KAFKA: bool = false;
 
     /// Whether to skip an event without recording it in the inbox.
@@ -57,7 +57,8 @@ pub struct Subscription {
 impl Service {
     /// Starts the consumer and the task that prunes its inbox.
     ///
-    /// # Errors Returns an error if the inbox retention is so short that the inbox would prune the ids of events that
+    /// # Errors
+    /// Returns an error if the inbox retention is so short that the inbox would prune the ids of events that
     /// the topics can still deliver.
     pub async fn consume<A: Apply>(
         &mut self,

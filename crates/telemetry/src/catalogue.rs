@@ -209,7 +209,7 @@ pub const RESTORE_FINDINGS: Metric = gauge(
     "Findings of a database restore that `brewctl reconcile` has not acknowledged.",
     &["group"],
 );
-/// The time since events last passed through all of the shop's services.
+/// How long the shop's pipeline has been stalled: the time since events last passed through all of its services.
 pub const PIPELINE_STALL: Metric = gauge(
     "brew_pipeline_stall_seconds",
     "Time since events last passed through all services. Order timeouts are suspended meanwhile.",

@@ -69,7 +69,7 @@ impl Guard {
 
 static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 
-/// Sends the spans that have ended so far. Blocks, as [`Guard::finish`] does.
+/// Exports the spans that have ended so far. This blocks the thread until the export finishes or times out.
 #[doc(hidden)]
 pub fn flush_spans() {
     if let Some(Err(error)) = PROVIDER.get().map(SdkTracerProvider::force_flush) {
@@ -108,7 +108,7 @@ pub fn init(service: &'static str) -> Result<Guard, Error> {
 /// Like [`init`], but starts only tracing. Use it in a program that has no logs and no metrics endpoint.
 ///
 /// # Errors
-/// Fails in the same cases as [`init`].
+/// Returns an error if an environment variable is invalid, or on a second call in the same process.
 pub fn init_traces(service: &'static str) -> Result<Guard, Error> {
     global::set_text_map_propagator(TraceContextPropagator::new());
     let provider = provider(resource(service))?;
@@ -135,7 +135,7 @@ pub fn init_traces_to(
     subscribe(EnvFilter::new("warn"), &provider)
 }
 
-/// Installs the subscriber. Brew's spans are always enabled, whichever logs `filter` selects.
+/// Installs the `tracing` subscriber. `filter` selects the log lines, but cannot disable Brew's spans.
 ///
 /// Logs and spans share one filter. With a separate filter for each layer, the OpenTelemetry layer loses the first span
 /// from each call site.

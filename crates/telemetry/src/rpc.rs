@@ -65,7 +65,8 @@ where
         let call_span = span.clone();
         let timer = CallTimer { method, started, code: "CANCELLED" };
         let traced = async move {
-            // Move the whole timer into the future. Capturing only `code` would drop the timer when `call` returns.
+            // Move the whole timer into the future. The async block would otherwise capture only the field
+            // `timer.code`, and the timer would be dropped, and so stopped, before the response arrives.
             let mut timer = timer;
             let mut response = pending.await?;
             let code = status(response.headers());

@@ -144,8 +144,8 @@ pub struct Message<'a> {
     pub event_id: &'a str,
 }
 
-/// Creates the span for one attempt to apply an event. It is a child of the event's [`create`] span, and also links to
-/// that span. The partition and offset attributes are those of the consumed record.
+/// Creates the span for one attempt to apply an event. Its parent is the span in which the event was written (see
+/// [`create`]), and it also links to that span. The partition and offset attributes are those of the consumed record.
 #[must_use]
 pub fn process(group: &str, message: Message<'_>, created: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -205,7 +205,7 @@ fn shared(text: &str) -> StringValue {
 pub struct Send<'a> {
     /// The record's position and identity.
     pub message: Message<'a>,
-    /// The row's headers, which carry the context of its [`create`] span.
+    /// The row's headers, which carry the context of the span in which the event was written (see [`create`]).
     pub created: &'a BTreeMap<String, String>,
     /// The producer and its broker.
     pub sender: &'a Sender,
@@ -223,7 +223,7 @@ pub fn sampled(carrier: &BTreeMap<String, String>) -> bool {
     enabled() && carrier.get("traceparent").is_some_and(|parent| has_sampled_flag(parent))
 }
 
-/// The sampled flag is the lowest bit of the last hexadecimal digit.
+/// Whether `traceparent` has the W3C sampled flag, which is the lowest bit of its last hexadecimal digit.
 fn has_sampled_flag(traceparent: &str) -> bool {
     traceparent.chars().next_back().and_then(|digit| digit.to_digit(16)).is_some_and(|flags| flags & 1 == 1)
 }

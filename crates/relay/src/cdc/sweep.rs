@@ -12,10 +12,10 @@ use crate::{
     publish::{Choice, Strategy},
 };
 
-/// How often the leader writes a heartbeat to the WAL, so that the replication slot can advance. Otherwise the slot of
-/// an idle outbox would never advance, and would retain the WAL of all other writes on the server.
+/// How often the CDC leader writes a heartbeat to the WAL, so that the replication slot can advance. Otherwise the slot
+/// of an idle outbox would never advance, and would retain the WAL of all other writes on the server.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the leader polls the table to detect a row that the replication stream has missed.
+/// How often the CDC leader polls the table to detect a row that the replication stream has missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long [`Stream::sweep`] waits after an iteration that could send nothing.
 const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
@@ -23,8 +23,8 @@ const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
 /// How long to poll the table before the next attempt to start the replication stream.
 const RETRY_STREAM: Duration = Duration::from_secs(5);
 
-/// The strategy for publishing from the table in CDC mode. It claims every shard that is assigned to CDC and has
-/// pending rows.
+/// The strategy for publishing from the table in CDC mode. It claims every shard that has pending rows and that the CDC
+/// leader has taken over from polling (`outbox_shard.streamed`).
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
@@ -38,8 +38,8 @@ impl Strategy for Sweep {
 }
 
 impl Stream<'_> {
-    /// Publishes by polling the table for [`RETRY_STREAM`], because `cause` prevented the replication stream from
-    /// starting.
+    /// Falls back to polling the table, because `cause` prevented the replication stream from starting. Returns once
+    /// [`RETRY_STREAM`] has elapsed, so that the caller can try the stream again.
     pub(super) async fn poll_instead(
         &mut self,
         mut leader: Leader,
@@ -96,8 +96,9 @@ impl Stream<'_> {
         {
             return Ok(true);
         }
-        // The flush waits until the sent rows are visible in the table. It must be cancellable, because a writer's
-        // commit may be waiting for an unavailable synchronous standby.
+        // Wait until the rows that were sent from the WAL are marked. The wait must be cancellable, because a row
+        // cannot be marked until its commit is visible, and that commit may be waiting for an unavailable synchronous
+        // standby.
         tokio::select! {
             flushed = state.marker.flush() => flushed?,
             () = stop.cancelled() => return Ok(false),
@@ -146,8 +147,8 @@ impl Stream<'_> {
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
         let (highest, epochs) = (leader.highest_id().await?, leader.status().await?.epochs);
-        // A row can arrive from the WAL before it is visible in the table. Such rows stay in `unswept` for a later
-        // call.
+        // A row can arrive from the WAL before it is visible in the table. This sweep cannot publish such a row. Keep
+        // it in `unswept`, the list of unsent rows from the WAL, so that a later sweep does.
         let invisible = match state.unswept.as_slice() {
             [] => HashSet::new(),
             rows => leader.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,
@@ -157,8 +158,8 @@ impl Stream<'_> {
             if stop.is_cancelled() {
                 return Ok(false);
             }
-            // Query the aggregates that a rejected row blocks before querying the pending rows. If an aggregate is
-            // unblocked between the two queries, the second query finds its rows.
+            // Query the blocked aggregates first, and the pending rows second. If an aggregate is unblocked between the
+            // two queries, the second query finds its rows.
             state.skipped_aggregates = leader.blocked().await?;
             let drains = self.setup.mode == Mode::UntilDrained;
             let status = leader.status().await?;
@@ -184,7 +185,8 @@ impl Stream<'_> {
                     CHECK_INTERVAL
                 }
                 Ok(_) => NO_PROGRESS_WAIT,
-                // Give up the leader lock, because another replica may be able to reach Kafka.
+                // Return the error, which releases the CDC leader lock, because another replica may be able to reach
+                // Kafka.
                 Err(error @ TurnError::Kafka(_)) => return Err(error),
                 Err(error) => self.tracker.failed(&error, false),
             };

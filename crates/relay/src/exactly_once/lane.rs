@@ -104,10 +104,10 @@ impl Lane {
         }
     }
 
-    /// Commits the Kafka transaction with a progress record for `sent`, and returns the offset after that record.
-    /// Aborts the transaction if `sent` is `None`. Neither commits nor aborts if `outcome.failure` is already set.
-    /// After that earlier failure, or a commit or abort that is not confirmed, `outcome` has a failure and no acks, so
-    /// no row is marked.
+    /// Ends the Kafka transaction. If `sent` lists events, this writes their progress record, commits, and returns the
+    /// offset after that record. If `sent` is `None`, it aborts. If the send has already failed (`outcome.failure`), it
+    /// does neither. When the send, the commit or the abort has failed, this stores the failure in `outcome` and clears
+    /// its acks, so that no row is marked.
     pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,

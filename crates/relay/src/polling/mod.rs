@@ -28,11 +28,11 @@ const BACKLOG_ROWS: i64 = 1000;
 /// How long the oldest pending row may stay unpublished before a worker takes over shards from other workers. This must
 /// exceed the duration of a full batch, which can be 150 ms on a slow machine.
 const TAKEOVER_AFTER: Duration = Duration::from_millis(200);
-/// How often the lead worker records in `outbox_replicas` that its replica is alive. The worker also polls the table at
-/// this interval, even under a backlog.
+/// How often the lead worker (the replica's first worker) records in `outbox_replicas` that its replica is alive. The
+/// worker also polls the table at this interval, even under a backlog.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long this replica's other workers may still hold shard locks after the lead worker last saw a backlog.
+/// How long this replica's other workers may still hold shard locks after its first worker last saw a backlog.
 const BACKLOG_TAIL: Duration = Duration::from_secs(2);
 /// After this many iterations in a row have published rows, the worker expects more rows and claims without polling
 /// first.
@@ -41,8 +41,8 @@ const STEADY_STREAK: u32 = 3;
 /// Runs this replica's workers until `stop` is cancelled. In `Mode::UntilDrained`, this also returns once the outbox is
 /// drained.
 pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Result<Report, Error> {
-    // Use a single worker if the batch size is small. That setting is meant for observing one batch at a time, as the
-    // tutorial in `docs/shop/lab.md` does.
+    // Use a single worker if `batch_size` is below `BACKLOG_ROWS`. Such a small batch size is meant for observing one
+    // batch at a time, as the tutorial in `docs/shop/lab.md` does.
     let count =
         if setup.options.batch_size < BACKLOG_ROWS as usize { 1 } else { setup.source.workers.max(1) };
     let replica = Arc::new(Replica::new(&setup.source.name, count));
@@ -67,7 +67,7 @@ enum State {
     /// The load is low, and this worker claims every shard that has pending rows.
     Active,
     /// The load is low, and another replica is publishing. A replica stands by only when it finds the shards locked. A
-    /// standby holds no locks, so at least one replica stays active.
+    /// standby holds no locks, so standbys cannot cause the last active replica to stand by too.
     Standby,
     /// There is a backlog, and this worker claims only its own slice of the shards.
     Backlog,
@@ -85,9 +85,9 @@ pub(crate) struct Polling {
     /// When a poll first found the row `oldest_id` to be the oldest pending row.
     oldest_since: Instant,
     backlog_seen_at: Option<Instant>,
-    /// When the lead worker must next record that its replica is alive, and poll the table.
+    /// When the replica's first worker must next poll the table and record in `outbox_replicas` that it is alive.
     poll_due: Instant,
-    /// Whether one claim can lock every shard.
+    /// Whether `max_shards` and `batch_size` are large enough for a claim to lock all 64 shards without polling first.
     may_lock_all: bool,
     /// How many iterations in a row have published rows.
     streak: u32,
@@ -122,7 +122,8 @@ impl Polling {
         let expects_rows = was_woken || self.streak >= STEADY_STREAK;
         match (self.state, &self.role) {
             (State::Backlog, _) if truncated => Some(self.replica.slice(self.index)),
-            // If the last batch left rows behind (`truncated`), poll instead, to find out whether there is a backlog.
+            // Skip the poll only if the last fetch stayed below its limit (`!truncated`). A full fetch may mean a
+            // backlog, which only a poll detects.
             (State::Active, Role::Lead { .. }) if expects_rows && !truncated && self.may_lock_all => {
                 Some((0..SHARDS).collect())
             }
@@ -142,7 +143,8 @@ impl Strategy for Polling {
         match (&mut self.role, self.state) {
             (_, State::Backlog) | (Role::Lead { .. }, State::Active) => {}
             (Role::Lead { .. }, State::Standby) => tokio::time::sleep(TAKEOVER_AFTER).await,
-            // Wait until the lead worker finds a backlog. The channel closes when the lead has stopped.
+            // The other workers sleep until the first worker (the lead) finds a backlog. The channel closes when the
+            // lead has stopped.
             (Role::Helper { calls }, _) => return calls.changed().await.is_ok(),
         }
         true
@@ -150,9 +152,9 @@ impl Strategy for Polling {
 
     async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
         let mut options = setup.options.session(&setup.source);
-        // Cut the idle timeout to a third, 10 s by default, so that a frozen publisher loses its shard locks sooner. A
-        // longer send does not trigger the timeout, because the worker sends heartbeats to Postgres while it waits for
-        // Kafka.
+        // Cut `idle_in_transaction_session_timeout` to a third, which gives 10 s by default, so that a frozen publisher
+        // loses its shard locks sooner. A Kafka send that takes longer than that does not trigger the timeout, because
+        // the worker sends heartbeats to Postgres while it waits for Kafka.
         options.idle_in_transaction_timeout /= 3;
         Session::connect(&options).await
     }
@@ -161,7 +163,7 @@ impl Strategy for Polling {
         let was_woken = self.wake_ups.borrow_and_update().has_changed();
         if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
             self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
-            // Do not record this replica as alive while its lead worker is failing, so that other replicas take over
+            // Do not record this replica as alive while its first worker is failing, so that other replicas take over
             // its shards.
             if !self.replica.is_failing(self.index) {
                 self.replica.announce(session).await?;
@@ -172,8 +174,8 @@ impl Strategy for Polling {
 
         let pending = session.poll().await?;
         let oldest_moved = pending.oldest_id.is_some() && pending.oldest_id != self.oldest_id;
-        // Also restart the takeover timer if no shard can be claimed. While the outbox is paused, the oldest row stays
-        // the same although no worker is stuck.
+        // Restart the `TAKEOVER_AFTER` timer if the oldest row has changed, or if no shard can be claimed. The second
+        // case covers a pause: while the outbox is paused, the oldest row stays the same although no worker is stuck.
         if oldest_moved || pending.shards.is_empty() {
             (self.oldest_id, self.oldest_since) = (pending.oldest_id, Instant::now());
         }

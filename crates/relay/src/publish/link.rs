@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use crate::{Options, Target, TurnError};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long records are sent one per request after the broker has rejected a request as invalid. The broker rejects a
-/// whole request for one invalid record, and sending them singly identifies that record.
+/// How long the producer sends each record in its own request, after the broker has rejected a request as invalid. The
+/// broker rejects a whole request for one invalid record, and sending them singly identifies that record.
 const ISOLATION_TIME: Duration = Duration::from_secs(10);
-/// The maximum batch size while records are sent one per request.
+/// The maximum batch size while the producer sends each record in its own request to identify an invalid record.
 const ISOLATION_ROWS: usize = 500;
 const ACL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const ACL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

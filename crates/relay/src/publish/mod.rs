@@ -30,8 +30,8 @@ pub(crate) use strategy::{Batch, Choice, Strategy};
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
 const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The wait after [`Turn::Elsewhere`]. It is short, because the other worker's batch does not include rows that were
-/// committed after its fetch.
+/// The wait after finding that other workers are publishing the pending rows ([`Turn::Elsewhere`]). It is short,
+/// because rows that were committed after those workers fetched their batches still need a claim.
 const CONTENDED_WAIT: Duration = Duration::from_millis(10);
 /// The wait after [`Turn::Standby`], when another replica owns the lane. Only exactly-once delivery has lanes.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
@@ -77,9 +77,9 @@ impl<S: Strategy> Worker<S> {
     ) -> Result<Turn, TurnError> {
         let Setup { source, options, .. } = &self.setup;
 
-        // 1. Lock at most `max_rows` shards, starting after the previous claim's last shard. When failures have reduced
-        //    `max_rows`, successive claims lock different shards. A shard whose first row keeps failing therefore
-        //    cannot block the others.
+        // 1. Lock shards, starting after the previous claim's last shard. Lock no more shards than the batch may have
+        //    rows (`max_rows`). When send timeouts have shrunk the batch, successive claims then rotate through the
+        //    shards, so one shard whose first row keeps failing cannot block the others.
         let max_rows = self.kafka.max_rows();
         let mut claim =
             session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;

@@ -41,8 +41,9 @@ impl DeferredRejections {
         known.collect()
     }
 
-    /// Removes from `outcome` each rejection whose aggregate has an earlier unsent row, and remembers it for the next
-    /// batch. Returns whether the broker identified an invalid row that was not known before.
+    /// Postpones the rejection of a row if an earlier row of its aggregate is still unsent, because parking the row
+    /// would block the earlier one too. Removes such rejections from `outcome`, and remembers the invalid rows among
+    /// them for the next batch. Returns whether the broker identified an invalid row that was not known before.
     pub(crate) fn defer(&mut self, rows: &[PendingRow<'_>], outcome: &mut SendOutcome) -> bool {
         if outcome.refused.is_empty() {
             return false;
@@ -124,8 +125,8 @@ fn unknown_topic(
     let is_denied = denied_topics.iter().any(|topic| topic == row.topic);
     let state = if is_denied { "not authorized by the ACLs" } else { "unknown to the broker" };
     let waits = format!("topic {} is {state}", row.topic);
-    // Only the time spent retrying this topic counts towards the grace period. Count at most `MAX_RETRY_DELAY` per
-    // attempt, to exclude periods in which no publisher was running.
+    // Only the time spent retrying this topic counts towards `unknown_topic_grace_ms`. Count at most `MAX_RETRY_DELAY`
+    // per attempt, to exclude periods in which no publisher was running.
     let age = row.blocked.filter(|blocked| blocked.reason == waits).map_or(Duration::ZERO, |blocked| {
         blocked.age.min(MAX_RETRY_DELAY * u32::try_from(blocked.attempts).unwrap_or_default())
     });

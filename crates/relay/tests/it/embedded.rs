@@ -70,7 +70,8 @@ async fn relay_resends_the_unacknowledged_rows_with_a_new_producer_after_a_fatal
     assert_eq!((delivered.ids.len(), delivered.out_of_order().len()), (400, 0));
 }
 
-/// The test also checks that writers are not blocked. It terminates relay sessions during their claims, and checks that
+/// Three relays publish to a broker that delays its responses by one second. Besides counting their open transactions,
+/// the test checks that writers are not blocked. It also terminates relay sessions during their claims, and checks that
 /// no event is lost or reordered.
 #[tokio::test]
 async fn slow_broker_leaves_at_most_one_open_postgres_transaction_per_relay() {

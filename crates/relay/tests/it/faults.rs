@@ -189,7 +189,8 @@ async fn grace_period_before_parking_a_row_for_an_unknown_topic_counts_only_time
     let client = database.client().await;
     for (changed, parked) in [
         ("reason = 'the partition is not accepting writes', attempts = 100", false),
-        // Only three attempts in an hour mean that no publisher was running for most of that hour.
+        // A row with only three attempts in an hour is not parked, because no publisher can have been running for most
+        // of that hour.
         ("attempts = 3", false),
         ("attempts = 100", true),
     ] {
@@ -201,7 +202,7 @@ async fn grace_period_before_parking_a_row_for_an_unknown_topic_counts_only_time
 }
 
 #[tokio::test]
-async fn later_rows_overtake_a_parked_row_if_parked_aggregates_wait_is_false() {
+async fn later_rows_overtake_a_parked_row_if_the_setting_that_blocks_its_aggregate_is_off() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

@@ -56,15 +56,15 @@ async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_old
                  insert into outbox_recalled (shard, id, created_at)
                  select shard, id, created_at from outbox where id = 1";
     client.batch_execute(requeue).await.unwrap();
-    // Run two iterations, because an open transaction elsewhere on the server can delay the watermark. In that case,
-    // the standby takes over only at its second poll.
+    // Run two iterations, because the standby may take over only at its second poll. That happens if an open
+    // transaction elsewhere on the server has kept the watermark from advancing.
     let turns = [relay.drain_once().await.unwrap(), relay.drain_once().await.unwrap()];
     assert!(turns.contains(&Turn::Moved { rows: 1 }), "{turns:?}");
     relay.close().await;
 }
 
-/// Two replicas can each lock some of the shards. If a partly successful claim made a replica stand by, both would
-/// stand by, and nothing would be published until their next poll.
+/// Two replicas can each lock some of the shards. If a replica stood by whenever it failed to lock some shard, both
+/// would stand by, and nothing would be published until their next poll.
 #[tokio::test]
 async fn replica_does_not_stand_by_if_it_can_lock_at_least_one_shard() {
     let kafka = testkit::kafka();

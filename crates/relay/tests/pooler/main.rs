@@ -158,8 +158,8 @@ async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase,
     until("the watermark to advance", known).await;
 }
 
-/// Checks that all `rows` pending rows are published. No pending id exceeds `last`. `session` has already published ids
-/// up to `last`, but Postgres lost the newest of those rows and has reused their ids.
+/// Checks that `session` publishes all `rows` pending rows although its watermark has passed their ids. `session` had
+/// published the ids up to `last`. Postgres then lost the newest of those rows and gave their ids to new rows.
 async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows: u64, last: i64) {
     let newest = database.number("select max(id) from outbox").await;
     assert!(newest <= last, "expected only reused ids: {newest}");
@@ -209,7 +209,7 @@ async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a
 }
 
 #[tokio::test]
-async fn relay_without_a_direct_url_leaves_no_session_settings_on_pgbouncers_connections() {
+async fn relay_that_connects_only_through_pgbouncer_leaves_no_session_settings_on_its_connections() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mistake {
-    /// Marks rows before sending them, so a rejected row is never sent.
+    /// Marks rows before sending them. A row that Kafka rejects is no longer pending, so it is never retried.
     MarksBeforeAck,
     /// Reads only rows above the last id that it saw. It therefore misses a row with a lower id that commits later.
     CursorById,

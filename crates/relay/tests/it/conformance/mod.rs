@@ -49,25 +49,25 @@ async fn in_process_relay_passes_all_conformance_scenarios() {
 }
 
 #[tokio::test]
-async fn scenarios_detect_lost_events_if_a_relay_marks_rows_before_the_ack() {
+async fn conformance_suite_detects_lost_events_if_a_relay_marks_rows_before_the_ack() {
     let verdict = rejected_record_is_not_lost(Driver::Incorrect(Mistake::MarksBeforeAck)).await;
     assert!(verdict.clone().unwrap_err().contains("lost"), "{verdict:?}");
 }
 
 #[tokio::test]
-async fn scenarios_detect_lost_events_if_a_relay_reads_only_above_the_last_seen_id() {
+async fn conformance_suite_detects_lost_events_if_a_relay_reads_only_above_the_last_seen_id() {
     let verdict = late_commit_is_not_skipped(Driver::Incorrect(Mistake::CursorById), false).await;
     assert!(verdict.clone().unwrap_err().contains("lost"), "{verdict:?}");
 }
 
 #[tokio::test]
-async fn scenarios_detect_reordering_if_a_relay_locks_rows_instead_of_shards() {
+async fn conformance_suite_detects_reordering_if_a_relay_locks_rows_instead_of_shards() {
     let verdict = replicas_keep_order(Driver::Incorrect(Mistake::LocksRows), 2).await;
     assert!(verdict.clone().unwrap_err().contains("out of order"), "{verdict:?}");
 }
 
 #[tokio::test]
-async fn scenarios_detect_duplicates_if_a_relay_locks_and_fetches_in_one_statement() {
+async fn conformance_suite_detects_duplicates_if_a_relay_locks_and_fetches_in_one_statement() {
     let verdict = replicas_keep_order(Driver::Incorrect(Mistake::LocksAndReadsAtOnce), 2).await;
     assert!(verdict.clone().unwrap_err().contains("repeats"), "{verdict:?}");
 }
