@@ -68,7 +68,7 @@ fn checked_properties<'de, D: Deserializer<'de>>(
 /// separated by commas, semicolons or whitespace.
 ///
 /// # Errors
-/// Returns an error if the list is empty, or if an entry is not `host` or `host:port`.
+/// Returns an error if the list is empty, or if an entry is not `host` or `host:port` after any protocol prefix.
 pub fn parse_brokers(text: &str) -> Result<String, &'static str> {
     const RULE: &str =
         "expected host:port, or several separated by commas; TLS and logins go in `kafka.client`";

@@ -12,7 +12,7 @@ use crate::{
     Error, Headers, KafkaOptions, Producer, Received, Record, SendOutcome, read_all, received::first_place,
 };
 
-/// The bytes to add to the size limit for the protocol overhead that librdkafka adds to a record.
+/// A redrive adds this to `max_message_bytes`, to leave room for librdkafka's overhead per record.
 const FRAMING_BYTES: usize = 2048;
 
 /// The headers that a dead letter appends to the original record's headers, in order.

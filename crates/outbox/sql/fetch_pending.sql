@@ -1,6 +1,7 @@
 -- The oldest pending rows of some locked shards, in primary key order.
 -- $1: the row limit. $2: the shards, one bit each. $3: their watermark.
--- Only a row that is small and certain to be readable comes with its content. load_rows.sql reads the others.
+-- A row comes with its content only if that is uncompressed and has at most 2,000 bytes, and the database uses UTF-8.
+-- load_rows.sql reads the other rows.
 select o.id, o.created_at, o.shard, content.*
   from outbox o
   left join lateral (

@@ -7,5 +7,5 @@ set local enable_incremental_sort = off;
 set local enable_seqscan = off;
 set local enable_bitmapscan = off;
 set local jit = off;
--- A publisher's queries, such as the gauges, must not take CPU cores from the application's writers.
+-- Disable parallel query, so that a publisher's queries do not take CPU cores from the application's writers.
 set local max_parallel_workers_per_gather = 0;

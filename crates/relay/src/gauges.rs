@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 /// The minimum wait between two checks of the outbox's status, which update the gauges. Each check opens its own
 /// connection.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
-/// The interval between searches for pending rows below the watermark. The replicas share this interval, so only one of
-/// them searches in each.
+/// The interval between searches for pending rows below the watermark. Postgres stores the time of the last search, so
+/// only one replica searches per interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// The wait after a check of the outbox's status, which updates the gauges, is at least this multiple of the check's
 /// duration. This limits the load on Postgres, because the check keeps getting slower while another session holds an

@@ -135,7 +135,7 @@ fn retention_stub(
 }
 
 #[tokio::test]
-async fn pruner_deletes_no_inbox_rows_until_the_retention_check_passes() {
+async fn pruner_deletes_nothing_while_topic_retention_is_unknown_or_exceeds_inbox_retention() {
     let database = testkit::database(migrations()).await;
     insert_processed(&database, "c", 1, 25, 8).await;
     let left = "select count(*) from processed_outbox_ids";

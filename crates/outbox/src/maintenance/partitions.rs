@@ -164,8 +164,8 @@ async fn move_settled(client: &Client, day: Date) -> Result<u64, DbError> {
     }
 }
 
-/// Moves the remaining rows of `days` and attaches their tables, in one transaction. It waits for open claims, so it
-/// never moves a row that a publisher is about to mark.
+/// In one transaction, moves each day's remaining rows from the default partition to that day's table, and attaches the
+/// table as a partition. It waits for open claims, so it never moves a row that a publisher is about to mark.
 async fn attach(
     client: &mut Client,
     options: MaintenanceOptions,
