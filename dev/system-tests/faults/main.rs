@@ -10,9 +10,14 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use shop::{BREW, GATEWAY, ORDERS, PAYMENTS, Shop};
 use testkit::{Broker, Server};
+use tokio::sync::Mutex;
 
 const OUTAGE: Duration = Duration::from_secs(300);
 const SECOND: Duration = Duration::from_secs(1);
+
+/// A test holds this lock while it starts servers or works off a backlog. Either takes both cores of a small machine.
+/// If they overlap, provider calls time out and are retried with backoff, which can delay orders by over a minute.
+static CPU: Mutex<()> = Mutex::const_new(());
 
 async fn open(server: &Server, broker: &Broker) -> Shop {
     Shop::open_on(server.database(Vec::new()).await.url, broker.options().brokers).await
@@ -20,34 +25,42 @@ async fn open(server: &Server, broker: &Broker) -> Shop {
 
 #[tokio::test]
 async fn a_five_minute_broker_outage_cancels_no_order() {
+    let cpu = CPU.lock().await;
     let (server, mut broker) = tokio::join!(Server::start(), Broker::start());
     let shop = open(&server, &broker).await;
+    drop(cpu);
     shop.customers.load(30, 10 * SECOND).await;
     broker.freeze();
     shop.customers.load(150, OUTAGE / 2).await;
     broker.kill().await;
     shop.customers.load(150, OUTAGE / 2).await;
+    let _cpu = CPU.lock().await;
     broker.restart().await;
     shop.assert_all_complete(330).await;
 }
 
 #[tokio::test]
 async fn pausing_the_order_outbox_for_five_minutes_cancels_no_order() {
+    let cpu = CPU.lock().await;
     let (server, broker) = tokio::join!(Server::start(), Broker::start());
     let shop = open(&server, &broker).await;
+    drop(cpu);
     shop.customers.load(30, 10 * SECOND).await;
     shop.brew("outbox pause --why test").await;
     shop.customers.load(300, OUTAGE).await;
+    let _cpu = CPU.lock().await;
     shop.brew("outbox resume").await;
     shop.assert_all_complete(330).await;
 }
 
 #[tokio::test]
 async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
+    let cpu = CPU.lock().await;
     let (server, broker) = tokio::join!(Server::start(), Broker::start());
     let shop = open(&server, &broker).await;
     shop.customers.load(5, SECOND).await;
     shop.assert_all_complete(5).await;
+    drop(cpu);
     shop.signal(GATEWAY, Signal::SIGSTOP);
     shop.customers.load(70, 70 * SECOND).await;
     let waited = "orders join order_history on order_id = id
@@ -58,6 +71,7 @@ async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
 
 #[tokio::test]
 async fn shop_recovers_every_published_order_after_a_postgres_failover_loses_recent_commits() {
+    let _cpu = CPU.lock().await;
     let (mut server, broker) = tokio::join!(Server::start(), Broker::start());
     server.add_standby(false).await;
     let mut shop = open(&server, &broker).await;
@@ -85,6 +99,7 @@ async fn shop_recovers_every_published_order_after_a_postgres_failover_loses_rec
 
 #[tokio::test]
 async fn brewctl_topics_uses_replication_factor_two_on_a_cluster_of_two_brokers() {
+    let _cpu = CPU.lock().await;
     let broker = Broker::start().await;
     let _second = broker.second().await;
     let kafka = broker.options();
