@@ -75,5 +75,6 @@ fn check_package(package: &Package, workspace: &BTreeSet<&str>) -> Vec<String> {
 }
 
 fn is_service(name: &str) -> bool {
-    name.ends_with("-service") || name == "outbox-publisher" || name == "payment-gateway"
+    ["inventory-service", "order-service", "outbox-publisher", "payment-gateway", "payment-service"]
+        .contains(&name)
 }

@@ -4,11 +4,12 @@ const PRODUCT_CRATES: [&str; 5] = ["brew-outbox", "inbox", "messaging", "outbox"
 
 /// The names that `PRODUCT_CRATES` may import from `events`. The check lists the allowed names instead of the shop's
 /// names, so that it also catches a glob import, and any shop type that is added later.
-const GENERIC_NAMES: &str = "DecodeError Envelope EventId OutboxId PROGRESS_PARTITIONS Place PlaceError dead_letter header is_name progress self topic";
+const GENERIC_NAMES: &str = "DecodeError Envelope EventId OutboxId PROGRESS_PARTITIONS Place PlaceError \
+                             dead_letter header is_name progress self topic";
 
-/// Names through which code can use the shop's types or topics without writing an `events::` path.
-const INDIRECT_NAMES: [&str; 6] =
-    ["Delivery", "NewEvent::of", "topic::ALL", "topic::INVENTORY", "topic::ORDERS", "topic::PAYMENTS"];
+/// Paths that reach the shop's types and topics without starting at `events::`.
+const INDIRECT_NAMES: [&str; 5] =
+    ["NewEvent::of", "topic::ALL", "topic::INVENTORY", "topic::ORDERS", "topic::PAYMENTS"];
 
 /// Returns one problem for each use of a shop type or topic in the Rust file at `path`.
 pub(crate) fn check(path: &str, text: &str) -> Vec<String> {
@@ -25,9 +26,13 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<String> {
     let indirect = paths(&code).flat_map(|path| {
         INDIRECT_NAMES.into_iter().filter(move |name| format!("::{path}::").contains(&format!("::{name}::")))
     });
+    // `messaging::Delivery` holds a shop event. The relay has an unrelated type of the same name.
+    let messaging = if path.starts_with("crates/messaging/") { "crate::" } else { "messaging::" };
+    let deliveries = code.split(messaging).skip(1).flat_map(names_in_path).filter(|name| *name == "Delivery");
     imported
         .filter(|name| !GENERIC_NAMES.split(' ').any(|generic| generic == *name))
         .chain(indirect)
+        .chain(deliveries)
         .map(|name| format!("{path}: `{name}` belongs to the shop; only `compat.rs` and tests may use it"))
         .collect()
 }
