@@ -1,7 +1,7 @@
 //! The Postgres settings that Brew depends on.
 //!
 //! The database's administrator can change any default for the server, the database or the role. Brew therefore applies
-//! [`SETTINGS`] to the whole session on its own direct connections. It does not do so behind a pooler, where other
+//! `SETTINGS` to the whole session on its own direct connections. It does not do so behind a pooler, where other
 //! clients would inherit them. [`begin`] and [`transaction_sql`] apply the settings to one transaction, which also
 //! works behind a pooler. [`begin_on_pool`] sets only the isolation level.
 
