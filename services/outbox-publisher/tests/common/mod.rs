@@ -73,11 +73,13 @@ impl Stage {
     }
 
     pub(crate) async fn pending(&self) -> i64 {
-        self.number("select count(*) from outbox where published_at is null").await
+        pending_rows(&self.database.client().await).await
     }
 
     pub(crate) async fn until_published(&self) {
-        testkit::until("all rows to be published", async || (self.pending().await == 0).then_some(())).await;
+        let client = self.database.client().await;
+        let is_drained = async || (pending_rows(&client).await == 0).then_some(());
+        testkit::until("all rows to be published", is_drained).await;
     }
 
     /// Starts a publisher with the additional settings `more`.
@@ -157,6 +159,12 @@ impl Stage {
     }
 }
 
+/// Counts the pending rows. A loop must reuse `client`: opening a connection for each poll takes so much CPU that a
+/// broker in another test misses the publishers' send deadlines.
+pub(crate) async fn pending_rows(client: &tokio_postgres::Client) -> i64 {
+    client.query_one("select count(*) from outbox where published_at is null", &[]).await.unwrap().get(0)
+}
+
 /// Sends SIGTERM, as Kubernetes does, and asserts that the process exits successfully.
 pub(crate) async fn terminate(service: Service) {
     service.signal(Signal::SIGTERM);
@@ -206,11 +214,13 @@ pub(crate) async fn crash_at(
         testkit::until("the victim to lock a lane or become the CDC leader", has_lock).await;
     }
     let others: Vec<_> = (1..replicas).map(|_| stage.publisher(&[])).collect();
+    let client = stage.database.client().await;
+    let mut pace = tokio::time::interval(std::time::Duration::from_millis(20));
     while !victim.is_finished() {
-        if stage.pending().await < 400 {
+        if pending_rows(&client).await < 400 {
             stage.append(400, 50).await;
         }
-        tokio::task::yield_now().await;
+        pace.tick().await;
     }
     assert_eq!(victim.await.unwrap().signal(), Some(Signal::SIGABRT as i32), "{case}");
     stage.drain().await;

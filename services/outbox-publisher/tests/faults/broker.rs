@@ -96,6 +96,7 @@ async fn produce_request_that_reaches_the_broker_late_causes_duplicates_but_no_r
     let broker = Broker::behind(&proxy).await;
     let stage = Stage::polling(broker.options()).await;
     let publisher = stage.publisher(&[("BREW__RELAY__SEND_DEADLINE_MS", "1000")]);
+    warm_up(&stage).await;
     stage.append(2000, FEW_AGGREGATES).await;
     until_partly_published(&stage).await;
     proxy.hold(is_produce);
@@ -109,6 +110,13 @@ async fn produce_request_that_reaches_the_broker_late_causes_duplicates_but_no_r
         (stage.assert_delivered().await.repeats > before).then_some(())
     })
     .await;
+}
+
+/// Publishes a few events to each partition. A new broker's first writes can exceed a one-second send deadline. The
+/// publisher then backs off, and would have no request in flight when the test injects its fault.
+async fn warm_up(stage: &Stage) {
+    stage.append(200, AGGREGATES).await;
+    stage.until_published().await;
 }
 
 /// Whether `request` is a Kafka Produce request. The API key follows the four-byte length of a request, and key 0 is
@@ -148,6 +156,8 @@ async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
     let stage = Stage::polling(broker.options()).await;
     let deadline = [("BREW__RELAY__SEND_DEADLINE_MS", "1000")];
     let publisher = stage.publisher(&deadline);
+    warm_up(&stage).await;
+    let before = stage.assert_delivered().await.repeats;
     stage.append(5000, FEW_AGGREGATES).await;
     until_partly_published(&stage).await;
     proxy.replies(Replies::Lost);
@@ -155,7 +165,7 @@ async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
     proxy.replies(Replies::Pass);
     stage.until_published().await;
     terminate(publisher).await;
-    assert!(stage.assert_delivered().await.repeats > 0, "no ack was lost");
+    assert!(stage.assert_delivered().await.repeats > before, "no ack was lost");
 }
 
 /// Tests the safeguards that docs/design/producer.md describes under "Preventing false acks", on real brokers.

@@ -6,7 +6,7 @@ use relay::Mode;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    common::{CRASH_POINTS, Repeats, Stage, crash_at},
+    common::{CRASH_POINTS, Repeats, Stage, crash_at, pending_rows},
     support::{env_number, rounds, seeded_rng},
 };
 
@@ -83,16 +83,19 @@ async fn exactly_once_delivers_each_event_once_although_a_thousand_publishers_ar
     let stage = Stage::exactly_once(testkit::kafka()).await;
     let sessions = "select count(*) from pg_stat_activity
                   where datname = current_database() and application_name = 'brew-relay'";
+    let client = stage.database.client().await;
     for kill in 1..=kills {
-        if stage.pending().await < 400 {
+        if pending_rows(&client).await < 400 {
             stage.append(400, 50).await;
         }
         let publisher = stage.publisher(&[]);
-        testkit::until("sessions", async || (stage.number(sessions).await > 0).then_some(())).await;
-        let before = stage.pending().await;
+        let count = async || client.query_one(sessions, &[]).await.unwrap().get::<_, i64>(0);
+        testkit::until("sessions", async || (count().await > 0).then_some(())).await;
+        let before = pending_rows(&client).await;
         // Let the publisher send zero to three batches of 40 rows before it is killed.
         let enough = i64::from(rng.u32(0..4)) * 40;
-        testkit::until("progress", async || (before - stage.pending().await >= enough).then_some(())).await;
+        let has_progressed = async || (before - pending_rows(&client).await >= enough).then_some(());
+        testkit::until("progress", has_progressed).await;
         publisher.signal(Signal::SIGKILL);
         publisher.ended().await;
         if kill % 100 == 0 {
