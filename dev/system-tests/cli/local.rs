@@ -26,6 +26,8 @@ pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
             assert!(code == Some(1) && stderr.contains(found), "{command}: {stdout}{stderr}");
         }
     }
+    // Other tests start private servers while the shared ones hold this shop. That must not be refused.
+    drop(testkit::Server::if_any().await);
     assert_eq!(lab.brew("lab db-count").await, "0\n");
     assert!(lab.brew("lab end-offsets").await.contains("brew.orders.v1"));
     // The commands still work with the state folder that created the shop.

@@ -201,10 +201,8 @@ impl Drop for Broker {
 }
 
 async fn up(profile: &str, address: &str, advertised: Option<&str>) -> Pid {
-    let postgres = crate::variable("BREW_TEST_POSTGRES");
     let (_, port) = address.rsplit_once(':').expect("host and port");
-    let mut variables =
-        vec![("DATABASE_URL", postgres.as_str()), ("BREW_KAFKA", "jars"), ("BREW_KAFKA_PORT", port)];
+    let mut variables = vec![("BREW_POSTGRES", "none"), ("BREW_KAFKA", "jars"), ("BREW_KAFKA_PORT", port)];
     variables.extend(advertised.map(|advertised| ("BREW_KAFKA_ADVERTISED", advertised)));
     let state = local::up(profile, true, &variables).await;
     let kafka = &state["kafka"];

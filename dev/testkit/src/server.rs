@@ -269,8 +269,7 @@ fn profile() -> String {
 }
 
 async fn up(profile: &str) -> Result<Json, String> {
-    let kafka = crate::kafka().brokers;
-    let variables = [("BREW_POSTGRES", "system"), ("KAFKA_BROKERS", kafka.as_str())];
+    let variables = [("BREW_POSTGRES", "system"), ("BREW_KAFKA", "none")];
     Ok(local::try_up(profile, false, &variables).await?["postgres"].take())
 }
 

@@ -39,9 +39,9 @@ pub enum Command {
     ///
     /// Jaeger (--jaeger) uses JAEGER_URL and OTEL_EXPORTER_OTLP_ENDPOINT if they are set, otherwise Docker.
     ///
-    /// To choose explicitly, set BREW_POSTGRES=compose|system or BREW_KAFKA=compose|jars|embedded. BREW_POSTGRES_BIN
-    /// sets the directory of the Postgres binaries. For a broker started from jars, BREW_KAFKA_PORT sets the port and
-    /// BREW_KAFKA_ADVERTISED=host:port sets the advertised listener.
+    /// To choose explicitly, set BREW_POSTGRES=compose|system|none or BREW_KAFKA=compose|jars|embedded|none.
+    /// BREW_POSTGRES_BIN sets the directory of the Postgres binaries. For a broker started from jars, BREW_KAFKA_PORT
+    /// sets the port and BREW_KAFKA_ADVERTISED=host:port sets the advertised listener.
     #[command(mut_arg("fast", |arg| arg.hide(false)), mut_arg("jaeger", |arg| arg.hide(false)))]
     Up(Profile),
     /// Stop Postgres and Kafka, and keep their data.
@@ -88,9 +88,10 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
 pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
     let docker = compose::usable().await;
     let mut state = State::load(profile)?.unwrap_or_default();
+    let is_wanted = |variable| !std::env::var(variable).is_ok_and(|choice| choice == "none");
     // Skip `start` only if the server is a local process that is still alive. For an external server or a container,
     // always call `start`, which checks that the server is available.
-    if !state.postgres_process().is_some_and(Process::alive) {
+    if is_wanted("BREW_POSTGRES") && !state.postgres_process().is_some_and(Process::alive) {
         let postgres = postgres::start(profile, &docker).await?;
         // Refuse a newly configured server that already has the shop's databases. A benchmark skips this check, because
         // its unique database and topic names cannot collide with a shop's.
@@ -100,7 +101,7 @@ pub(crate) async fn up(profile: &Profile) -> anyhow::Result<State> {
         state.postgres = Some(postgres);
         state.save(profile)?;
     }
-    if !state.kafka_process().is_some_and(Process::alive) {
+    if is_wanted("BREW_KAFKA") && !state.kafka_process().is_some_and(Process::alive) {
         let kafka = kafka::start(profile, &docker).await?;
         if !profile.measured && state.kafka.as_ref().is_none_or(|previous| previous.brokers != kafka.brokers)
         {
