@@ -137,9 +137,32 @@ async fn create_topics(options: &KafkaOptions, specs: &[&TopicSpec], timeout: Du
             topic.set("max.message.bytes", max_bytes).set("min.insync.replicas", min_in_sync)
         })
         .collect();
+    request_topics(options, &new, timeout).await
+}
+
+/// Creates topics with the broker's default partition count, replication factor and configuration, as Kafka's automatic
+/// topic creation does. Ignores topics that already exist.
+///
+/// # Errors
+/// Returns an error if the broker is unreachable or refuses to create one of the topics.
+pub async fn create_with_defaults(
+    options: &KafkaOptions,
+    names: &[&str],
+    timeout: Duration,
+) -> Result<(), Error> {
+    const BROKER_DEFAULT: i32 = -1;
+    let topic = |name| NewTopic::new(name, BROKER_DEFAULT, TopicReplication::Fixed(BROKER_DEFAULT));
+    request_topics(options, &names.iter().copied().map(topic).collect::<Vec<_>>(), timeout).await
+}
+
+async fn request_topics(
+    options: &KafkaOptions,
+    new: &[NewTopic<'_>],
+    timeout: Duration,
+) -> Result<(), Error> {
     let admin = admin_client(options)?;
     let results = admin
-        .create_topics(&new, &AdminOptions::new().operation_timeout(Some(timeout)))
+        .create_topics(new, &AdminOptions::new().operation_timeout(Some(timeout)))
         .await
         .map_err(Error::kafka("failed to create topics"))?;
     for result in results {

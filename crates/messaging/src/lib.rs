@@ -39,7 +39,7 @@ pub use end_offsets::Ends;
 pub use group::{Committed, Group, Offsets};
 pub use headers::Headers;
 pub use options::{KafkaOptions, parse_brokers};
-pub use partition::partition_of;
+pub use partition::{Partitioner, partition_of};
 pub use processing::Processing;
 pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReason, SendOutcome};
 pub use reader::{PartitionChunk, RangeReader, fold, follow, read_all, read_from};

@@ -6,6 +6,8 @@ use rdkafka::ClientConfig;
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
+use crate::Partitioner;
+
 /// The connection settings that producers, consumers and admin clients share.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -29,11 +31,15 @@ pub struct KafkaOptions {
 const FIXED: &str = "
     acks request.required.acks enable.idempotence enable.gapless.guarantee max.in.flight
     max.in.flight.requests.per.connection retries message.send.max.retries message.timeout.ms delivery.timeout.ms
-    partitioner queuing.strategy delivery.report.only.error message.max.bytes batch.size transactional.id
-    transaction.timeout.ms bootstrap.servers metadata.broker.list allow.auto.create.topics group.id group.instance.id
+    queuing.strategy delivery.report.only.error message.max.bytes batch.size transactional.id
+    transaction.timeout.ms bootstrap.servers metadata.broker.list group.id group.instance.id
     group.protocol partition.assignment.strategy enable.auto.commit auto.commit.enable enable.auto.offset.store
     offset.store.method auto.offset.reset isolation.level enable.partition.eof statistics.interval.ms
     test.mock.num.brokers";
+
+/// Brew reads these two properties from `kafka.client` itself, and does not pass the user's value to librdkafka.
+const PARTITIONER: &str = "partitioner";
+const CREATE_TOPICS: &str = "allow.auto.create.topics";
 
 /// Translates a `kafka.client` key into its librdkafka property name. Returns `None` if the property is in [`FIXED`].
 /// Some properties have two names. This returns the name that Brew itself sets, so that the user's value replaces
@@ -45,6 +51,7 @@ fn property(key: &str) -> Option<String> {
         "compression.codec" => Some("compression.type".to_owned()),
         "queue.buffering.max.ms" => Some("linger.ms".to_owned()),
         "max.partition.fetch.bytes" => Some("fetch.message.max.bytes".to_owned()),
+        plain @ (PARTITIONER | CREATE_TOPICS) => Some(plain.to_owned()),
         plain if FIXED.split_whitespace().any(|fixed| fixed == plain) => None,
         _ => Some(name),
     }
@@ -58,6 +65,9 @@ fn checked_properties<'de, D: Deserializer<'de>>(
         let refuse = |problem| D::Error::custom(format!("`{key}` {problem}"));
         let name =
             property(key).ok_or_else(|| refuse("cannot be changed, because Brew's guarantees rest on it"))?;
+        if name == PARTITIONER && Partitioner::from_property(value.expose_secret()).is_none() {
+            return Err(refuse("must be murmur2_random or consistent_random"));
+        }
         let accepted = ClientConfig::new().set(name, value.expose_secret()).create_native_config();
         accepted.map_err(|_| refuse("is not a librdkafka property, or has an invalid value"))?;
     }
@@ -107,13 +117,34 @@ impl KafkaOptions {
         self.brokers.split(',').next().unwrap_or_default()
     }
 
+    /// The partitioner that `kafka.client.partitioner` names, or the default.
+    #[must_use]
+    pub fn partitioner(&self) -> Partitioner {
+        self.value_of(PARTITIONER).and_then(Partitioner::from_property).unwrap_or_default()
+    }
+
+    /// Whether `kafka.client.allow_auto_create_topics` is true. A publisher then creates missing topics.
+    #[must_use]
+    pub fn creates_topics(&self) -> bool {
+        self.value_of(CREATE_TOPICS).is_some_and(|value| ["true", "t", "1"].contains(&&*value.to_lowercase()))
+    }
+
+    /// The librdkafka properties in `kafka.client`, with their values.
+    fn properties(&self) -> impl Iterator<Item = (String, &str)> {
+        self.client.iter().filter_map(|(key, value)| Some((property(key)?, value.expose_secret())))
+    }
+
+    fn value_of(&self, wanted: &str) -> Option<&str> {
+        self.properties().find(|(name, _)| name == wanted).map(|(_, value)| value)
+    }
+
     pub(crate) fn client(&self, client_id: &str) -> ClientConfig {
         let mut config = ClientConfig::new();
 
         config
             .set("bootstrap.servers", parse_brokers(&self.brokers).as_ref().unwrap_or(&self.brokers))
             .set("client.id", client_id)
-            .set("allow.auto.create.topics", "false")
+            .set(CREATE_TOPICS, "false")
             // Disable client metrics. Otherwise librdkafka records every request in histograms, in case a broker asks
             // for them.
             .set("enable.metrics.push", "false")
@@ -125,11 +156,8 @@ impl KafkaOptions {
 
     /// Applies the user's librdkafka properties from the `kafka.client` setting on top of Brew's defaults in `config`.
     pub(crate) fn with_overrides(&self, mut config: ClientConfig) -> ClientConfig {
-        config.extend(
-            self.client
-                .iter()
-                .filter_map(|(key, value)| Some((property(key)?, value.expose_secret().to_owned()))),
-        );
+        let passed = self.properties().filter(|(name, _)| name != PARTITIONER && name != CREATE_TOPICS);
+        config.extend(passed.map(|(name, value)| (name, value.to_owned())));
         config
     }
 
@@ -143,7 +171,7 @@ impl KafkaOptions {
             ("max.in.flight.requests.per.connection", "1".to_owned()),
             ("enable.gapless.guarantee", "true".to_owned()),
             ("message.timeout.ms", "0".to_owned()),
-            ("partitioner", "murmur2_random".to_owned()),
+            (PARTITIONER, self.partitioner().property().to_owned()),
             ("linger.ms", "0".to_owned()),
             ("compression.type", "lz4".to_owned()),
             ("message.max.bytes", self.max_message_bytes.to_string()),
@@ -195,5 +223,6 @@ mod tests {
         {
             assert!(checked(key, "1").unwrap_err().to_string().contains(key));
         }
+        assert!(checked("partitioner", "random").unwrap_err().to_string().contains("must be murmur2_random"));
     }
 }

@@ -1,7 +1,49 @@
-//! Maps a key to its partition with murmur2, like Kafka's Java client and librdkafka's `murmur2_random`.
+//! Maps a key to its partition, as librdkafka does.
 
-/// Returns the partition of `key` in a topic with `partitions` partitions. librdkafka chooses the same partition. The
-/// producer verifies this against the partition in every ack.
+const CRC32: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
+
+/// The hash function that maps keys to partitions. The setting `kafka.client.partitioner` chooses it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Partitioner {
+    /// The default of Brew, Kafka's Java client and Debezium.
+    #[default]
+    Murmur2,
+    /// The default of librdkafka, and of the clients that are built on it.
+    Crc32,
+}
+
+impl Partitioner {
+    /// Parses a value of librdkafka's `partitioner` property.
+    pub(crate) fn from_property(value: &str) -> Option<Self> {
+        match value.trim_end_matches("_random") {
+            "murmur2" => Some(Self::Murmur2),
+            "consistent" => Some(Self::Crc32),
+            _ => None,
+        }
+    }
+
+    /// The value for librdkafka's `partitioner` property. `consistent_random` is never used, because it would spread
+    /// the records with an empty key over all partitions.
+    pub(crate) fn property(self) -> &'static str {
+        match self {
+            Self::Murmur2 => "murmur2_random",
+            Self::Crc32 => "consistent",
+        }
+    }
+
+    /// Returns the partition of `key` in a topic with `partitions` partitions.
+    #[must_use]
+    pub fn partition_of(self, key: &[u8], partitions: usize) -> usize {
+        match self {
+            Self::Murmur2 => partition_of(key, partitions),
+            Self::Crc32 => CRC32.checksum(key) as usize % partitions.max(1),
+        }
+    }
+}
+
+/// Returns the partition that the default [`Partitioner`] gives `key` in a topic with `partitions` partitions.
+/// librdkafka chooses the same partition. The producer verifies this against the partition in every ack.
 ///
 /// The algorithm is MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and
 /// `toPositive`.

@@ -32,7 +32,7 @@ use rdkafka::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::Instant};
 
-use crate::{Error, Headers, KafkaOptions};
+use crate::{Error, Headers, KafkaOptions, Partitioner};
 
 pub use acks::Ack;
 use acks::Acks;
@@ -130,7 +130,7 @@ impl Producer {
             _alive: alive,
             acks,
             options: options.clone(),
-            topics: Topics::default(),
+            topics: Topics::new(options.partitioner()),
             backoffs: Vec::new(),
             one_by_one: false,
         })
@@ -173,6 +173,12 @@ impl Producer {
     #[must_use]
     pub fn partitions(&self, topic: &str) -> Option<usize> {
         self.topics.partitions(topic)
+    }
+
+    /// The partitioner that this producer uses.
+    #[must_use]
+    pub fn partitioner(&self) -> Partitioner {
+        self.topics.partitioner
     }
 
     /// Sets whether each record is sent in its own request, so that a rejection identifies the invalid record. In this

@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
 use super::Ack;
-use crate::partition_of;
+use crate::Partitioner;
 
 /// If a partition has sent no ack for this long, its next record is sent alone again, as if it were the first. The
 /// reason is that the broker forgets an idle producer after `producer.id.expiration.ms`, which is one day by default,
@@ -28,6 +28,7 @@ impl TopicPartition {
 
 #[derive(Default)]
 pub(super) struct Topics {
+    pub(super) partitioner: Partitioner,
     indexes: HashMap<String, usize>,
     topics: Vec<Topic>,
 }
@@ -41,6 +42,10 @@ struct Topic {
 }
 
 impl Topics {
+    pub(super) fn new(partitioner: Partitioner) -> Self {
+        Self { partitioner, ..Self::default() }
+    }
+
     /// Replaces the metadata with `found`, which lists every topic with its partition count.
     pub(super) fn update(&mut self, found: Vec<(String, usize)>) {
         for topic in &mut self.topics {
@@ -86,7 +91,7 @@ impl Topics {
             }
             last.map(|(_, topic, partitions)| TopicPartition {
                 topic,
-                partition: partition_of(key, partitions),
+                partition: self.partitioner.partition_of(key, partitions),
             })
         };
         records.map(locate).collect()

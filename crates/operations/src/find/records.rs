@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use events::header;
-use messaging::{Group, KafkaOptions, Offsets, RangeReader, partition_of};
+use messaging::{Group, KafkaOptions, Offsets, RangeReader};
 
 use super::{Event, Search};
 use crate::Result;
@@ -52,7 +52,8 @@ async fn windows(kafka: &KafkaOptions, events: &[Event]) -> Result<Vec<Window>> 
         let topics = std::slice::from_ref(topic);
         let (starts, published, ends) =
             tokio::try_join!(client.starts(topics), client.at_time(topics, *unix_ms), client.ends(topics))?;
-        let partition = partition_of(aggregate_id.as_bytes(), ends.iter().count().max(1)) as i32;
+        let partition =
+            kafka.partitioner().partition_of(aggregate_id.as_bytes(), ends.iter().count().max(1)) as i32;
         let [start, published, end] = [starts, published, ends].map(|offsets| offsets.get(topic, partition));
         let middle = published.min(end);
         windows.push(Window {

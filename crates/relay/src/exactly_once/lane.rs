@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use events::topic::{self, PROGRESS_PARTITIONS};
 use messaging::{
-    Error as KafkaError, Headers, PartitionChunk, Producer, ProducerFailure, Record, RefusedReason,
-    SendOutcome, partition_of, read_from,
+    Error as KafkaError, Headers, PartitionChunk, Partitioner, Producer, ProducerFailure, Record,
+    RefusedReason, SendOutcome, read_from,
 };
 use outbox::{CaughtUp, LANES, Progress, Session};
 use tokio::time::Instant;
@@ -136,7 +136,7 @@ impl Lane {
         sent: &Progress,
         deadline: Instant,
     ) -> Result<i64, ProducerFailure> {
-        let key = self.key();
+        let key = self.key(producer.partitioner());
         let value =
             serde_json::to_vec(sent).map_err(|error| ProducerFailure::Transient(error.to_string()))?;
         let record =
@@ -156,10 +156,10 @@ impl Lane {
     }
 
     /// Finds a record key that hashes to the lane's partition of the progress topic.
-    fn key(&self) -> String {
+    fn key(&self, partitioner: Partitioner) -> String {
         let keys = (0_u32..).map(|salt| format!("lane-{}-{salt}", self.number));
-        let mut own =
-            keys.filter(|key| partition_of(key.as_bytes(), PROGRESS_PARTITIONS) == self.partition());
+        let mut own = keys
+            .filter(|key| partitioner.partition_of(key.as_bytes(), PROGRESS_PARTITIONS) == self.partition());
         own.next().unwrap_or_default()
     }
 }
@@ -194,7 +194,10 @@ mod tests {
     fn progress_record_key_of_each_lane_hashes_to_that_lanes_partition() {
         for number in 0..LANES {
             let lane = Lane::new(number);
-            assert_eq!(partition_of(lane.key().as_bytes(), PROGRESS_PARTITIONS), lane.partition());
+            for partitioner in [Partitioner::Murmur2, Partitioner::Crc32] {
+                let key = lane.key(partitioner);
+                assert_eq!(partitioner.partition_of(key.as_bytes(), PROGRESS_PARTITIONS), lane.partition());
+            }
         }
     }
 }

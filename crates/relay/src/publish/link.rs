@@ -1,10 +1,13 @@
 //! Manages a worker's Kafka producer, and adapts the batch size and the send deadline after failed sends.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use messaging::{Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome};
+use messaging::{Avoided, Producer, ProducerFailure, RefusedReason, SendOutcome, admin};
 use outbox::PendingRow;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{Options, Target, TurnError};
 
@@ -88,6 +91,28 @@ impl KafkaLink {
         Instant::now() + Duration::from_millis(self.deadline_ms)
     }
 
+    /// Creates the topics that the broker does not know, if `kafka.client.allow_auto_create_topics` is set. Their rows
+    /// are sent at a later retry, after [`Self::finish_batch`] has refreshed the topic metadata.
+    pub(super) async fn create_unknown_topics(
+        &self,
+        target: &Target,
+        rows: &[PendingRow<'_>],
+        outcome: &SendOutcome,
+    ) {
+        let topics: BTreeSet<&str> = unknown_topics(rows, outcome).collect();
+        let is_due = !topics.is_empty() && self.topics_refreshed_at.elapsed() >= TOPIC_REFRESH_INTERVAL;
+        if !is_due || !target.kafka.creates_topics() {
+            return;
+        }
+        let (topics, limit) = (Vec::from_iter(topics), self.options.connect_timeout());
+        let error = match timeout(limit, admin::create_with_defaults(&target.kafka, &topics, limit)).await {
+            Ok(Ok(())) => return tracing::info!(?topics, "created missing topics"),
+            Ok(Err(error)) => telemetry::chain(&error),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(?topics, error, "failed to create missing topics");
+    }
+
     /// Returns the topics that appear to be unknown only because an ACL denies access to them. Queries the broker about
     /// at most one topic per batch, and uses cached results for the others.
     pub(super) async fn denied_topics(
@@ -96,17 +121,12 @@ impl KafkaLink {
         rows: &[PendingRow<'_>],
         outcome: &SendOutcome,
     ) -> Vec<String> {
-        let unknown = outcome.refused.iter().filter(|(_, why)| *why == RefusedReason::UnknownTopic);
         let is_due = |topic: &&str| {
             self.denials.get(*topic).is_none_or(|(_, checked_at)| checked_at.elapsed() > ACL_CHECK_INTERVAL)
         };
         let has_rested = self.denials.values().all(|(_, checked_at)| checked_at.elapsed() > ACL_CHECK_PAUSE);
-        if has_rested
-            && let Some(topic) =
-                unknown.filter_map(|(position, _)| Some(rows.get(*position)?.topic)).find(is_due)
-        {
-            let denied =
-                messaging::admin::is_denied(&target.kafka, topic, ACL_CHECK_TIMEOUT).await.unwrap_or(false);
+        if has_rested && let Some(topic) = unknown_topics(rows, outcome).find(is_due) {
+            let denied = admin::is_denied(&target.kafka, topic, ACL_CHECK_TIMEOUT).await.unwrap_or(false);
             self.denials.insert(topic.to_owned(), (denied, Instant::now()));
         }
         self.denials.retain(|_, (_, checked_at)| checked_at.elapsed() < 10 * ACL_CHECK_INTERVAL);
@@ -159,6 +179,12 @@ impl KafkaLink {
             producer.retire().await;
         }
     }
+}
+
+/// The topic of each row that was refused because the broker does not know that topic.
+fn unknown_topics<'r>(rows: &[PendingRow<'r>], outcome: &SendOutcome) -> impl Iterator<Item = &'r str> {
+    let unknown = outcome.refused.iter().filter(|(_, why)| *why == RefusedReason::UnknownTopic);
+    unknown.filter_map(|(position, _)| Some(rows.get(*position)?.topic))
 }
 
 /// Refreshes the topic metadata if a row named an unknown topic, at most once per [`TOPIC_REFRESH_INTERVAL`].

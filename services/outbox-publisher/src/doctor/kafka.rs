@@ -41,6 +41,10 @@ pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: 
                 format_args!("not authorized for topic {name}"),
                 "grant this login Write on the topic",
             ),
+            _ if outbox.is_none() && kafka.creates_topics() => report.warning(
+                format_args!("topic {name} does not exist yet"),
+                "a publisher creates it, if its Kafka login may create topics",
+            ),
             _ => {
                 let option = outbox.map_or(format!("--topic {name}"), |outbox| format!("--outbox {outbox}"));
                 report.problem(

@@ -56,6 +56,7 @@ pub(super) fn compare(
     facts: Spool<Fact>,
     topics: BTreeMap<String, Vec<Partition>>,
     rows: u64,
+    partitioner: messaging::Partitioner,
 ) -> Result<Report> {
     let (names, mut topics): (Vec<String>, Vec<Vec<Partition>>) = topics.into_iter().unzip();
     let position = |row: &Row| names.partition_point(|name| *name < row.topic);
@@ -94,7 +95,7 @@ pub(super) fn compare(
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];
-            let own = || &partitions[messaging::partition_of(row.aggregate_id.as_bytes(), partitions.len())];
+            let own = || &partitions[partitioner.partition_of(row.aggregate_id.as_bytes(), partitions.len())];
             if row.before_adoption {
                 report.marked_before_adoption += 1;
             } else if !partitions.is_empty() && own().may_have_removed(row.created_at) {

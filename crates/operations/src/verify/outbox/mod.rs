@@ -94,5 +94,6 @@ pub async fn verify(client: &mut Client, kafka: &KafkaOptions, window: &Window) 
     let add = |spool: &mut Spool<Fact>, fact: &Fact| spool.add(fact.event(), fact);
     let read = async |facts| sources::read(client, kafka, window, &facts).await;
     let (spool, topics) = spool::fill(Spool::new(rows + records)?, add, rows + records, read).await?;
-    tokio::task::spawn_blocking(move || compare::compare(spool, topics, rows)).await?
+    let partitioner = kafka.partitioner();
+    tokio::task::spawn_blocking(move || compare::compare(spool, topics, rows, partitioner)).await?
 }
