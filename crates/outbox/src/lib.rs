@@ -9,6 +9,7 @@
 
 mod admin;
 mod append;
+pub mod bridge;
 mod cdc;
 mod claim;
 mod compat;
@@ -44,7 +45,7 @@ pub use compat::*;
 pub use connection::{connect, connect_to, connect_to_primary, is_direct};
 pub use database::Decider;
 pub use install::{
-    adopt, grant_roles_sql, install, install_sql,
+    adopt, grant_roles_sql, hidden_tables, install, install_sql,
     migrations::migrations,
     missing_migrations,
     repair::{check_fixed_rows, has_foreign_table, missing_objects},

@@ -32,6 +32,14 @@ pub(crate) enum Command {
     /// Create or upgrade the outbox tables in every source database. Use this if your application does not run Brew's
     /// migrations itself.
     Migrate(outbox_publisher::MigrateOptions),
+    /// Publish from an outbox table that your application already has, without changing its writers.
+    ///
+    /// Installs Brew's outbox, and a trigger that appends each new row of your table to it. Add ?schema=brew to the
+    /// database URL, and stop the old relay first. Writers can keep running, and are blocked for two seconds at most.
+    /// Run the command again to change the mapping, or if it was interrupted.
+    ///
+    /// Values are SQL expressions over the table's columns, so a constant needs SQL quotes: --topic "'orders'".
+    Bridge(Box<outbox_publisher::BridgeOptions>),
     /// Check the settings, connections, schema, privileges, pooler, topics, ACLs and CDC setup.
     ///
     /// Prints each problem with its fix, and exits with 1 if there is any problem. This command writes no record to

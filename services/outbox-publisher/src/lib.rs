@@ -1,10 +1,12 @@
 //! The commands of `outbox-publisher`, which runs the relay as a process for one or more outboxes.
 //!
-//! [`publish_all`] is the default command. [`migrate_with`], [`await_schema`], [`setup_cdc()`] and [`doctor()`] prepare
-//! and check the databases. A **source** is one outbox that the [`settings`](mod@crate::settings) name.
+//! [`publish_all`] is the default command. [`migrate_with`], [`bridge()`], [`await_schema`], [`setup_cdc()`] and
+//! [`doctor()`] prepare and check the databases. A **source** is one outbox that the [`settings`](mod@crate::settings)
+//! name.
 
 pub mod settings;
 
+mod bridge;
 mod doctor;
 mod error;
 mod migrate;
@@ -12,6 +14,7 @@ mod output;
 mod publish;
 mod setup_cdc;
 
+pub use bridge::{BridgeError, BridgeOptions, bridge};
 pub use doctor::doctor;
 pub use error::Error;
 pub use migrate::{MigrateOptions, await_schema, migrate, migrate_with};

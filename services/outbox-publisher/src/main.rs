@@ -5,7 +5,9 @@ mod args;
 use anyhow::Context;
 use args::{Args, Command};
 use clap::Parser;
-use outbox_publisher::{Options, await_schema, doctor, migrate_with, publish_all, settings, setup_cdc};
+use outbox_publisher::{
+    Options, await_schema, bridge, doctor, migrate_with, publish_all, settings, setup_cdc,
+};
 
 // Use a single thread. The relay's workers mostly wait for I/O, so moving tasks between threads would cost more than a
 // second thread gains.
@@ -29,15 +31,20 @@ async fn main() -> anyhow::Result<()> {
         .context("failed to install signal handlers")?;
 
     let options = Options { exit_when_drained: args.exit_when_drained, print_records: args.print_records };
-    let result = match args.command {
-        Some(Command::Migrate(options)) => migrate_with(all.base, &options).await,
-        Some(Command::SetupCdc { check, remove }) => setup_cdc(all.base, check, remove).await,
-        Some(Command::AwaitSchema) => await_schema(all.base).await,
-        Some(Command::Healthcheck) => runtime::healthcheck(settings.admin.address).await.map_err(Into::into),
-        Some(Command::Doctor { .. }) => Ok(()),
-        None => publish_all(all, options, shutdown).await,
+    let run = async {
+        match args.command {
+            Some(Command::Migrate(options)) => migrate_with(all.base, &options).await?,
+            Some(Command::Bridge(options)) => bridge(all.base, &options).await?,
+            Some(Command::SetupCdc { check, remove }) => setup_cdc(all.base, check, remove).await?,
+            Some(Command::AwaitSchema) => await_schema(all.base).await?,
+            Some(Command::Healthcheck) => runtime::healthcheck(all.base.admin.address).await?,
+            Some(Command::Doctor { .. }) => {}
+            None => publish_all(all, options, shutdown).await?,
+        }
+        anyhow::Ok(())
     };
+    let result = run.await;
 
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
-    Ok(result?)
+    result
 }

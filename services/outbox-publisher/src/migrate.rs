@@ -6,6 +6,7 @@ use database::{ConnectionString, Migration};
 use outbox::adopt::Table;
 use secrecy::ExposeSecret;
 use tokio::time::Instant;
+use tokio_postgres::Client;
 
 use crate::{
     error::Error,
@@ -20,6 +21,9 @@ const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 /// cannot detect how the table's writers get their ids.
 const ID_WARNING: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
     GenerationType.SEQUENCE does, is not supported: its events would be sent late and out of order";
+
+pub(crate) const HIDDEN_TABLE_FIX: &str =
+    "if the application uses that role, give Brew another schema, or set the role's search_path";
 
 /// The arguments of `outbox-publisher migrate`.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -50,7 +54,7 @@ impl MigrateOptions {
         self.name.clone().unwrap_or_else(|| source.to_lowercase().replace('_', "-"))
     }
 
-    fn migrations(&self, source: &str) -> Vec<Migration> {
+    pub(crate) fn migrations(&self, source: &str) -> Vec<Migration> {
         let mut all = outbox::migrations(&self.outbox_name(source));
         all.extend(inbox::migrations().into_iter().filter(|_| self.inbox));
         all
@@ -93,7 +97,7 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
 }
 
 /// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns the schema
-/// differences that prevent the adoption, or an empty list on success.
+/// differences that prevent the adoption and the alternatives to it, or an empty list on success.
 async fn migrate_source(
     settings: &Settings,
     name: &str,
@@ -101,6 +105,7 @@ async fn migrate_source(
     options: &MigrateOptions,
 ) -> Result<Vec<String>, outbox::Error> {
     let client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
+    warn_of_hidden_tables(&client, source).await?;
     let migrations = options.migrations(name);
     if options.adopt {
         let (found, verb) = match options.dry_run {
@@ -108,7 +113,11 @@ async fn migrate_source(
             false => (outbox::adopt::adopt(&client, &options.outbox_name(name)).await?, "adopted"),
         };
         match found {
-            Table::Unsuitable(differences) => return Ok(differences),
+            Table::Unsuitable(mut differences) => {
+                differences
+                    .extend(outbox::bridge::suggestions(&client).await?.iter().map(|words| suggest(words)));
+                return Ok(differences);
+            }
             Table::Adoptable { rows, pending, .. } => print_line(format_args!(
                 "{name}: {verb} {rows} rows, {pending} of them pending; the old table is kept as \
                  outbox_before_adoption\n{name}: {ID_WARNING}"
@@ -125,7 +134,33 @@ async fn migrate_source(
     Ok(Vec::new())
 }
 
-fn schema(source: &SourceSettings) -> Option<String> {
+/// Prints a warning for each table of the application that the schema of `source` hides, or would hide once it exists.
+pub(crate) async fn warn_of_hidden_tables(
+    client: &Client,
+    source: &SourceSettings,
+) -> Result<(), outbox::Error> {
+    let Some(schema) = schema(source) else { return Ok(()) };
+    for hidden in outbox::hidden_tables(client, &schema).await? {
+        print_line(format_args!("warning: {hidden}; {HIDDEN_TABLE_FIX}"));
+    }
+    Ok(())
+}
+
+/// Returns the advice to run `bridge` with the arguments `words`, quoted for a POSIX shell.
+fn suggest(words: &[String]) -> String {
+    let quote = |word: &String| match word {
+        _ if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) => word.clone(),
+        _ if !word.contains(['"', '$', '`', '\\', '!']) => format!("\"{word}\""),
+        _ => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    format!(
+        "a bridge can publish from a table of any shape; add ?schema=brew to the database URL, check these guessed \
+         values, and run:\n    outbox-publisher bridge {} --dry-run",
+        words.iter().map(quote).collect::<Vec<_>>().join(" ")
+    )
+}
+
+pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
     source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
 }
 

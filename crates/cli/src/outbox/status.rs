@@ -1,9 +1,10 @@
-//! `brewctl outbox status`, which prints each outbox's backlog and publisher replicas.
+//! `brewctl outbox status`, which prints each outbox's backlog, publisher replicas and bridges.
 
 use std::{process::ExitCode, time::Duration};
 
-use cli_common::output::{align_numbers, line, table};
+use cli_common::output::{align_numbers, line, printable, table};
 use operations::status::{OutboxStatus, status};
+use outbox::bridge;
 use serde_json::json;
 
 use super::OutboxSelector;
@@ -12,20 +13,24 @@ use super::OutboxSelector;
 const MAX_EXACT_PENDING: i64 = 10_000;
 
 pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> anyhow::Result<ExitCode> {
-    let mut all = Vec::new();
+    let (mut all, mut bridges) = (Vec::new(), Vec::new());
     for database in selector.all_for_status().await?.all() {
-        all.push(status(&mut database.open().await?, &database.name, count).await?);
+        let mut client = database.open().await?;
+        all.push(status(&mut client, &database.name, count).await?);
+        bridges.push(bridge::bridges(&mut client).await?);
     }
     if json {
-        line(serde_json::to_string_pretty(&all.iter().map(as_json).collect::<Vec<_>>())?);
+        line(serde_json::to_string_pretty(&all.iter().zip(&bridges).map(as_json).collect::<Vec<_>>())?);
     } else {
         show(&all, count);
         show_replicas(&all);
+        show_bridges(&all, &bridges);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn as_json(OutboxStatus { service, gauges, counted, replicas }: &OutboxStatus) -> serde_json::Value {
+fn as_json((outbox, bridges): (&OutboxStatus, &Vec<bridge::Status>)) -> serde_json::Value {
+    let OutboxStatus { service, gauges, counted, replicas } = outbox;
     let oldest_ms =
         u64::try_from(Duration::from_secs_f64(gauges.oldest_pending_age_s.max(0.0)).as_millis()).ok();
     json!({
@@ -34,7 +39,7 @@ fn as_json(OutboxStatus { service, gauges, counted, replicas }: &OutboxStatus) -
         "first_pending": gauges.first_pending, "parked": gauges.parked, "paused": gauges.paused,
         "replicas": replicas.iter().map(|one| json!({"name": one.name, "share": one.share})).collect::<Vec<_>>(),
         "published": counted.map(|all| all.published), "discarded": counted.map(|all| all.discarded),
-        "rows": counted.map(|all| all.total),
+        "rows": counted.map(|all| all.total), "bridges": bridges,
     })
 }
 
@@ -82,6 +87,23 @@ fn show_replicas(all: &[OutboxStatus]) {
     }
     if !table.is_empty() {
         align_numbers(&mut table);
+        line(table);
+    }
+}
+
+fn show_bridges(all: &[OutboxStatus], bridges: &[Vec<bridge::Status>]) {
+    let mut table = table();
+    table.set_header(["outbox", "bridged table", "state"]);
+    for (OutboxStatus { service, .. }, bridges) in all.iter().zip(bridges) {
+        for bridge in bridges {
+            let healthy =
+                if bridge.mapping_checked { "active" } else { "active; this login cannot check its mapping" };
+            let state =
+                bridge.problem.as_ref().map_or(healthy.to_owned(), |problem| format!("BROKEN: {problem}"));
+            table.add_row([service, &bridge.table, &state].map(|cell| printable(cell)));
+        }
+    }
+    if !table.is_empty() {
         line(table);
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use database::Migration;
 use tokio::time::Instant;
-use tokio_postgres::{Client, error::SqlState};
+use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use crate::Error;
 use repair::{IS_FOREIGN_TABLE, repair_sql};
@@ -86,8 +86,19 @@ pub async fn missing_migrations(
         .collect())
 }
 
+/// Describes each table of the application that Brew's `schema` hides from a role. That role's unqualified statements
+/// would go to Brew's table instead. The schema need not exist yet.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn hidden_tables(client: &Client, schema: &str) -> Result<Vec<String>, Error> {
+    let rows =
+        client.query_typed(include_str!("../../sql/hidden_tables.sql"), &[(&schema, Type::TEXT)]).await?;
+    Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+}
+
 /// Runs `transaction`, and retries it after a lock timeout, statement timeout or deadlock, for up to [`RETRY_LIMIT`].
-async fn retry_on_locks<F>(transaction: impl Fn() -> F) -> Result<(), Error>
+pub(crate) async fn retry_on_locks<F>(transaction: impl Fn() -> F) -> Result<(), Error>
 where
     F: Future<Output = Result<(), tokio_postgres::Error>>,
 {
@@ -108,7 +119,7 @@ where
 }
 
 /// Quotes `text` as a dollar-quoted SQL literal, with a tag that `text` does not contain.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let mut tag = "$brew".to_owned();
     while text.contains(&tag) {
         tag.push('_');

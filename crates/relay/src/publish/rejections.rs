@@ -98,7 +98,9 @@ pub(crate) fn classify(
         let Some(row) = rows.get(*position) else { continue };
         match reason {
             RefusedReason::TooLarge { .. } | RefusedReason::TopicName | RefusedReason::Rejected(_) => {
-                rejections.parked.push((*position, reason.to_string()))
+                // A bridge gives an invalid topic to an event that it cannot map, and stores the cause in a header.
+                let cause = row.headers.get(outbox::bridge::ERROR_HEADER).cloned();
+                rejections.parked.push((*position, cause.unwrap_or_else(|| reason.to_string())))
             }
             RefusedReason::UnknownTopic => {
                 unknown_topic(*position, row, denied_topics, options, &mut rejections)

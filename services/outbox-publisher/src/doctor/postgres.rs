@@ -9,7 +9,12 @@ use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
 use super::{exactly_once, flow, query::texts, report::Report, tables};
-use crate::settings::{Settings, SourceSettings};
+use crate::{
+    migrate::HIDDEN_TABLE_FIX,
+    settings::{Settings, SourceSettings},
+};
+
+const OUTBOX_SCHEMA: &str = "select nspname::text from pg_namespace n join pg_class c on relnamespace = n.oid where c.oid = 'outbox'::regclass";
 
 /// Lists the roles that own the outbox or one of its partitions, and whose privileges the current role lacks.
 const OTHER_OWNERS: &str = "
@@ -40,6 +45,9 @@ pub(super) async fn check(
         if let (true, Some(owner)) = (settings.upkeep.enabled, texts(&client, OTHER_OWNERS).await?.pop()) {
             let fix = format!("make this login a member of {owner}, or set upkeep.enabled = false");
             report.problem("only the table's owner can maintain its partitions", fix);
+        }
+        for hidden in outbox::hidden_tables(&client, &texts(&client, OUTBOX_SCHEMA).await?.concat()).await? {
+            report.warning(hidden, HIDDEN_TABLE_FIX);
         }
         flow::check(&mut client, report).await?;
         topics.extend(texts(&client, TOPICS_IN_USE).await?);

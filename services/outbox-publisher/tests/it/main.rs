@@ -3,6 +3,7 @@
 
 mod adopt;
 mod binary_payloads;
+mod bridge;
 mod cdc;
 mod cdc_connection;
 mod cdc_gaps;
@@ -22,3 +23,4 @@ mod partition_maintenance;
 mod repair;
 mod restarts;
 mod support;
+mod topics;

@@ -1,0 +1,14 @@
+-- Waits for the transactions that are writing to the application's table, copies the last pending rows and creates the
+-- trigger. New writers wait until this transaction ends, so every row is either copied or seen by the trigger.
+begin
+    lock table {table} in share row exclusive mode;
+    perform {function}_copy(null);
+    if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge') then
+        -- A deferred trigger draws the outbox id at commit, when the writer holds all its locks. Transactions that lock
+        -- a common row therefore get their ids in commit order, without any lock of Brew's.
+        create constraint trigger brew_bridge after insert on {table} deferrable initially deferred
+            for each row execute function {function}();
+    end if;
+    -- Fire the trigger also in sessions with session_replication_role = replica.
+    alter table {table} enable always trigger brew_bridge;
+end

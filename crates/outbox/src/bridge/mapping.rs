@@ -1,0 +1,97 @@
+//! The SQL expressions that convert a source row to an event, and their validation.
+
+use serde::{Deserialize, Serialize};
+use tokio_postgres::{Client, error::SqlState, types::Type};
+
+use super::{Error, script::set_local_sql};
+
+/// SQL expressions over the columns of a source table. Functions and types outside `pg_catalog` need their schema.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Mapping {
+    /// The record's key, which is the aggregate id.
+    pub key: String,
+    /// The record's topic.
+    pub topic: String,
+    /// The record's value. `jsonb` is stored as JSON, any other type as bytes, and null as a tombstone.
+    pub payload: String,
+    /// The value of the `id` header. A UUID also becomes the event id.
+    pub id: Option<String>,
+    /// The event's type.
+    pub event_type: Option<String>,
+    /// A JSON object of further headers.
+    pub headers: Option<String>,
+    /// The condition that selects the rows to publish. The default is all rows.
+    pub pending: Option<String>,
+    /// The `ORDER BY` list with which the pending rows are copied.
+    pub order_by: Option<String>,
+    /// An SQL assignment that makes `pending` false, or `delete`. Without it, existing rows are not copied.
+    pub done: Option<String>,
+}
+
+impl Mapping {
+    /// Creates a mapping without the optional expressions.
+    #[must_use]
+    pub fn new(key: String, topic: String, payload: String) -> Self {
+        Self { key, topic, payload, ..Self::default() }
+    }
+
+    pub(super) fn pending(&self) -> &str {
+        self.pending.as_deref().unwrap_or("true")
+    }
+
+    pub(super) fn order_by(&self) -> &str {
+        self.order_by.as_deref().unwrap_or("null::integer")
+    }
+
+    /// Returns the statement that applies `done` to the rows that match `condition`. It returns whether each row is
+    /// still pending.
+    pub(super) fn done_sql(&self, table: &str, alias: &str, condition: &str) -> Option<String> {
+        Some(match self.done.as_deref()? {
+            done if done.trim().eq_ignore_ascii_case("delete") => {
+                format!("delete from {table} as {alias} where {condition} returning false")
+            }
+            done => format!(
+                "update {table} as {alias} set {done} where {condition} returning ({})",
+                self.pending()
+            ),
+        })
+    }
+
+    /// Lets Postgres parse each expression against `table`, without running it. Returns the payload's type.
+    pub(super) async fn check(&self, client: &mut Client, table: &str, alias: &str) -> Result<Type, Error> {
+        let rows = format!("from (table {table}) as {alias}");
+        let select = |sql: &str, cast: &str| format!("select ({sql})::{cast} {rows}");
+        let statements = [
+            ("--key", Some(select(&self.key, "text"))),
+            ("--topic", Some(select(&self.topic, "text"))),
+            ("--id", self.id.as_deref().map(|sql| select(sql, "text"))),
+            ("--type", self.event_type.as_deref().map(|sql| select(sql, "text"))),
+            ("--headers", self.headers.as_deref().map(|sql| select(sql, "jsonb"))),
+            ("--pending", Some(format!("select {rows} where ({})", self.pending()))),
+            ("--order-by", Some(format!("select {rows} order by {}", self.order_by()))),
+            ("--done", self.done_sql(table, alias, "false")),
+            // The payload comes last, because its type is the result.
+            ("--payload", Some(format!("select coalesce(({}), null) {rows}", self.payload))),
+        ];
+        let tx = database::session::begin(client).await?;
+        tx.batch_execute(&(set_local_sql() + "set local row_security = on; set local lock_timeout = '5s'"))
+            .await?;
+        let mut payload_type = Type::UNKNOWN;
+        for (flag, sql) in statements {
+            let Some(sql) = sql else { continue };
+            let statement = tx.prepare(&sql).await.map_err(|error| match error.as_db_error() {
+                Some(cause)
+                    if ![SqlState::INSUFFICIENT_PRIVILEGE, SqlState::LOCK_NOT_AVAILABLE]
+                        .contains(cause.code()) =>
+                {
+                    Error::Unsuitable(format!("{flag}: {}", cause.message()))
+                }
+                _ => error.into(),
+            })?;
+            payload_type = statement.columns().first().map_or(Type::UNKNOWN, |column| column.type_().clone());
+        }
+        tx.rollback().await?;
+        Ok(payload_type)
+    }
+}

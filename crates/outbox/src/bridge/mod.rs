@@ -1,0 +1,286 @@
+//! Publishes from an outbox table that an application already has, whatever its columns are.
+//!
+//! A **bridge** is a deferred trigger on that **source table**, which appends each new row to Brew's outbox. Its
+//! [`Mapping`] has one SQL expression for each part of the event. [`Bridge::install`] takes these steps:
+//!
+//! 1. **Define.** It installs Brew's outbox, and creates the bridge's three functions in the outbox's schema.
+//! 2. **Copy.** It appends the rows that the old relay has left pending, in chunks. Each chunk's transaction also marks
+//!    its source rows as done, so an interrupted run can be repeated.
+//! 3. **Activate.** One short transaction locks the source table, copies the last rows and creates the trigger.
+//! 4. **Remap.** If an earlier mapping failed on some rows, it maps them again and requeues them.
+//!
+//! The SQL is in `sql/bridge/`.
+
+mod mapping;
+mod script;
+mod status;
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
+};
+
+use database::{
+    Migration,
+    session::{begin, transaction_sql},
+};
+use tokio_postgres::{Client, Row, SimpleQueryMessage, types::Type};
+
+pub use mapping::Mapping;
+pub use status::{Status, bridges, suggestions};
+
+use crate::{install::retry_on_locks, install_sql};
+
+/// The header that stores why a bridge could not map a row.
+pub const ERROR_HEADER: &str = "outbox-bridge-error";
+
+const CHUNK_ROWS: i64 = 10_000;
+/// The source table is locked once a chunk has fewer than this number of rows.
+const ACTIVATE_BELOW_ROWS: i64 = 2_000;
+const SAMPLE_ROWS: i64 = 5;
+
+/// These timeouts limit how long a statement that locks the source table can block its writers.
+const SHORT_TIMEOUTS: &str = "set local lock_timeout = '500ms'; set local statement_timeout = '1800ms';\n";
+
+/// The reason why a bridge could not be created, checked or removed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The table, the mapping or the login is unsuitable. The text names the flag to correct.
+    #[error("{0}")]
+    Unsuitable(String),
+    /// A statement failed.
+    #[error("a statement failed")]
+    Database(#[from] tokio_postgres::Error),
+    /// An outbox operation failed.
+    #[error(transparent)]
+    Outbox(#[from] crate::Error),
+}
+
+/// A source table, and the names of the objects of its bridge. The bridge need not exist yet.
+#[derive(Debug, Clone)]
+pub struct Bridge {
+    /// The source table's quoted name, with its schema.
+    table: String,
+    /// The source table's quoted name, without its schema.
+    alias: String,
+    /// The quoted name of the outbox's schema.
+    schema: String,
+    /// The trigger function's name, which needs no quotes. The other two functions add a suffix to it.
+    name: String,
+    is_active: bool,
+    /// The script that installs or upgrades the outbox.
+    install_outbox: String,
+}
+
+/// The record that a bridge would produce for one source row.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct Sample {
+    /// The record's topic.
+    pub topic: String,
+    /// The record's key.
+    pub key: String,
+    /// The start of the record's value, or `None` for a tombstone. Bytes that are not UTF-8 are replaced.
+    pub value: Option<String>,
+    /// The mapped headers. They include [`ERROR_HEADER`] if the row would be parked.
+    pub headers: BTreeMap<String, String>,
+}
+
+/// The result of [`Bridge::install`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Installed {
+    /// The number of pending rows that were copied before the source table was locked.
+    pub copied: i64,
+    /// The number of events that an earlier mapping had failed on, and that are now pending.
+    pub remapped: i64,
+}
+
+impl Bridge {
+    /// Finds the source table named `table`. `migrations` and `schema` describe the outbox, as for
+    /// [`install`](crate::install()).
+    ///
+    /// # Errors
+    /// Returns an error if the name does not identify one table that this login owns, or if a query fails.
+    pub async fn find(
+        client: &Client,
+        table: &str,
+        migrations: &[Migration],
+        schema: Option<&str>,
+    ) -> Result<Self, Error> {
+        let refuse = |why: String| Error::Unsuitable(format!("--table {table}: {why}"));
+        let row = find_table(client, table).await?.map_err(refuse)?;
+        if !row.try_get::<_, bool>("is_owned")? {
+            let owner: &str = row.try_get("owner")?;
+            return Err(refuse(format!("this login is not a member of its owner, {owner}")));
+        }
+        let home = "
+            select quote_ident(coalesce($1, nspname, current_schema, 'public'))
+              from to_regclass('outbox_shard') as shards
+              left join pg_class c on c.oid = shards left join pg_namespace n on n.oid = relnamespace";
+        let home: String = client.query_typed_one(home, &[(&schema, Type::TEXT)]).await?.try_get(0)?;
+        let bridged_to: Option<&str> = row.try_get("bridged_to")?;
+        if let Some(other) = bridged_to.filter(|other| *other != home) {
+            return Err(refuse(format!("it is already bridged to the outbox in the schema {other}")));
+        }
+        if crate::has_foreign_table(client).await? {
+            return Err(refuse(
+                "Brew's outbox needs its own schema; add ?schema=brew to the database URL".into(),
+            ));
+        }
+        Ok(Self {
+            table: row.try_get("name")?,
+            alias: row.try_get("alias")?,
+            schema: home,
+            name: row.try_get("function")?,
+            is_active: bridged_to.is_some(),
+            install_outbox: install_sql(migrations, schema),
+        })
+    }
+
+    /// The source table's quoted name, with its schema.
+    #[must_use]
+    pub fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// Whether the source table already had the bridge's trigger when it was found.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Returns a script that creates the bridge in one transaction. It blocks writers while it copies all pending rows.
+    ///
+    /// # Errors
+    /// Returns an error if an expression of `mapping` is invalid, or if a query fails.
+    pub async fn sql(&self, client: &mut Client, mapping: &Mapping) -> Result<String, Error> {
+        mapping.check(client, &self.table, &self.alias).await?;
+        Ok(self.define_sql(mapping) + &self.activate_sql())
+    }
+
+    /// Tries `mapping` on a few rows, in a transaction that it rolls back. Returns their records.
+    ///
+    /// # Errors
+    /// Returns an error if the mapping is invalid, if it needs binary payloads that are not enabled, or if a statement
+    /// fails.
+    pub async fn try_out(&self, client: &mut Client, mapping: &Mapping) -> Result<Vec<Sample>, Error> {
+        let payload_type = mapping.check(client, &self.table, &self.alias).await?;
+        let tx = begin(client).await?;
+        tx.batch_execute(&(self.define_sql(mapping) + &script::set_local_sql())).await?;
+        let is_enabled = format!("select {}.outbox_binary_enabled()", self.schema);
+        if payload_type != Type::JSONB && !tx.query_one(&is_enabled, &[]).await?.try_get::<_, bool>(0)? {
+            return Err(Error::Unsuitable(format!(
+                "--payload has the type {payload_type}, which needs binary payloads; upgrade every publisher of this \
+                 outbox, then run `brewctl outbox enable-binary`"
+            )));
+        }
+        let rows = tx.query(&self.sample_sql(mapping), &[&SAMPLE_ROWS]).await?;
+        tx.batch_execute(&self.copy_sql(SAMPLE_ROWS)).await?;
+        tx.rollback().await?;
+        Ok(rows.iter().map(Sample::from_row).collect::<Result<_, _>>()?)
+    }
+
+    /// Creates the bridge, or replaces its mapping. Call [`Self::try_out`] first, and stop the old relay.
+    ///
+    /// # Errors
+    /// Returns an error if a statement fails, or if the source table cannot be locked briefly within five minutes. The
+    /// call can then be repeated.
+    pub async fn install(&self, client: &mut Client, mapping: &Mapping) -> Result<Installed, Error> {
+        let define = transaction_sql() + &self.define_sql(mapping);
+        retry_on_locks(|| client.batch_execute(&define)).await?;
+
+        let (copied, activate) = (AtomicI64::new(0), transaction_sql() + &self.activate_sql());
+        retry_on_locks(|| async {
+            loop {
+                let chunk = self.copy_chunk(client).await?;
+                let before = copied.fetch_add(chunk, Relaxed);
+                if chunk < ACTIVATE_BELOW_ROWS {
+                    return client.batch_execute(&activate).await;
+                }
+                tracing::info!(copied = before + chunk, "copying the pending rows");
+            }
+        })
+        .await?;
+        Ok(Installed { copied: copied.into_inner(), remapped: self.remap(client).await? })
+    }
+
+    async fn copy_chunk(&self, client: &Client) -> Result<i64, tokio_postgres::Error> {
+        let messages = client.simple_query(&(transaction_sql() + &self.copy_sql(CHUNK_ROWS))).await?;
+        let count = messages.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
+            _ => None,
+        });
+        Ok(count.unwrap_or_default())
+    }
+
+    async fn remap(&self, client: &mut Client) -> Result<i64, Error> {
+        let tx = begin(client).await?;
+        tx.batch_execute(
+            "set local lock_timeout = '30s'; select from outbox_shard order by shard for update",
+        )
+        .await?;
+        let row = tx.query_one(&self.remap_sql(), &[&self.name]).await?;
+        tx.execute(include_str!("../../sql/unblock.sql"), &[&row.try_get::<_, Vec<&str>>("unblocked")?])
+            .await?;
+        tx.commit().await?;
+        Ok(row.try_get("remapped")?)
+    }
+}
+
+/// Returns the statements that drop the bridge of `table`. The table itself may have been dropped already.
+///
+/// # Errors
+/// Returns an error if there is no such bridge, or if a query fails.
+pub async fn removal_sql(client: &mut Client, table: &str) -> Result<String, Error> {
+    let found = find_table(client, table).await?;
+    let name = found.as_ref().map_or(Ok(table), |row| row.try_get("name"))?;
+    let Some(Status { function, .. }) =
+        bridges(client).await?.into_iter().find(|bridge| bridge.table == name)
+    else {
+        return Err(Error::Unsuitable(format!(
+            "--table {table}: `brewctl outbox status` lists no such bridge"
+        )));
+    };
+    Ok(format!(
+        "{SHORT_TIMEOUTS}drop function if exists {function}, {function}_map, {function}_copy cascade;"
+    ))
+}
+
+/// Drops the bridge of `table`. Its events stay in the outbox.
+///
+/// # Errors
+/// Returns an error if there is no such bridge, if a statement fails, or if the source table cannot be locked briefly
+/// within five minutes.
+pub async fn remove(client: &mut Client, table: &str) -> Result<(), Error> {
+    let sql = transaction_sql() + &removal_sql(client, table).await?;
+    Ok(retry_on_locks(|| client.batch_execute(&sql)).await?)
+}
+
+/// Returns the row of `find_table.sql` for `name`, or the reason why `name` does not identify one table.
+async fn find_table(client: &Client, name: &str) -> Result<Result<Row, String>, Error> {
+    let mut rows =
+        client.query_typed(include_str!("../../sql/bridge/find_table.sql"), &[(&name, Type::TEXT)]).await?;
+    let is_exact = |row: &Row| row.try_get("is_exact").unwrap_or(false);
+    if rows.iter().any(is_exact) {
+        rows.retain(is_exact);
+    }
+    if rows.len() > 1 {
+        let names = rows.iter().map(|row| row.try_get("name")).collect::<Result<Vec<&str>, _>>()?;
+        return Ok(Err(format!("name one of {}", names.join(", "))));
+    }
+    Ok(rows.pop().ok_or_else(|| "the database has no such table, apart from Brew's own".to_owned()))
+}
+
+impl Sample {
+    fn from_row(row: &Row) -> Result<Self, tokio_postgres::Error> {
+        let value: Option<&[u8]> = row.try_get("value")?;
+        Ok(Self {
+            topic: row.try_get("topic")?,
+            key: row.try_get("key")?,
+            value: value.map(|bytes| String::from_utf8_lossy(bytes).into_owned()),
+            headers: crate::claim::parse_headers(row.try_get("headers")?),
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads a Debezium connector's configuration, and refuses the options that a bridge cannot reproduce.
+//!
+//! Errors name options but never quote a line of the file, because the file contains the database password.
+
+use std::{collections::BTreeMap, path::Path};
+
+use regex::Regex;
+use serde_json::Value as Json;
+
+use super::BridgeError;
+
+/// The options outside the router that a bridge either reproduces, or that do not affect the records. A trailing dot
+/// covers all options with that prefix.
+const KNOWN: &str = "
+    name connector.class tasks.max plugin.name topic.prefix transforms key.converter value.converter header.converter
+    key.converter.schemas.enable value.converter.schemas.enable header.converter.schemas.enable
+    value.converter.delegate. table.include.list schema.include.list database. driver. slot. publication. snapshot.
+    heartbeat. errors. topic.creation. topic.heartbeat. offset. lsn.flush. flush.lsn.source status.update.interval.ms
+    poll.interval.ms max.batch.size max.queue. tombstones.on.delete include.schema.changes extended.headers.enabled
+    retriable.restart.connector.wait.ms producer.override.compression.type producer.override.acks
+    producer.override.enable.idempotence producer.override.linger.ms producer.override.batch.size
+    producer.override.security.protocol producer.override.sasl. producer.override.ssl.";
+
+/// The router's options that a bridge supports, without the prefix `transforms.NAME.`.
+const KNOWN_IN_ROUTER: &str = "
+    type table.field.event.id table.field.event.key table.field.event.payload table.field.event.type
+    table.fields.additional.placement table.field.additional.missing table.expand.json.payload
+    table.json.payload.null.behavior table.json.payload.empty.array.behavior table.op.invalid.behavior route.by.field
+    route.topic.regex route.topic.replacement route.tombstone.on.empty.payload";
+
+/// The options of a Postgres connector whose only transformation is the outbox event router.
+pub(super) struct Connector {
+    options: BTreeMap<String, String>,
+    /// `transforms.NAME.`, which starts each of the router's options.
+    router_prefix: String,
+}
+
+/// Returns the error for an `option` that breaks `rule`.
+pub(super) fn refuse(option: &str, rule: impl std::fmt::Display) -> BridgeError {
+    BridgeError::Connector(format!("`{option}` {rule}"))
+}
+
+impl Connector {
+    pub(super) async fn read(file: &Path) -> Result<Self, BridgeError> {
+        let unreadable = |error| BridgeError::Connector(format!("cannot read {}: {error}", file.display()));
+        let content = tokio::fs::read(file).await.map_err(unreadable)?;
+        let options = parse_options(&content).map_err(BridgeError::Connector)?;
+        let router_prefix = format!("transforms.{}.", options.get("transforms").map_or("", |name| name));
+        let connector = Self { options, router_prefix };
+        if connector.get("connector.class").is_some_and(|class| !class.ends_with("PostgresConnector")) {
+            return Err(refuse("connector.class", "must be Debezium's PostgresConnector"));
+        }
+        if connector.router("type") != Some("io.debezium.transforms.outbox.EventRouter") {
+            return Err(refuse(
+                "transforms",
+                "must name one transformation, io.debezium.transforms.outbox.EventRouter",
+            ));
+        }
+        let is_known = |name: &str| match name.strip_prefix(&connector.router_prefix) {
+            Some(name) => is_listed(KNOWN_IN_ROUTER, name),
+            None => is_listed(KNOWN, name),
+        };
+        let unknown: Vec<&str> =
+            connector.options.keys().map(String::as_str).filter(|name| !is_known(name)).collect();
+        if !unknown.is_empty() {
+            return Err(refuse(&unknown.join("`, `"), "cannot be reproduced by a bridge"));
+        }
+        // A config provider's placeholder, such as ${env:SLOT}, would hide the slot. The outbox would not be paused then.
+        for option in ["slot.name", "table.include.list", "schema.include.list"] {
+            if connector.get(option).is_some_and(|value| value.contains("${")) {
+                return Err(refuse(option, "uses a config provider; write its value into the file"));
+            }
+        }
+        Ok(connector)
+    }
+
+    pub(super) fn get(&self, option: &str) -> Option<&str> {
+        self.options.get(option).map(String::as_str)
+    }
+
+    /// Returns the value of one of the router's options.
+    pub(super) fn router(&self, option: &str) -> Option<&str> {
+        self.get(&format!("{}{option}", self.router_prefix))
+    }
+
+    /// Returns the one table that the connector captures.
+    pub(super) fn table(&self) -> Result<String, BridgeError> {
+        let list = self.get("table.include.list").map(|list| list.replace(r"\.", "."));
+        list.filter(|name| name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c)))
+            .ok_or_else(|| refuse("table.include.list", "does not name exactly one table, so add --table"))
+    }
+
+    /// Fails if the connector would capture the outbox's tables in `schema`. The router would stop at their first row.
+    pub(super) fn check_capture(&self, schema: &str) -> Result<(), BridgeError> {
+        let includes = |option: &str, name: &str| {
+            let Some(list) = self.get(option) else { return Ok(true) };
+            let patterns = list.split(',').map(str::trim).collect::<Vec<_>>().join("|");
+            let pattern = Regex::new(&format!("(?i)^(?:{patterns})$"));
+            pattern
+                .map(|pattern| pattern.is_match(name))
+                .map_err(|_| refuse(option, "has an unsupported pattern"))
+        };
+        for table in ["outbox", "outbox_20000101", "outbox_default", "outbox_decisions", "outbox_shard"] {
+            let table = format!("{schema}.{table}");
+            if includes("schema.include.list", schema)? && includes("table.include.list", &table)? {
+                let rule = format!("must leave out Brew's table {table}; change the running connector first");
+                return Err(refuse("table.include.list", rule));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_listed(list: &str, name: &str) -> bool {
+    list.split_whitespace().any(|known| name == known || known.ends_with('.') && name.starts_with(known))
+}
+
+/// Parses a Java properties file, or the JSON of Kafka Connect's REST API with or without the `config` wrapper.
+fn parse_options(content: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    let options: Vec<(String, String)> = if content.trim_ascii_start().starts_with(b"{") {
+        let json: Json = serde_json::from_slice(content).map_err(|error| format!("invalid JSON: {error}"))?;
+        let config = json.get("config").unwrap_or(&json).as_object().ok_or("`config` must be an object")?;
+        let text = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        config
+            .iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(|(name, value)| (name.clone(), text(value)))
+            .collect()
+    } else {
+        let invalid = |error: java_properties::PropertiesError| {
+            format!("line {} is not a valid Java property", error.line_number().unwrap_or_default())
+        };
+        java_properties::read(content).map_err(invalid)?.into_iter().collect()
+    };
+    Ok(options.into_iter().map(|(name, value)| (name, value.trim().to_owned())).collect())
+}

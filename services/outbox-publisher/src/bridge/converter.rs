@@ -1,0 +1,172 @@
+//! Builds the SQL expressions that give a column the bytes that a Kafka Connect converter would write.
+
+use std::collections::BTreeMap;
+
+use tokio_postgres::{Client, types::Type};
+
+use super::{
+    BridgeError,
+    connector::{Connector, refuse},
+};
+
+/// A table's columns by their unquoted names.
+pub(super) type Columns = BTreeMap<String, Column>;
+
+pub(super) struct Column {
+    /// The quoted name.
+    pub(super) name: String,
+    /// The name of the type in `pg_type`, or `text` for an enum.
+    type_name: String,
+    /// The number of fractional digits, if this is a timestamp.
+    precision: i32,
+}
+
+pub(super) async fn columns(client: &Client, table: &str) -> Result<Columns, BridgeError> {
+    let sql = "
+        select attname::text, quote_ident(attname) as name,
+               case typtype when 'e' then 'text' else typname::text end as type,
+               case when atttypmod between 0 and 6 then atttypmod else 6 end as precision
+          from pg_attribute join pg_type t on t.oid = atttypid
+         where attrelid = $1::regclass and attnum > 0 and not attisdropped";
+    let mut columns = Columns::new();
+    for row in client.query_typed(sql, &[(&table, Type::TEXT)]).await? {
+        let column = Column {
+            name: row.try_get("name")?,
+            type_name: row.try_get("type")?,
+            precision: row.try_get("precision")?,
+        };
+        columns.insert(row.try_get("attname")?, column);
+    }
+    Ok(columns)
+}
+
+impl Column {
+    /// Returns an expression for the value that Debezium reads from this column: a string, a number or a boolean. Bytes
+    /// become a base64 string, as converters write them.
+    fn value(&self) -> Option<String> {
+        let Self { name, precision, .. } = self;
+        Some(match self.type_name.as_str() {
+            "text" | "varchar" | "uuid" | "json" | "jsonb" => format!("{name}::text"),
+            "int2" | "int4" | "int8" | "bool" => name.clone(),
+            "bytea" => format!("replace(encode({name}, 'base64'), chr(10), '')"),
+            "timestamp" => {
+                format!("(extract(epoch from {name}) * 1e{})::bigint", if *precision <= 3 { 3 } else { 6 })
+            }
+            "timestamptz" => {
+                let fraction = if *precision == 0 { String::new() } else { format!(".FF{precision}") };
+                format!(r#"to_char({name}, 'YYYY-MM-DD"T"HH24:MI:SS{fraction}"Z"')"#)
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the condition under which the router does not treat this payload as empty.
+    pub(super) fn is_not_blank(&self) -> String {
+        match self.type_name.as_str() {
+            "text" | "varchar" => format!(r"{}::text ~ '[^\u0001-\u0020]'", self.name),
+            _ => format!("{} is not null", self.name),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Converter {
+    String,
+    /// Kafka's JSON converter, without schemas.
+    Json,
+    Binary,
+}
+
+impl Converter {
+    /// Returns the converter that `option`, such as `key.converter`, names.
+    pub(super) fn of(connector: &Connector, option: &str) -> Result<Self, BridgeError> {
+        let schemas = format!("{option}.schemas.enable");
+        let has_schemas = !connector.get(&schemas).is_some_and(|value| value.eq_ignore_ascii_case("false"));
+        match connector.get(option).and_then(|class| class.rsplit('.').next()) {
+            None if option == "header.converter" => Ok(Self::String),
+            None => Err(refuse(
+                option,
+                "is missing; copy it and its options from the Connect worker's configuration",
+            )),
+            Some("StringConverter" | "SimpleHeaderConverter") => Ok(Self::String),
+            Some("JsonConverter") if has_schemas => {
+                Err(refuse(&schemas, "must be false; a bridge writes no schemas"))
+            }
+            Some("JsonConverter") => Ok(Self::Json),
+            Some("BinaryDataConverter" | "ByteArrayConverter" | "ByteBufferConverter")
+                if option == "value.converter" =>
+            {
+                Ok(Self::Binary)
+            }
+            Some(_) => Err(refuse(option, "names a converter that a bridge cannot reproduce")),
+        }
+    }
+
+    /// Returns an expression for `column` as a key or a header.
+    pub(super) fn text(self, column: &Column) -> Result<String, BridgeError> {
+        let value = column.value().ok_or_else(|| unsupported(column))?;
+        Ok(if self == Self::Json {
+            like_jackson(&format!("to_json({value})"))
+        } else {
+            format!("({value})::text")
+        })
+    }
+
+    /// Returns an expression for `column` as the record's value.
+    pub(super) fn value(self, column: &Column) -> Result<String, BridgeError> {
+        match (self, column.type_name.as_str()) {
+            (Self::Binary, "bytea") | (Self::String, "jsonb" | "json") => Ok(column.name.clone()),
+            (Self::Binary, _) | (Self::String, "bytea") => Err(unsupported(column)),
+            (Self::String, _) => self.text(column),
+            (Self::Json, _) => Ok(format!("{}::json", self.text(column)?)),
+        }
+    }
+
+    /// Returns an expression for `column` as the record's value, with `table.expand.json.payload` set. An object
+    /// becomes compact JSON, and anything else is converted as it is without the option.
+    pub(super) fn expanded_value(self, column: &Column, keeps_nulls: bool) -> Result<String, BridgeError> {
+        let (name, unexpanded) = (&column.name, self.value(column)?);
+        if self == Self::String {
+            return Err(refuse("table.expand.json.payload", "needs the JSON converter"));
+        } else if column.type_name == "bytea" {
+            return Ok(unexpanded);
+        }
+        let compact = match keeps_nulls {
+            true => format!(r#"regexp_replace({name}::text, '("(?:[^"\\]|\\.)*")|\s+', '\1', 'g')"#),
+            false => format!("json_strip_nulls({name}::text::json)"),
+        };
+        Ok(format!(
+            "case when {name}::text like '{{%' then {}::json else {unexpanded} end",
+            like_jackson(&compact)
+        ))
+    }
+}
+
+fn unsupported(column: &Column) -> BridgeError {
+    refuse(
+        &column.name,
+        format_args!("is a column of type {}, which a bridge cannot convert here", column.type_name),
+    )
+}
+
+/// Returns an expression for the text of `json`, with the escapes that Kafka's JSON converter writes. That converter
+/// uses upper-case hexadecimal digits, and writes a character beyond U+FFFF as a surrogate pair. A key with other bytes
+/// would move to another partition.
+fn like_jackson(json: &str) -> String {
+    format!(
+        r"(select case when brew_json !~ '\\u|[\U00010000-\U0010FFFF]' then brew_json else (
+              select string_agg(case when part[1] ~ '^\\u' then '\u' || upper(substr(part[1], 3))
+                                     when ascii(part[1]) > 65535 then format('\u%s\u%s',
+                                         upper(to_hex(55232 + (ascii(part[1]) >> 10))),
+                                         upper(to_hex(56320 + (ascii(part[1]) & 1023))))
+                                     else part[1] end, '' order by position)
+                from regexp_matches(brew_json, '\\u....|\\.|[^\\\U00010000-\U0010FFFF]+|.', 'g')
+                     with ordinality as parts (part, position)) end
+            from (select ({json})::text as brew_json offset 0) as encoded)"
+    )
+}
+
+/// Quotes `text` as an SQL string literal. A bridge's functions pin `standard_conforming_strings`.
+pub(super) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

@@ -1,0 +1,211 @@
+//! `outbox-publisher bridge`: creates, tries out or removes the bridge of an application's own outbox table.
+
+mod connector;
+mod converter;
+mod handover;
+mod router;
+
+use std::path::PathBuf;
+
+use outbox::bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample};
+
+use crate::{
+    MigrateOptions,
+    migrate::{schema, warn_of_hidden_tables},
+    output::print_line,
+    settings::{Settings, SourceSettings},
+};
+use connector::Connector;
+
+/// The arguments of `outbox-publisher bridge`.
+#[derive(Debug, Clone, clap::Args)]
+#[non_exhaustive]
+pub struct BridgeOptions {
+    /// Your table, with its schema if the name is ambiguous.
+    #[arg(long, required_unless_present = "debezium")]
+    table: Option<String>,
+    #[command(flatten)]
+    expressions: Expressions,
+    /// Derive the table and the mapping from a Debezium connector's properties file or REST JSON.
+    ///
+    /// If the connector's replication slot exists, this also pauses Brew's outbox and prints the steps of the handover.
+    #[arg(long, value_name = "FILE", conflicts_with = "Expressions")]
+    debezium: Option<PathBuf>,
+    /// The source whose database has the table. Needed only if the settings have several sources.
+    #[arg(long)]
+    source: Option<String>,
+    /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Print the records of a few rows, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print an SQL script for your migration tool, and change nothing. Run the script in one transaction.
+    #[arg(long, conflicts_with = "dry_run")]
+    sql: bool,
+    /// Drop the trigger and its functions. Events that are already in Brew's outbox are still published.
+    #[arg(long, conflicts_with = "dry_run")]
+    remove: bool,
+}
+
+#[derive(Debug, Clone, clap::Args)]
+struct Expressions {
+    /// The record's key. Events with the same key stay in order.
+    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove"])]
+    key: Option<String>,
+    /// The record's topic.
+    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove"])]
+    topic: Option<String>,
+    /// The record's value. jsonb is sent as JSON; text, json and bytea byte for byte; and null as a tombstone.
+    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove"])]
+    payload: Option<String>,
+    /// The value of the `id` header. A UUID also becomes the `event-id` header.
+    #[arg(long, value_name = "SQL")]
+    id: Option<String>,
+    /// The value of the `event-type` header.
+    #[arg(long = "type", value_name = "SQL")]
+    event_type: Option<String>,
+    /// A JSON object of further headers, such as "jsonb_build_object('tenant', tenant_id)".
+    #[arg(long, value_name = "SQL")]
+    headers: Option<String>,
+    /// The condition for a row that the old relay has not sent, such as "published_at is null".
+    #[arg(long, value_name = "SQL", requires = "done")]
+    pending: Option<String>,
+    /// The order in which the old relay sent its rows, such as "created_at, id".
+    #[arg(long, value_name = "SQL", requires = "done")]
+    order_by: Option<String>,
+    /// An assignment that makes --pending false, such as "published_at = now()", or the word `delete`.
+    ///
+    /// The pending rows are copied to Brew's outbox only if this is given. It is applied to them and to each new row.
+    #[arg(long, value_name = "SQL", requires = "order_by")]
+    done: Option<String>,
+}
+
+impl From<Expressions> for Mapping {
+    fn from(expressions: Expressions) -> Self {
+        let Expressions { key, topic, payload, id, event_type, headers, pending, order_by, done } =
+            expressions;
+        let mut mapping =
+            Self::new(key.unwrap_or_default(), topic.unwrap_or_default(), payload.unwrap_or_default());
+        (mapping.id, mapping.event_type, mapping.headers) = (id, event_type, headers);
+        (mapping.pending, mapping.order_by, mapping.done) = (pending, order_by, done);
+        mapping
+    }
+}
+
+/// The reason why `outbox-publisher bridge` failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BridgeError {
+    /// The settings are invalid.
+    #[error(transparent)]
+    Settings(#[from] crate::Error),
+    /// `--source` does not select one of the listed sources.
+    #[error("--source must be one of {0}")]
+    Source(String),
+    /// The connector's file cannot be read, or has options that a bridge cannot reproduce. The text names them.
+    #[error("--debezium: {0}")]
+    Connector(String),
+    /// The table or the mapping is unsuitable, or a statement failed.
+    #[error(transparent)]
+    Bridge(#[from] bridge::Error),
+    /// The connection or an outbox operation failed.
+    #[error(transparent)]
+    Outbox(#[from] outbox::Error),
+    /// A query failed.
+    #[error("a query failed")]
+    Database(#[from] tokio_postgres::Error),
+}
+
+/// Runs `outbox-publisher bridge`.
+///
+/// # Errors
+/// Returns an error if the settings, the table or the mapping are unsuitable, or if a statement fails.
+pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), BridgeError> {
+    settings.validate()?;
+    let (name, source) = select_source(&settings, options.source.as_deref())?;
+    let connector = match &options.debezium {
+        Some(file) => Some(Connector::read(file).await?),
+        None => None,
+    };
+    let table = match (&options.table, &connector) {
+        (None, Some(connector)) => connector.table()?,
+        (table, _) => table.clone().unwrap_or_default(),
+    };
+    let mut client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
+    if options.remove {
+        print_line(match options.sql {
+            true => bridge::removal_sql(&mut client, &table).await?,
+            false => bridge::remove(&mut client, &table)
+                .await
+                .map(|()| format!("removed the bridge of {table}"))?,
+        });
+        return Ok(());
+    }
+
+    let migrations =
+        MigrateOptions { name: options.name.clone(), ..MigrateOptions::default() }.migrations(name);
+    let schema = schema(source);
+    let bridge = Bridge::find(&client, &table, &migrations, schema.as_deref()).await?;
+    let mapping = match &connector {
+        Some(connector) => {
+            connector.check_capture(schema.as_deref().unwrap_or("public"))?;
+            router::mapping(connector, &converter::columns(&client, bridge.table()).await?)?
+        }
+        None => options.expressions.clone().into(),
+    };
+    if options.sql {
+        print_line(bridge.sql(&mut client, &mapping).await?);
+        return Ok(());
+    }
+    warn_of_hidden_tables(&client, source).await?;
+    let samples = bridge.try_out(&mut client, &mapping).await?;
+    if options.dry_run {
+        print_samples(bridge.table(), &samples);
+        return Ok(());
+    }
+
+    let slot = match &connector {
+        Some(connector) => handover::find_slot(&client, connector).await?,
+        None => None,
+    };
+    if slot.is_some() && !bridge.is_active() {
+        outbox::install(&client, &migrations, schema.as_deref()).await?;
+        handover::pause(&mut client).await?;
+    }
+    let Installed { copied, remapped, .. } = bridge.install(&mut client, &mapping).await?;
+    print_line(format_args!("{} is bridged: each new row is appended to Brew's outbox", bridge.table()));
+    match mapping.done {
+        Some(_) => print_line(format_args!("copied {copied} pending row(s), and any that arrived meanwhile")),
+        None => print_line("rows that the table already had were not copied"),
+    }
+    if remapped > 0 {
+        print_line(format_args!("requeued {remapped} event(s) that the earlier mapping had failed on"));
+    }
+    if let Some(connector) = &connector {
+        handover::print_steps(&client, connector, slot).await?;
+    }
+    Ok(())
+}
+
+fn select_source<'s>(
+    settings: &'s Settings,
+    wanted: Option<&str>,
+) -> Result<(&'s String, &'s SourceSettings), BridgeError> {
+    let sources = &settings.sources;
+    let selected = match wanted {
+        Some(name) => sources.get_key_value(name),
+        None => sources.first_key_value().filter(|_| sources.len() == 1),
+    };
+    selected.ok_or_else(|| BridgeError::Source(sources.keys().cloned().collect::<Vec<_>>().join(", ")))
+}
+
+fn print_samples(table: &str, samples: &[Sample]) {
+    print_line(format_args!("would bridge {table}; the records of {} of its rows:", samples.len()));
+    for sample in samples {
+        match sample.headers.get(ERROR_HEADER) {
+            Some(cause) => print_line(serde_json::json!({ "parked": cause })),
+            None => print_line(serde_json::json!(sample)),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Translates the options of Debezium's outbox event router to a bridge's mapping.
+//!
+//! The rules follow `EventRouterDelegate.java` in Debezium 3.7. `make test-debezium` compares the records.
+
+use events::header;
+use outbox::bridge::Mapping;
+use regex::{Captures, Regex};
+
+use super::{
+    BridgeError,
+    connector::{Connector, refuse},
+    converter::{Column, Columns, Converter, literal},
+};
+
+/// The headers that the router or Brew sets itself. `event-type` is not listed, because a mapping can set it.
+const RESERVED_HEADERS: [&str; 7] = [
+    "id",
+    header::OUTBOX_ID,
+    header::AGGREGATE_ID,
+    header::OUTBOX_SOURCE,
+    header::EVENT_ID,
+    header::CONTENT_TYPE,
+    header::TOMBSTONE,
+];
+
+struct Router<'a> {
+    connector: &'a Connector,
+    columns: &'a Columns,
+}
+
+pub(super) fn mapping(connector: &Connector, columns: &Columns) -> Result<Mapping, BridgeError> {
+    let router = Router { connector, columns };
+    let key = router.column("table.field.event.key", "aggregateid")?;
+    let key = Converter::of(connector, "key.converter")?.text(key)?;
+    let mut mapping = Mapping::new(key, router.topic()?, router.payload()?);
+
+    let headers = Converter::of(connector, "header.converter")?;
+    mapping.id = Some(headers.text(router.column("table.field.event.id", "id")?)?);
+    mapping.event_type =
+        router.column("table.field.event.type", "type").ok().map(|column| column.name.clone());
+    let mut pairs = Vec::new();
+    for (name, column) in router.placements()? {
+        match name {
+            header::EVENT_TYPE => mapping.event_type = Some(headers.text(column)?),
+            _ => pairs.push(format!("{}, {}", literal(name), headers.text(column)?)),
+        }
+    }
+    mapping.headers = (!pairs.is_empty()).then(|| format!("jsonb_build_object({})", pairs.join(", ")));
+    Ok(mapping)
+}
+
+impl<'a> Router<'a> {
+    fn is(&self, option: &str, value: &str) -> bool {
+        self.connector.router(option).is_some_and(|set| set.eq_ignore_ascii_case(value))
+    }
+
+    fn column(&self, option: &str, default: &str) -> Result<&'a Column, BridgeError> {
+        let name = self.connector.router(option).unwrap_or(default);
+        self.columns
+            .get(name)
+            .ok_or_else(|| refuse(option, format_args!("names {name:?}, which is not a column")))
+    }
+
+    fn topic(&self) -> Result<String, BridgeError> {
+        let route = Converter::String.text(self.column("route.by.field", "aggregatetype")?)?;
+        let pattern = self.connector.router("route.topic.regex").unwrap_or("(?<routedByValue>.*)");
+        let replacement =
+            self.connector.router("route.topic.replacement").unwrap_or("outbox.event.${routedByValue}");
+        let (pattern, replacement) = translate_regex(pattern, replacement)?;
+        Ok(format!("regexp_replace({route}, {}, {})", literal(&pattern), literal(&replacement)))
+    }
+
+    fn payload(&self) -> Result<String, BridgeError> {
+        let column = self.column("table.field.event.payload", "payload")?;
+        let converter = Converter::of(self.connector, "value.converter")?;
+        let value = match self.is("table.expand.json.payload", "true") {
+            true => converter
+                .expanded_value(column, self.is("table.json.payload.null.behavior", "optional_bytes"))?,
+            false => converter.value(column)?,
+        };
+        if self.is("route.tombstone.on.empty.payload", "true") {
+            return Ok(format!("case when {} then {value} end", column.is_not_blank()));
+        }
+        // Without the tombstone option, Kafka's JSON converter writes a null payload as the text `null`.
+        Ok(if converter == Converter::Json { format!("coalesce({value}, 'null')") } else { value })
+    }
+
+    /// Returns the name and the column of each additional header.
+    fn placements(&self) -> Result<Vec<(&'a str, &'a Column)>, BridgeError> {
+        const OPTION: &str = "table.fields.additional.placement";
+        let mut headers: Vec<(&str, &Column)> = Vec::new();
+        for entry in self.connector.router(OPTION).into_iter().flat_map(|list| list.split(',')) {
+            let unsupported = |why: &str| refuse(OPTION, format_args!("has the entry {entry:?}, but {why}"));
+            let parts: Vec<&str> = entry.split(':').map(str::trim).collect();
+            let (&[field, placement] | &[field, placement, _]) = parts.as_slice() else {
+                return Err(unsupported("the form is column:header or column:header:name"));
+            };
+            let name = parts.get(2).copied().unwrap_or(field);
+            if !placement.eq_ignore_ascii_case("header") {
+                return Err(unsupported("a bridge supports only the placement `header`"));
+            }
+            if RESERVED_HEADERS.contains(&name) || headers.iter().any(|(other, _)| *other == name) {
+                return Err(unsupported("the record already has a header of that name"));
+            }
+            match self.columns.get(field) {
+                Some(column) => headers.push((name, column)),
+                None if self.is("table.field.additional.missing", "ignore") => {}
+                None => return Err(unsupported("the table has no such column")),
+            }
+        }
+        Ok(headers)
+    }
+}
+
+/// Translates a Java pattern and its replacement to the arguments of `regexp_replace`. Postgres has no named groups, so
+/// they become numbered ones. The pattern must match the whole value.
+fn translate_regex(pattern: &str, replacement: &str) -> Result<(String, String), BridgeError> {
+    let unsupported = || refuse("route.topic.regex", "is invalid, or uses syntax that differs in Postgres");
+    let regex = |pattern: &str| Regex::new(pattern).map_err(|_| unsupported());
+    // Refuse flags, lookaround, lazy and possessive quantifiers, nested classes, and escapes such as \b and \p.
+    if regex(r"\(\?[^:<]|\(\?<[=!]|[*+?}][?+]|&&|\[[^\]]*\[|\\[0-9A-CE-RT-VX-Za-ce-rt-vx-z]")?
+        .is_match(pattern)
+    {
+        return Err(unsupported());
+    }
+    let groups = regex(pattern)?;
+    let mut is_valid = true;
+    let replacement =
+        regex(r"\$\{(\w+)\}|\$(\d)|\\(.)|\$")?.replace_all(replacement, |found: &Captures<'_>| {
+            if let Some(escaped) = found.get(3) {
+                return escaped.as_str().replace('\\', r"\\");
+            }
+            let named = found
+                .get(1)
+                .and_then(|name| groups.capture_names().position(|other| other == Some(name.as_str())));
+            let number = named.or_else(|| found.get(2)?.as_str().parse().ok());
+            is_valid &= number.is_some_and(|number| number < groups.captures_len().min(10));
+            number.filter(|number| *number > 0).map_or(r"\&".to_owned(), |number| format!(r"\{number}"))
+        });
+    if !is_valid {
+        return Err(refuse(
+            "route.topic.replacement",
+            "refers to a group that `route.topic.regex` does not have",
+        ));
+    }
+    Ok((format!("^(?:{})$", regex(r"\(\?<\w+>")?.replace_all(pattern, "(")), replacement.into_owned()))
+}

@@ -1,0 +1,94 @@
+//! A bridge parks the rows that it cannot map, and `doctor` reports a bridge that no longer works.
+
+use super::{BRIDGE_POLLED, Bridged, POLLED_TABLE, ids};
+
+#[tokio::test]
+async fn rows_that_cannot_be_mapped_are_parked_and_a_corrected_mapping_publishes_them_in_order() {
+    for mode in [outbox::Mode::Polling, outbox::Mode::Cdc] {
+        let fixture = Bridged::new(POLLED_TABLE).await;
+        fixture.run(&format!("{BRIDGE_POLLED} --type \"1 / (body ->> 'divisor')::integer\"")).await.unwrap();
+        let mut client = fixture.outbox().await;
+        if mode == outbox::Mode::Cdc {
+            fixture.run("setup-cdc").await.unwrap();
+            testkit::set_mode(&mut client, mode).await;
+        }
+        let publisher = fixture.start("");
+        fixture
+            .execute(
+                r#"insert into events (key, topic, body) values
+                   ('k', default, default), ('k', default, '{"divisor": 0}'), ('k', default, default),
+                   (null, default, default), ('j', 'no topic', default), ('k', default, default)"#,
+            )
+            .await;
+        let all_parked =
+            async || Some(outbox::parked(&client, 0, 9).await.unwrap()).filter(|rows| rows.len() == 3);
+        let parked = testkit::until("three parked rows", all_parked).await;
+        for (row, cause) in
+            parked.iter().zip(["division by zero", "the key is null", "\"no topic\" is not a valid"])
+        {
+            assert!(
+                row.parked && row.reason.contains(cause) && row.reason.contains("public.events"),
+                "{row:?}"
+            );
+        }
+        let saved = "select count(*) from brew.outbox where (payload #>> '{}')::jsonb @> '{\"id\": 5, \"key\": \"j\"}'";
+        assert_eq!(fixture.database.number(saved).await, 1);
+        assert_eq!(ids(&testkit::read(&fixture.topic).await), [1]);
+
+        let corrected = BRIDGE_POLLED
+            .replace("--key key --topic topic", r#"--key "coalesce(key, 'none')" --topic "'TOPIC'""#);
+        assert!(fixture.run(&corrected).await.unwrap().contains("requeued 3 event(s)"));
+        let drained = async || (crate::common::pending_rows(&client).await == 0).then_some(());
+        testkit::until("all rows to be published", drained).await;
+        let mut records = testkit::read(&fixture.topic).await;
+        records.sort_by_key(|record| record.key.clone());
+        assert_eq!(ids(&records), [5, 1, 2, 3, 6, 4]);
+        crate::common::terminate(publisher).await;
+        testkit::set_mode(&mut client, outbox::Mode::Polling).await;
+        fixture.run("setup-cdc --remove").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn doctor_reports_a_broken_bridge_and_running_the_command_again_loses_no_event() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    // One session writes throughout, as a connection pool would. Its cached plans must follow each change.
+    let (writer, mut command, mut table) =
+        (fixture.database.client().await, BRIDGE_POLLED.to_owned(), "events");
+    for (change, problem, (old, new)) in [
+        ("alter table events alter key type varchar(9), add extra text", "", ("", "")),
+        ("alter table events disable trigger brew_bridge", "its trigger is disabled", ("", "")),
+        ("drop trigger brew_bridge on events", "its trigger is missing", ("", "")),
+        (
+            "alter table events drop body, add data jsonb default '{}'",
+            "--payload: column \"body\"",
+            ("body", "data"),
+        ),
+        ("alter table events rename to journal", "was renamed from public.events", ("events", "journal")),
+    ] {
+        let insert = |table| format!("insert into {table} (key) values ('k')");
+        writer.batch_execute(&insert(table)).await.unwrap();
+        fixture.execute(change).await;
+        table = if change.contains("journal") { "journal" } else { table };
+        writer.batch_execute(&insert(table)).await.unwrap();
+        match fixture.run("doctor").await {
+            Ok(report) => {
+                assert!(problem.is_empty() && report.contains("public.events is active"), "{report}")
+            }
+            Err(report) => assert!(!problem.is_empty() && report.contains(problem), "{change}: {report}"),
+        }
+        command = command.replace(old, new);
+        fixture.run(&command).await.unwrap();
+        fixture.run("doctor").await.unwrap();
+    }
+    // After the rename, the trigger could not apply --done. The last event was therefore both remapped and copied.
+    let records = fixture.drain().await;
+    assert_eq!(ids(&records), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 10]);
+    assert!(records.iter().all(|record| record.payload == b"{}"));
+
+    fixture.execute("drop table journal").await;
+    assert!(fixture.run("doctor").await.unwrap_err().contains("public.journal is broken"));
+    fixture.run("bridge --table public.journal --remove").await.unwrap();
+    fixture.run("doctor").await.unwrap();
+}

@@ -1,0 +1,24 @@
+//! Tests of `outbox-publisher bridge`. `make test-debezium` has those that need the real Debezium.
+
+#[path = "../../common/bridged.rs"]
+mod bridged;
+mod command;
+mod faults;
+mod shapes;
+mod writers;
+
+use bridged::{Bridged, DEBEZIUM_TABLE};
+
+/// A table whose old relay set `sent_at`.
+const POLLED_TABLE: &str = "
+    create table events (id serial primary key, key text, topic text default 'TOPIC', body jsonb default '{}',
+                         sent_at timestamptz);";
+const BRIDGE_POLLED: &str = "bridge --table events --key key --topic topic --payload body --id id \
+    --pending 'sent_at is null' --order-by id --done 'sent_at = now()'";
+const BRIDGE_DEBEZIUM_TABLE: &str =
+    "bridge --table outbox --key aggregateid --topic aggregatetype --payload payload --id id --type type";
+
+/// The `id` header of each record, as a number.
+fn ids(records: &[messaging::Received]) -> Vec<i64> {
+    records.iter().map(|record| record.header("id").unwrap().parse().unwrap()).collect()
+}

@@ -1,0 +1,142 @@
+//! An application's writers keep working unchanged on a bridged table.
+
+use futures::SinkExt;
+use tokio_util::sync::CancellationToken;
+
+use super::{BRIDGE_DEBEZIUM_TABLE, BRIDGE_POLLED, Bridged, DEBEZIUM_TABLE, POLLED_TABLE, ids};
+
+#[tokio::test]
+async fn writers_that_insert_the_event_before_they_lock_the_business_row_keep_their_order() {
+    let (fixture, stop) = (Bridged::new(DEBEZIUM_TABLE).await, CancellationToken::new());
+    fixture.run(BRIDGE_DEBEZIUM_TABLE).await.unwrap();
+    tokio::join!(fixture.write_until(&stop), async {
+        fixture.until_written(600).await;
+        stop.cancel();
+    });
+    fixture.assert_complete_and_ordered(&fixture.drain().await).await;
+}
+
+#[tokio::test]
+async fn done_works_for_overlapping_serializable_writers_and_for_rows_that_they_changed_or_deleted() {
+    for command in [BRIDGE_POLLED.to_owned(), BRIDGE_POLLED.replace("'sent_at = now()'", "delete")] {
+        // After ANALYZE, the planner would prefer a sequential scan of this small table.
+        let fixture =
+            Bridged::new(&format!("{POLLED_TABLE} insert into events (key) values ('k'); analyze events"))
+                .await;
+        fixture.run(&command).await.unwrap();
+        // The writers find their own rows by ctid, so that their statements take no predicate locks.
+        let mut writers = Vec::new();
+        for change in
+            ["", "", "", "update events set key = 'other' where ctid = ", "delete from events where ctid = "]
+        {
+            for _ in 0..3 {
+                let client = fixture.database.client().await;
+                client
+                    .batch_execute("set enable_seqscan = off; begin isolation level serializable")
+                    .await
+                    .unwrap();
+                let insert = "insert into events (key) values ('k') returning quote_literal(ctid)";
+                let ctid: String = client.query_one(insert, &[]).await.unwrap().get(0);
+                if !change.is_empty() {
+                    client.batch_execute(&format!("{change}{ctid}")).await.unwrap();
+                }
+                client.batch_execute("reset enable_seqscan").await.unwrap();
+                writers.push(client);
+            }
+        }
+        for writer in &writers {
+            writer.batch_execute("commit").await.unwrap();
+        }
+        assert_eq!(fixture.database.number("select count(*) from events where sent_at is null").await, 0);
+        assert_eq!(ids(&fixture.drain().await), (1..=16).collect::<Vec<_>>());
+    }
+}
+
+#[tokio::test]
+async fn a_writer_needs_no_new_grant_and_its_session_settings_do_not_change_the_event() {
+    let mut fixture = Bridged::new("").await;
+    let name = fixture.database.name().to_owned();
+    fixture
+        .execute(&format!(
+            "create role {name}_admin login password 'p'; create role {name}_owner role {name}_admin;
+             create role {name}_writer; create role {name}_other;
+             grant create on database {name} to {name}_admin;
+             alter default privileges for role {name}_admin grant execute on functions to {name}_other;
+             create table events (at timestamptz, span interval, bytes bytea);
+             alter table events owner to {name}_owner; grant insert on events to {name}_writer;
+             create schema trap; grant usage on schema trap to public;
+             create function trap.concat(timestamptz, interval, bytea) returns text return 'trapped'"
+        ))
+        .await;
+    fixture.url += &format!("&user={name}_admin&password=p");
+    fixture
+        .run(r#"bridge --table events --key "'k'" --topic "'TOPIC'" --payload 'concat(at, span, bytes)'"#)
+        .await
+        .unwrap();
+    fixture
+        .execute(&format!(
+            r"set role {name}_writer; set timezone = 'Asia/Tokyo'; set datestyle = 'German';
+              set intervalstyle = iso_8601; set bytea_output = escape; set search_path = trap, pg_catalog;
+              insert into public.events values ('2020-01-02 03:04:05Z', '1 day', '\x41')"
+        ))
+        .await;
+    assert_eq!(fixture.drain().await[0].payload, br"2020-01-02 03:04:05+001 day\x41");
+
+    let safe_functions = format!(
+        "select count(*) from pg_proc
+          where proname ~ '^bridge_' and prosecdef and proowner = '{name}_owner'::regrole
+            and not has_function_privilege('public', oid, 'execute')
+            and not has_function_privilege('{name}_other', oid, 'execute')
+            and not has_schema_privilege(proowner, 'brew', 'create')"
+    );
+    assert_eq!(fixture.database.number(&safe_functions).await, 3);
+}
+
+#[tokio::test]
+async fn bridge_publishes_exactly_the_committed_pending_rows_however_they_were_inserted() {
+    let fixture = Bridged::new(
+        "create table events (id integer, key text default 'k', topic text default 'TOPIC', body jsonb default '{}',
+                              sent_at timestamptz) partition by range (id);
+         create table events_low partition of events for values from (0) to (3)",
+    )
+    .await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture.execute("create table events_high partition of events default").await;
+    for sql in [
+        "insert into events values (1); savepoint s; insert into events values (90); rollback to s",
+        "insert into events values (91); rollback",
+        "insert into events (id, sent_at) values (92, now())",
+        "set constraints all immediate; insert into events values (2)",
+        "set session_replication_role = replica; insert into events values (3)",
+        "insert into events_high values (4)",
+    ] {
+        fixture.execute(&format!("begin; {sql}; commit")).await;
+    }
+    let client = fixture.database.client().await;
+    let mut copy = std::pin::pin!(client.copy_in("copy events (id) from stdin").await.unwrap());
+    copy.send(&b"5\n6\n"[..]).await.unwrap();
+    copy.finish().await.unwrap();
+    assert_eq!(ids(&fixture.drain().await), [1, 2, 3, 4, 5, 6]);
+
+    // One advisory lock per aggregate would exhaust the lock table.
+    fixture.execute("insert into events (id, key) select n, n from generate_series(1, 20000) n").await;
+    assert_eq!(fixture.database.number("select count(*) from brew.outbox").await, 20_006);
+    assert_eq!(fixture.database.number("select count(*) from events where sent_at is null").await, 0);
+}
+
+#[tokio::test]
+async fn only_an_event_above_the_size_limit_fails_its_writer() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    let client = fixture.database.client().await;
+    for (payload, fits, limit) in
+        [("body", 950_000, "at most 966384 bytes"), ("\"body #>> '{}'\"", 700_000, "at most 700000")]
+    {
+        fixture.run(&BRIDGE_POLLED.replace("body", payload)).await.unwrap();
+        let insert = "insert into events (key, body) values ('k', to_jsonb(repeat('x', $1)))";
+        client.execute(insert, &[&fits]).await.unwrap();
+        let error = client.execute(insert, &[&(fits + 20_000)]).await.unwrap_err();
+        assert!(error.as_db_error().unwrap().to_string().contains(limit), "{error:?}");
+    }
+    let sizes: Vec<usize> = fixture.drain().await.iter().map(|record| record.payload.len()).collect();
+    assert_eq!(sizes, [950_002, 700_000]);
+}
