@@ -191,12 +191,12 @@ test-writers: $(VENV)/ready ## Test the psql, Python and Go writers from docs/ou
 
 DEBEZIUM := $(TARGET)/debezium
 $(DEBEZIUM)/ready: deploy/debezium/pom.xml
-	@mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
+	@rm -rf $(DEBEZIUM) && mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(DEBEZIUM)) && touch $@
-test-debezium: $(DEBEZIUM)/ready ## Test Debezium on a Brew outbox (docs/outbox/debezium.md)
+test-debezium: $(DEBEZIUM)/ready $(VENV)/ready ## Compare Brew's records with Debezium's, and test a handover
 	@$(CARGO) build $(TESTED) --bins
-	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) $(BREW) local run --profile debezium --fast -- \
-	    $(CARGO) test $(TESTED) --test debezium
+	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) PYTHON=$(abspath $(VENV))/python \
+	    $(BREW) local run --profile debezium --fast -- $(CARGO) test $(TESTED) --test debezium
 
 # Postgres 17 is the first version that copies replication slots to standbys. Maven downloads its binaries.
 POSTGRES := $(TARGET)/postgres

@@ -7,13 +7,19 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <debezium.version>3.6.1.Final</debezium.version>
+    <debezium.version>3.7.1.Final</debezium.version>
     <!-- The version that this Debezium release is built against. -->
-    <kafka.version>4.3.0</kafka.version>
+    <kafka.version>4.3.1</kafka.version>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencyManagement>
     <dependencies>
+      <!-- Debezium's BOM would replace this one Jetty module with a version that Kafka Connect's others reject. -->
+      <dependency>
+        <groupId>org.eclipse.jetty.ee10</groupId>
+        <artifactId>jetty-ee10-servlet</artifactId>
+        <version>12.0.34</version>
+      </dependency>
       <dependency>
         <groupId>io.debezium</groupId>
         <artifactId>debezium-bom</artifactId>

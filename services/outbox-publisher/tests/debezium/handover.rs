@@ -1,0 +1,68 @@
+//! Hands a table over from a running Debezium to Brew and back, by the steps in docs/outbox/bridge.md.
+
+use std::collections::BTreeSet;
+
+use testkit::until;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    bridged::{Bridged, DEBEZIUM_TABLE},
+    common::pending_rows,
+    connect::{Connect, connector_properties, create_slots},
+};
+
+#[tokio::test]
+async fn handover_from_debezium_and_back_under_load_loses_and_reorders_nothing() {
+    let (fixture, stop) = (Bridged::new(DEBEZIUM_TABLE).await, CancellationToken::new());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let routing = "transforms.outbox.route.topic.replacement=${routedByValue}";
+    std::fs::write(&file, connector_properties("handover", "outbox") + routing).unwrap();
+    let start_debezium =
+        || Connect::start(&fixture.database, &[file.path().into()], "offset.flush.interval.ms=500");
+    let bridge = format!("bridge --debezium {}", file.path().display());
+    let application = fixture.database.client().await;
+    let is_true =
+        async |sql: &str| application.query_one(sql, &[]).await.unwrap().get::<_, bool>(0).then_some(());
+
+    // A publisher already runs, so only the pause keeps Brew from overtaking the connector.
+    fixture.run("migrate").await.unwrap();
+    let (_publisher, mut outbox) = (fixture.start(""), fixture.outbox().await);
+    create_slots(&fixture.database, &["handover"]).await;
+    let hand_over = async {
+        // The connector needs seconds to start, so it is far behind when the trigger is created.
+        fixture.until_written(50).await;
+        let debezium = start_debezium();
+        let steps = fixture.run(&bridge).await.unwrap();
+        let queries: Vec<&str> =
+            steps.lines().map(str::trim).filter(|line| line.starts_with("select")).collect();
+        until("the slot to pass the trigger's commit", async || is_true(queries[0]).await).await;
+        drop(debezium);
+        let decider = outbox::Decider { who: "a test", why: "handover" };
+        assert!(outbox::pause(&mut outbox, false, decider).await.unwrap());
+        until("the slot to be dropped", async || application.batch_execute(queries[1]).await.ok()).await;
+        fixture.until_written(200).await;
+
+        // The way back.
+        create_slots(&fixture.database, &["handover"]).await;
+        fixture.until_written(50).await;
+        fixture.run(&format!("{bridge} --remove")).await.unwrap();
+        until("Brew to drain", async || (pending_rows(&outbox).await == 0).then_some(())).await;
+        let debezium = start_debezium();
+        fixture.until_written(200).await;
+        stop.cancel();
+        debezium
+    };
+    let ((), _debezium) = tokio::join!(fixture.write_until(&stop), hand_over);
+
+    let written = fixture.database.number("select count(*) from versions").await as usize;
+    let records = until("every event", async || {
+        let records = testkit::read(&fixture.topic).await;
+        let events: BTreeSet<_> = records.iter().map(|record| record.header("id")).collect();
+        (events.len() >= written).then_some(records)
+    })
+    .await;
+    fixture.assert_complete_and_ordered(&records).await;
+    let from_brew = records.iter().filter(|record| record.outbox_id().is_some()).count();
+    assert!(records.len() > written, "the overlap must have produced duplicates");
+    assert!((200..written).contains(&from_brew), "{from_brew} of {written} events came from Brew");
+}
