@@ -1,0 +1,12 @@
+import { DataSource } from "typeorm";
+import { Brew1700000000001, Rating1700000000002 } from "./migrations";
+import { Rating } from "./ratings";
+
+export const database = new DataSource({
+  type: "postgres",
+  url: process.env.DATABASE_URL,
+  // Keeps TypeORM out of the schema brew, even if the role is also named brew.
+  extra: { options: "-c search_path=public" },
+  entities: [Rating],
+  migrations: [Brew1700000000001, Rating1700000000002],
+});
