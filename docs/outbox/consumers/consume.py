@@ -1,0 +1,70 @@
+"""Applies each event of KAFKA_TOPIC once. Needs confluent-kafka and psycopg 3. See ../consumers.md."""
+
+import json
+import os
+from datetime import UTC, datetime
+
+import psycopg
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
+
+BROKERS, TOPIC, NAME = os.environ["KAFKA_BROKERS"], os.environ["KAFKA_TOPIC"], os.environ["CONSUMER_NAME"]
+
+database = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+producer = Producer({"bootstrap.servers": BROKERS, "enable.idempotence": True})
+consumer = Consumer({
+    "bootstrap.servers": BROKERS,
+    "group.id": NAME,
+    "isolation.level": "read_committed",
+    "auto.offset.reset": "earliest",
+    "enable.auto.commit": False,
+    "session.timeout.ms": 6000,
+    "heartbeat.interval.ms": 2000,
+})
+
+
+def decode(record: Message) -> tuple[str, str]:
+    """Returns the event id and the rating id. Raises ValueError if the record is unreadable."""
+    event_id = dict(record.headers() or []).get("event-id")
+    if not isinstance(event_id, bytes) or not event_id or b"\0" in event_id:
+        raise ValueError("no valid event-id header")
+    payload = json.loads((record.value() or b"").decode())
+    rating_id = payload.get("id") if isinstance(payload, dict) else None
+    if not isinstance(rating_id, str) or b"\0" in rating_id.encode():  # Postgres cannot store NUL.
+        raise ValueError("no valid id in the payload")
+    return event_id.decode(), rating_id
+
+
+def dead_letter(record: Message, reason: str) -> None:
+    """Copies the record to the dead letter topic, and waits for Kafka's acknowledgement."""
+    headers = record.headers() or []
+    results: list[KafkaError | None] = []
+    producer.produce(f"{TOPIC}.{NAME}.dlq", key=record.key(), value=record.value(), headers=[
+        *(headers.items() if isinstance(headers, dict) else headers),
+        ("dead-letter-reason", reason),
+        ("dead-letter-at", datetime.now(UTC).isoformat()),
+        ("dead-letter-origin", f"{TOPIC}/{record.partition()}/{record.offset()}"),
+        ("dead-letter-consumer", NAME),
+    ], on_delivery=lambda error, _: results.append(error))
+    producer.flush()
+    if results != [None]:
+        raise KafkaException(*results)
+
+
+consumer.subscribe([TOPIC])
+while True:
+    record = consumer.poll(1.0)
+    if record is None:
+        continue
+    if record.error():
+        raise KafkaException(record.error())
+    try:
+        event_id, rating_id = decode(record)
+    except (ValueError, RecursionError) as error:
+        dead_letter(record, str(error))
+    else:
+        # A database error ends the process. After a restart, Kafka delivers the record again.
+        with database.transaction():
+            if database.execute("select inbox_accept(%s, %s)", (NAME, event_id)).fetchone() == (True,):
+                database.execute("insert into ratings_seen (id) values (%s)", (rating_id,))
+    # Commit the offset last. If this commit fails, the inbox skips the redelivered record.
+    consumer.commit(message=record)
