@@ -66,3 +66,22 @@ async fn brewctl_finds_an_outbox_through_the_url_flag_the_environment_or_a_confi
     assert!(json(&format!("dlq list --url {}", shelf.url), &single[1..]).await.is_empty());
     assert_eq!(json(&format!("end-offsets --topic {name} {config}"), &[]).await.len(), 1);
 }
+
+#[tokio::test]
+async fn outbox_status_shows_a_bridge_and_its_disabled_trigger() {
+    let database = testkit::database(outbox::migrations("loans")).await;
+    database.execute("create table events (key text, body jsonb)").await;
+    let publisher = std::path::Path::new(BREW).with_file_name("outbox-publisher");
+    let arguments: Vec<&str> =
+        "bridge --table events --key key --topic key --payload body".split(' ').collect();
+    let run =
+        testkit::run_to_end(publisher.to_str().unwrap(), &arguments, &[("DATABASE_URL", &database.url)])
+            .await;
+    assert!(run.status.success(), "{run:?}");
+
+    let status = format!("outbox status --url {}", database.url);
+    let json: Value = serde_json::from_str(&brew(&format!("{status} --json"), &[]).await.unwrap()).unwrap();
+    assert_eq!(json[0]["bridges"], serde_json::json!([{"table": "public.events", "problem": null}]));
+    database.execute("alter table events disable trigger all").await;
+    assert!(brew(&status, &[]).await.unwrap().contains("BROKEN: its trigger is disabled"));
+}

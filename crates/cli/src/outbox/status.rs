@@ -17,7 +17,7 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
     for database in selector.all_for_status().await?.all() {
         let mut client = database.open().await?;
         all.push(status(&mut client, &database.name, count).await?);
-        bridges.push(bridge::bridges(&mut client).await?);
+        bridges.push(bridge::bridges(&client).await?);
     }
     if json {
         line(serde_json::to_string_pretty(&all.iter().zip(&bridges).map(as_json).collect::<Vec<_>>())?);
@@ -96,10 +96,8 @@ fn show_bridges(all: &[OutboxStatus], bridges: &[Vec<bridge::Status>]) {
     table.set_header(["outbox", "bridged table", "state"]);
     for (OutboxStatus { service, .. }, bridges) in all.iter().zip(bridges) {
         for bridge in bridges {
-            let healthy =
-                if bridge.mapping_checked { "active" } else { "active; this login cannot check its mapping" };
             let state =
-                bridge.problem.as_ref().map_or(healthy.to_owned(), |problem| format!("BROKEN: {problem}"));
+                bridge.problem.as_ref().map_or("active".to_owned(), |problem| format!("BROKEN: {problem}"));
             table.add_row([service, &bridge.table, &state].map(|cell| printable(cell)));
         }
     }

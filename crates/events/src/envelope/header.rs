@@ -19,6 +19,14 @@ pub const CREATED_AT: &str = "outbox-created-at";
 pub const TOMBSTONE: &str = "outbox-tombstone";
 /// The payload's content type: [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
+/// The id that a bridged table, or Debezium's outbox router, gives the event.
+pub const ID: &str = "id";
+/// The CloudEvents attribute `id`, in binary content mode.
+pub const CLOUDEVENTS_ID: &str = "ce_id";
+/// The CloudEvents attribute `source`, in binary content mode.
+pub const CLOUDEVENTS_SOURCE: &str = "ce_source";
+/// The CloudEvents attribute `type`, in binary content mode.
+pub const CLOUDEVENTS_TYPE: &str = "ce_type";
 /// The W3C trace context of the span that created the event.
 pub const TRACEPARENT: &str = "traceparent";
 /// The W3C trace state, if the span had one.

@@ -11,7 +11,8 @@ columns as (
      where attrelid = old.oid and attnum > 0 and not attisdropped),
 id_only as (select array[attnum] as key from columns where name = 'id')
 
-select 'there is no table named outbox; run migrate without --adopt' where not exists (table old)
+select 'there is no table named outbox in the search path; correct ?schema= in the URL, or run migrate without --adopt'
+ where not exists (table old)
  union all
 select format('column %s is missing', name) from old, expected where name not in (select name from columns)
  union all

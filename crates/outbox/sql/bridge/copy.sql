@@ -7,7 +7,10 @@ declare
     brew_still_pending boolean;
     brew_copied bigint := 0;
 begin
-    if not {has_done} then
+    -- While the trigger works, a pending row may already have been appended. That happens if --done failed or is new.
+    if not {has_done} or (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
+                           where tgfoid = (select tgfoid from pg_trigger
+                                            where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge')) then
         return 0;
     end if;
     if current_setting('transaction_isolation') <> 'read committed' then

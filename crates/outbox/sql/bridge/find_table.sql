@@ -3,6 +3,7 @@
 select format('%I.%I', nspname, relname) as name, quote_ident(relname) as alias,
        $1 in (format('%I.%I', nspname, relname), quote_ident(relname)) as is_exact,
        pg_has_role(relowner, 'usage') as is_owned, relowner::regrole::text as owner,
+       relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid) as has_children,
        -- A renamed table keeps the function that it has.
        coalesce(p.proname::text,
                 concat('bridge_', left(regexp_replace(lower(relname), '[^a-z0-9]', '_', 'g'), 40), '_',

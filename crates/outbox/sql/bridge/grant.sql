@@ -12,7 +12,7 @@ begin
     execute format('grant usage %s on schema %s to %s', case when not could_create then ', create' end, home, owner);
     for item in
         select oid::regprocedure as name from pg_proc
-         where pronamespace = home and proname in ('{name}', '{name}_map', '{name}_copy')
+         where pronamespace = home and proname in ('{name}', '{name}_map', '{name}_map_saved', '{name}_copy')
     loop
         execute format('alter function %s owner to %s', item.name, owner);
         -- Revoke what default privileges have granted, too.

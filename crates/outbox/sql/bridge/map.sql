@@ -8,6 +8,7 @@ declare
     brew_text text;
     brew_bytes bytea;
     brew_cause text;
+    brew_part_length integer;
 begin
     -- This block writes nothing, so its subtransaction needs no transaction id.
     begin
@@ -68,9 +69,6 @@ begin
             'outbox-bridge', '{name}',
             'outbox-bridge-error', format('the bridge of %s cannot map a row: %s', {table_literal}, left(sqlerrm, 500)));
         brew_topic := '(unmapped)';
-        -- Store the row's JSON as a string, because jsonb would change the bytes of a json column.
-        brew_payload := to_jsonb(to_json(brew_row)::text);
-        brew_event_id := gen_random_uuid();
         brew_event_type := null;
         -- Keep the key if it can be computed, so that the aggregate's later events wait behind this one.
         begin
@@ -79,8 +77,18 @@ begin
             brew_key := null;
         end;
         if brew_key is null or octet_length(brew_key) > 2000 then
-            brew_key := 'unmapped-' || brew_event_id;
+            brew_key := 'unmapped-' || gen_random_uuid();
         end if;
+        -- Store the row's JSON as a string, because jsonb would change the bytes of a json column. A row that exceeds
+        -- the size limit is split over several events. A character has at most four bytes.
+        brew_text := to_json(brew_row);
+        brew_part_length := case when octet_length(brew_text) > 950000 then 950000 / 4 else 950000 end;
+        for brew_start in 1..length(brew_text) by brew_part_length loop
+            brew_payload := to_jsonb(substr(brew_text, brew_start, brew_part_length));
+            brew_event_id := gen_random_uuid();
+            return next;
+        end loop;
+        return;
     end;
 
     if octet_length(brew_bytes) > 700000 then

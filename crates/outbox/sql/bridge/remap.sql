@@ -11,7 +11,7 @@ mapped as (
     update outbox o
        set aggregate_id = brew_key, topic = brew_topic, payload = brew_payload, event_id = brew_event_id,
            event_type = brew_event_type, headers = brew_headers, parked_at = null, held = false
-      from unmapped, {function}_map(json_populate_record(null::{table}, unmapped.source::json))
+      from unmapped, {function}_map_saved(unmapped.source)
      where (o.id, o.created_at) = (unmapped.id, unmapped.created_at) and brew_topic <> '(unmapped)'
     returning o.shard, o.id, o.created_at, o.aggregate_id),
 -- Requeued rows are sent before all others. The other pending rows of their aggregates are therefore requeued too.

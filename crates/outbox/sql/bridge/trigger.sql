@@ -2,6 +2,7 @@
 declare
     brew_table oid := tg_relid;
     brew_ctid tid := new.ctid;
+    brew_appended bigint;
     brew_still_pending boolean;
 begin
     -- Ignore the rows that logical replication applies, because the database that they come from has published them.
@@ -12,19 +13,30 @@ begin
         end if;
     end if;
 
-    insert into {schema}.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-    select * from {function}_map(new);
+    -- A polling relay sent the row as it was committed. If the writer has updated the row, find its latest version.
+    if {has_done} then
+        begin
+            brew_ctid := currtid2(tg_relid::regclass::text, brew_ctid);
+        exception when insufficient_privilege then
+            null;
+        end;
+    end if;
+    if brew_ctid = new.ctid then
+        insert into {schema}.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
+        select * from {function}_map(new);
+    else
+        execute format('insert into %s.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
+                        select * from %1$s.{name}_map(coalesce((select t.*::%2$s from %2$s t where ctid = $1), $2))',
+                       {schema_literal}, tg_relid::regclass)
+          using brew_ctid, new;
+    end if;
+    get diagnostics brew_appended = row_count;
 
-    if found and {has_done} then
+    if brew_appended > 0 and {has_done} then
         -- Find the row by its ctid. An index scan would take predicate locks on index pages, and serializable writers
         -- would then fail each other.
         begin
             {done};
-            if not found then
-                -- The writer has updated or deleted the row since inserting it. currtid2 returns its latest version.
-                brew_ctid := currtid2(tg_relid::regclass::text, brew_ctid);
-                {done};
-            end if;
             if brew_still_pending then
                 raise exception '--pending is still true';
             end if;

@@ -1,12 +1,11 @@
 //! The SQL expressions that convert a source row to an event, and their validation.
 
-use serde::{Deserialize, Serialize};
-use tokio_postgres::{Client, error::SqlState, types::Type};
+use tokio_postgres::{Client, types::Type};
 
 use super::{Error, script::set_local_sql};
 
 /// SQL expressions over the columns of a source table. Functions and types outside `pg_catalog` need their schema.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Mapping {
     /// The record's key, which is the aggregate id.
@@ -44,6 +43,18 @@ impl Mapping {
         self.order_by.as_deref().unwrap_or("null::integer")
     }
 
+    /// The expressions that the trigger evaluates, as one text.
+    pub(super) fn expressions(&self) -> String {
+        let optional =
+            [&self.id, &self.event_type, &self.headers, &self.pending, &self.done].into_iter().flatten();
+        [&self.key, &self.topic, &self.payload]
+            .into_iter()
+            .chain(optional)
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
     /// Returns the statement that applies `done` to the rows that match `condition`. It returns whether each row is
     /// still pending.
     pub(super) fn done_sql(&self, table: &str, alias: &str, condition: &str) -> Option<String> {
@@ -75,19 +86,13 @@ impl Mapping {
             ("--payload", Some(format!("select coalesce(({}), null) {rows}", self.payload))),
         ];
         let tx = database::session::begin(client).await?;
-        tx.batch_execute(&(set_local_sql() + "set local row_security = on; set local lock_timeout = '5s'"))
-            .await?;
+        tx.batch_execute(&(set_local_sql() + "set local row_security = on")).await?;
         let mut payload_type = Type::UNKNOWN;
         for (flag, sql) in statements {
             let Some(sql) = sql else { continue };
             let statement = tx.prepare(&sql).await.map_err(|error| match error.as_db_error() {
-                Some(cause)
-                    if ![SqlState::INSUFFICIENT_PRIVILEGE, SqlState::LOCK_NOT_AVAILABLE]
-                        .contains(cause.code()) =>
-                {
-                    Error::Unsuitable(format!("{flag}: {}", cause.message()))
-                }
-                _ => error.into(),
+                Some(cause) => Error::Unsuitable(format!("{flag}: {}", cause.message())),
+                None => error.into(),
             })?;
             payload_type = statement.columns().first().map_or(Type::UNKNOWN, |column| column.type_().clone());
         }

@@ -3,7 +3,7 @@
 //! A **bridge** is a deferred trigger on that **source table**, which appends each new row to Brew's outbox. Its
 //! [`Mapping`] has one SQL expression for each part of the event. [`Bridge::install`] takes these steps:
 //!
-//! 1. **Define.** It installs Brew's outbox, and creates the bridge's three functions in the outbox's schema.
+//! 1. **Define.** It installs Brew's outbox, and creates the bridge's functions in the outbox's schema.
 //! 2. **Copy.** It appends the rows that the old relay has left pending, in chunks. Each chunk's transaction also marks
 //!    its source rows as done, so an interrupted run can be repeated.
 //! 3. **Activate.** One short transaction locks the source table, copies the last rows and creates the trigger.
@@ -15,16 +15,13 @@ mod mapping;
 mod script;
 mod status;
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicI64, Ordering::Relaxed},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use database::{
     Migration,
     session::{begin, transaction_sql},
 };
-use tokio_postgres::{Client, Row, SimpleQueryMessage, types::Type};
+use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Type};
 
 pub use mapping::Mapping;
 pub use status::{Status, bridges, suggestions};
@@ -37,6 +34,11 @@ pub const ERROR_HEADER: &str = "outbox-bridge-error";
 const CHUNK_ROWS: i64 = 10_000;
 /// The source table is locked once a chunk has fewer than this number of rows.
 const ACTIVATE_BELOW_ROWS: i64 = 2_000;
+/// The activation is given up after this many statement timeouts, each of which has blocked the writers.
+const MAX_SLOW_ACTIVATIONS: u32 = 3;
+/// The activation is retried for about five minutes while other transactions keep the source table locked.
+const MAX_ACTIVATIONS: u32 = 300;
+const ACTIVATION_PAUSE: Duration = Duration::from_millis(500);
 const SAMPLE_ROWS: i64 = 5;
 
 /// These timeouts limit how long a statement that locks the source table can block its writers.
@@ -66,11 +68,10 @@ pub struct Bridge {
     alias: String,
     /// The quoted name of the outbox's schema.
     schema: String,
-    /// The trigger function's name, which needs no quotes. The other two functions add a suffix to it.
+    /// The trigger function's name, which needs no quotes. The other functions add a suffix to it.
     name: String,
-    is_active: bool,
-    /// The script that installs or upgrades the outbox.
-    install_outbox: String,
+    /// The script that installs or upgrades the outbox, and may pause it.
+    prepare_outbox: String,
 }
 
 /// The record that a bridge would produce for one source row.
@@ -95,6 +96,9 @@ pub struct Installed {
     pub copied: i64,
     /// The number of events that an earlier mapping had failed on, and that are now pending.
     pub remapped: i64,
+    /// The number of source rows, up to 10,000, that are pending but were not copied, because the trigger existed
+    /// already. The trigger may have appended them.
+    pub left_pending: i64,
 }
 
 impl Bridge {
@@ -115,6 +119,11 @@ impl Bridge {
             let owner: &str = row.try_get("owner")?;
             return Err(refuse(format!("this login is not a member of its owner, {owner}")));
         }
+        if row.try_get("has_children")? {
+            return Err(refuse(
+                "other tables inherit from it, and would not get its trigger; bridge each of those".into(),
+            ));
+        }
         let home = "
             select quote_ident(coalesce($1, nspname, current_schema, 'public'))
               from to_regclass('outbox_shard') as shards
@@ -134,8 +143,7 @@ impl Bridge {
             alias: row.try_get("alias")?,
             schema: home,
             name: row.try_get("function")?,
-            is_active: bridged_to.is_some(),
-            install_outbox: install_sql(migrations, schema),
+            prepare_outbox: install_sql(migrations, schema),
         })
     }
 
@@ -145,19 +153,16 @@ impl Bridge {
         &self.table
     }
 
-    /// Whether the source table already had the bridge's trigger when it was found.
-    #[must_use]
-    pub fn is_active(&self) -> bool {
-        self.is_active
-    }
-
-    /// Returns a script that creates the bridge in one transaction. It blocks writers while it copies all pending rows.
+    /// Returns a script that creates the bridge in one transaction.
     ///
     /// # Errors
     /// Returns an error if an expression of `mapping` is invalid, or if a query fails.
     pub async fn sql(&self, client: &mut Client, mapping: &Mapping) -> Result<String, Error> {
-        mapping.check(client, &self.table, &self.alias).await?;
-        Ok(self.define_sql(mapping) + &self.activate_sql())
+        let define = self.checked_define_sql(client, mapping).await?;
+        Ok(define
+            + &self.copy_sql(i64::MAX)
+            + &self.activate_sql()
+            + "reset lock_timeout; reset statement_timeout;")
     }
 
     /// Tries `mapping` on a few rows, in a transaction that it rolls back. Returns their records.
@@ -166,16 +171,9 @@ impl Bridge {
     /// Returns an error if the mapping is invalid, if it needs binary payloads that are not enabled, or if a statement
     /// fails.
     pub async fn try_out(&self, client: &mut Client, mapping: &Mapping) -> Result<Vec<Sample>, Error> {
-        let payload_type = mapping.check(client, &self.table, &self.alias).await?;
+        let define = self.checked_define_sql(client, mapping).await?;
         let tx = begin(client).await?;
-        tx.batch_execute(&(self.define_sql(mapping) + &script::set_local_sql())).await?;
-        let is_enabled = format!("select {}.outbox_binary_enabled()", self.schema);
-        if payload_type != Type::JSONB && !tx.query_one(&is_enabled, &[]).await?.try_get::<_, bool>(0)? {
-            return Err(Error::Unsuitable(format!(
-                "--payload has the type {payload_type}, which needs binary payloads; upgrade every publisher of this \
-                 outbox, then run `brewctl outbox enable-binary`"
-            )));
-        }
+        tx.batch_execute(&(define + &script::set_local_sql())).await?;
         let rows = tx.query(&self.sample_sql(mapping), &[&SAMPLE_ROWS]).await?;
         tx.batch_execute(&self.copy_sql(SAMPLE_ROWS)).await?;
         tx.rollback().await?;
@@ -188,22 +186,55 @@ impl Bridge {
     /// Returns an error if a statement fails, or if the source table cannot be locked briefly within five minutes. The
     /// call can then be repeated.
     pub async fn install(&self, client: &mut Client, mapping: &Mapping) -> Result<Installed, Error> {
-        let define = transaction_sql() + &self.define_sql(mapping);
+        let define = transaction_sql() + &self.checked_define_sql(client, mapping).await?;
         retry_on_locks(|| client.batch_execute(&define)).await?;
+        let copied = self.copy_and_activate(client).await?;
+        let remapped = self.remap(client).await?;
+        let mut left_pending = 0;
+        if mapping.done.is_some() {
+            let tx = begin(client).await?;
+            tx.batch_execute(&script::set_local_sql()).await?;
+            left_pending =
+                tx.query_one(&self.count_pending_sql(mapping), &[&CHUNK_ROWS]).await?.try_get(0)?;
+            tx.commit().await?;
+        }
+        Ok(Installed { copied, remapped, left_pending })
+    }
 
-        let (copied, activate) = (AtomicI64::new(0), transaction_sql() + &self.activate_sql());
-        retry_on_locks(|| async {
-            loop {
-                let chunk = self.copy_chunk(client).await?;
-                let before = copied.fetch_add(chunk, Relaxed);
-                if chunk < ACTIVATE_BELOW_ROWS {
-                    return client.batch_execute(&activate).await;
-                }
-                tracing::info!(copied = before + chunk, "copying the pending rows");
+    async fn checked_define_sql(&self, client: &mut Client, mapping: &Mapping) -> Result<String, Error> {
+        let payload_type = mapping.check(client, &self.table, &self.alias).await?;
+        Ok(self.define_sql(mapping) + &self.binary_payloads_sql(payload_type != Type::JSONB))
+    }
+
+    /// Returns the number of rows that it copied before it locked the source table.
+    async fn copy_and_activate(&self, client: &Client) -> Result<i64, Error> {
+        let (mut copied, mut attempts, mut slow_attempts) = (0, 0, 0);
+        loop {
+            let chunk = self.copy_chunk(client).await?;
+            copied += chunk;
+            if chunk >= ACTIVATE_BELOW_ROWS {
+                tracing::info!(copied, "copying the pending rows");
+                continue;
             }
-        })
-        .await?;
-        Ok(Installed { copied: copied.into_inner(), remapped: self.remap(client).await? })
+            let Err(error) = client.batch_execute(&(transaction_sql() + &self.activate_sql())).await else {
+                return Ok(copied);
+            };
+            attempts += 1;
+            match error.code() {
+                Some(&SqlState::QUERY_CANCELED) => slow_attempts += 1,
+                Some(&SqlState::LOCK_NOT_AVAILABLE | &SqlState::T_R_DEADLOCK_DETECTED)
+                    if attempts < MAX_ACTIVATIONS => {}
+                _ => return Err(error.into()),
+            }
+            if slow_attempts == MAX_SLOW_ACTIVATIONS {
+                let why = "finding the last pending rows would block writers for over two seconds";
+                return Err(Error::Unsuitable(format!(
+                    "--pending: {why}; create an index for this condition"
+                )));
+            }
+            tracing::info!("could not lock the table briefly; retrying");
+            tokio::time::sleep(ACTIVATION_PAUSE).await;
+        }
     }
 
     async fn copy_chunk(&self, client: &Client) -> Result<i64, tokio_postgres::Error> {
@@ -233,7 +264,7 @@ impl Bridge {
 ///
 /// # Errors
 /// Returns an error if there is no such bridge, or if a query fails.
-pub async fn removal_sql(client: &mut Client, table: &str) -> Result<String, Error> {
+pub async fn removal_sql(client: &Client, table: &str) -> Result<String, Error> {
     let found = find_table(client, table).await?;
     let name = found.as_ref().map_or(Ok(table), |row| row.try_get("name"))?;
     let Some(Status { function, .. }) =
@@ -243,9 +274,8 @@ pub async fn removal_sql(client: &mut Client, table: &str) -> Result<String, Err
             "--table {table}: `brewctl outbox status` lists no such bridge"
         )));
     };
-    Ok(format!(
-        "{SHORT_TIMEOUTS}drop function if exists {function}, {function}_map, {function}_copy cascade;"
-    ))
+    let functions = ["", "_map", "_map_saved", "_copy"].map(|suffix| format!("{function}{suffix}"));
+    Ok(format!("{SHORT_TIMEOUTS}drop function if exists {} cascade;", functions.join(", ")))
 }
 
 /// Drops the bridge of `table`. Its events stay in the outbox.
@@ -253,8 +283,9 @@ pub async fn removal_sql(client: &mut Client, table: &str) -> Result<String, Err
 /// # Errors
 /// Returns an error if there is no such bridge, if a statement fails, or if the source table cannot be locked briefly
 /// within five minutes.
-pub async fn remove(client: &mut Client, table: &str) -> Result<(), Error> {
-    let sql = transaction_sql() + &removal_sql(client, table).await?;
+pub async fn remove(client: &Client, table: &str) -> Result<(), Error> {
+    let sql =
+        transaction_sql() + "set local client_min_messages = warning;" + &removal_sql(client, table).await?;
     Ok(retry_on_locks(|| client.batch_execute(&sql)).await?)
 }
 

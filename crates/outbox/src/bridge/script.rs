@@ -1,6 +1,6 @@
 //! Builds a bridge's SQL from the templates in `sql/bridge/`.
 
-use super::{Bridge, Mapping, SHORT_TIMEOUTS, status::Definition};
+use super::{Bridge, Mapping, SHORT_TIMEOUTS};
 use crate::install::quoted;
 
 /// The settings that a bridge's functions pin, so that a writer's session settings cannot change an event.
@@ -14,8 +14,8 @@ const PINNED: [&str; 7] = [
     "standard_conforming_strings = on",
 ];
 
-const MAP_SIGNATURE: &str = "_map(brew_row anyelement) returns table (brew_key text, brew_topic text, \
-    brew_payload jsonb, brew_event_id uuid, brew_event_type text, brew_headers jsonb) rows 1";
+const RETURNS_EVENT: &str = "returns table (brew_key text, brew_topic text, brew_payload jsonb, brew_event_id uuid, \
+    brew_event_type text, brew_headers jsonb) rows 1";
 
 /// Returns the statements that apply the functions' settings to the current transaction.
 pub(super) fn set_local_sql() -> String {
@@ -52,6 +52,8 @@ impl Bridge {
         );
         let trigger = format!(
             include_str!("../../sql/bridge/trigger.sql"),
+            name = name,
+            schema_literal = quoted(schema),
             schema = schema,
             function = function,
             has_done = has_done,
@@ -59,6 +61,7 @@ impl Bridge {
         );
         let copy = format!(
             include_str!("../../sql/bridge/copy.sql"),
+            table_literal = table_literal,
             table = table,
             alias = alias,
             schema = schema,
@@ -74,7 +77,19 @@ impl Bridge {
             schema_literal = quoted(schema),
             name = name,
         );
-        let definition = Definition { table: table.clone(), alias: alias.clone(), mapping: mapping.clone() };
+        let map_saved = format!(
+            include_str!("../../sql/bridge/map_saved.sql"),
+            table = table,
+            table_literal = table_literal,
+            function = function,
+        );
+        let describe = format!(
+            include_str!("../../sql/bridge/describe.sql"),
+            table_literal = table_literal,
+            schema_literal = quoted(schema),
+            name = name,
+            expressions_literal = quoted(&mapping.expressions()),
+        );
 
         let create = |signature: &str, body: &str| {
             let (settings, body) = (PINNED.join("\nset "), quoted(&format!("\n{body}")));
@@ -84,20 +99,47 @@ impl Bridge {
             )
         };
         [
-            self.install_outbox.clone(),
-            format!(include_str!("../../sql/bridge/enable_binary.sql"), schema = schema),
-            create(MAP_SIGNATURE, &map),
+            self.prepare_outbox.clone(),
+            create(&format!("_map(brew_row anyelement) {RETURNS_EVENT}"), &map),
+            create(&format!("_map_saved(brew_json text) {RETURNS_EVENT}"), &map_saved),
             // Forbid a sequential scan for --done, because it would take a predicate lock on the whole table.
             create("() returns trigger set enable_seqscan = off set jit = off", &trigger),
             // Fail if a row-level security policy could hide pending rows.
             create("_copy(brew_limit bigint) returns bigint set row_security = off", &copy),
-            format!(
-                "comment on function {function} is {};\n",
-                quoted(&serde_json::json!(definition).to_string())
-            ),
+            format!("do {};\n", quoted(&describe)),
             format!("do {};\n", quoted(&grant)),
         ]
         .concat()
+    }
+
+    /// Returns the statements that enable binary payloads in an unused outbox. If `are_needed` is true, they fail unless
+    /// binary payloads are enabled afterwards.
+    pub(super) fn binary_payloads_sql(&self, are_needed: bool) -> String {
+        let check = format!(
+            "begin if {are_needed} and not {}.outbox_binary_enabled() then
+                 raise exception '--payload is not jsonb, so it needs binary payloads'
+                     using hint = 'Upgrade every publisher of this outbox, then run `brewctl outbox enable-binary`.';
+             end if; end",
+            self.schema
+        );
+        let enable = format!(include_str!("../../sql/bridge/enable_binary.sql"), schema = self.schema);
+        format!("{enable}do {};\n", quoted(&check))
+    }
+
+    /// Makes the bridge pause the outbox when it is first created, if the replication slot `slot` exists.
+    pub fn pause_if_slot_exists(&mut self, slot: &str) {
+        self.prepare_outbox += &format!(
+            include_str!("../../sql/bridge/pause.sql"),
+            schema = self.schema,
+            slot_literal = quoted(slot),
+            table_literal = quoted(&self.table),
+        );
+    }
+
+    /// Returns the query that counts the pending rows, up to `$1`.
+    pub(super) fn count_pending_sql(&self, mapping: &Mapping) -> String {
+        let (Self { table, alias, .. }, pending) = (self, mapping.pending());
+        format!("select count(*) from (select from {table} as {alias} where ({pending}) limit $1) as pending")
     }
 
     pub(super) fn activate_sql(&self) -> String {
@@ -111,11 +153,11 @@ impl Bridge {
     }
 
     pub(super) fn copy_sql(&self, rows: i64) -> String {
-        format!("select {}_copy({rows})", self.function())
+        format!("select {}_copy({rows});\n", self.function())
     }
 
     pub(super) fn remap_sql(&self) -> String {
-        format!(include_str!("../../sql/bridge/remap.sql"), table = self.table, function = self.function())
+        format!(include_str!("../../sql/bridge/remap.sql"), function = self.function())
     }
 
     /// Returns the query for the records of the first `$1` pending rows.

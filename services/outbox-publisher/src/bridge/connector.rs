@@ -60,22 +60,32 @@ impl Connector {
             Some(name) => is_listed(KNOWN_IN_ROUTER, name),
             None => is_listed(KNOWN, name),
         };
-        let unknown: Vec<&str> =
-            connector.options.keys().map(String::as_str).filter(|name| !is_known(name)).collect();
+        let unknown = connector.options.iter().filter(|(name, _)| !is_known(name));
+        // A line that continues a password without a backslash is parsed as an option, so not every name is safe to show.
+        let is_option =
+            |name: &str, value: &str| !value.is_empty() && (name.contains('.') || name == "predicates");
+        let unknown: Vec<&str> = unknown
+            .map(|(name, value)| if is_option(name, value) { name } else { "(a line that is no option)" })
+            .collect();
         if !unknown.is_empty() {
             return Err(refuse(&unknown.join("`, `"), "cannot be reproduced by a bridge"));
         }
-        // A config provider's placeholder, such as ${env:SLOT}, would hide the slot. The outbox would not be paused then.
-        for option in ["slot.name", "table.include.list", "schema.include.list"] {
-            if connector.get(option).is_some_and(|value| value.contains("${")) {
-                return Err(refuse(option, "uses a config provider; write its value into the file"));
-            }
+        // A config provider's placeholder, such as ${env:SLOT}, would hide the slot, and the outbox would not be paused.
+        if !connector.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            return Err(refuse(
+                "slot.name",
+                "must be the slot's name itself, not a config provider's placeholder",
+            ));
         }
         Ok(connector)
     }
 
     pub(super) fn get(&self, option: &str) -> Option<&str> {
         self.options.get(option).map(String::as_str)
+    }
+
+    pub(super) fn slot(&self) -> &str {
+        self.get("slot.name").unwrap_or("debezium")
     }
 
     /// Returns the value of one of the router's options.

@@ -8,44 +8,39 @@ use tokio_postgres::{Client, types::Type};
 use super::{BridgeError, connector::Connector};
 use crate::output::print_line;
 
-/// Returns the name of the connector's replication slot, if that slot exists.
-pub(super) async fn find_slot(client: &Client, connector: &Connector) -> Result<Option<String>, BridgeError> {
-    let name = connector.get("slot.name").unwrap_or("debezium");
-    let exists = "select from pg_replication_slots where slot_name = $1 and database = current_database()";
-    Ok(client.query_typed(exists, &[(&name, Type::TEXT)]).await?.pop().map(|_| name.to_owned()))
-}
-
-pub(super) async fn pause(client: &mut Client) -> Result<(), BridgeError> {
-    let decider = outbox::Decider { who: "outbox-publisher bridge", why: "handover from Debezium" };
-    outbox::pause(client, true, decider).await?;
-    Ok(())
-}
-
 /// Prints what the operator must do once the trigger is committed.
-pub(super) async fn print_steps(
-    client: &Client,
-    connector: &Connector,
-    slot: Option<String>,
-) -> Result<(), BridgeError> {
+pub(super) async fn print_steps(client: &Client, connector: &Connector) -> Result<(), BridgeError> {
     let compression = connector.get("producer.override.compression.type").unwrap_or("none");
     print_line(format_args!(
         "keep the connector's compression, so that every consumer can read Brew's records: \
          BREW__KAFKA__CLIENT__COMPRESSION_TYPE={compression}, unless the Connect worker sets another"
     ));
-    let Some(slot) = slot else {
-        print_line("this database has no replication slot of the connector, so the outbox was not paused");
-        return Ok(());
-    };
-    let lsn: String =
-        client.query_typed_one("select pg_current_wal_insert_lsn()::text", &[]).await?.try_get(0)?;
-    print_line(format_args!(
-        "the outbox must stay paused until you have completed the handover:
+    print_line(
+        "if the connector creates its topics, create new ones yourself from now on, or let Brew create them with the \
+         broker's defaults: BREW__KAFKA__CLIENT__ALLOW_AUTO_CREATE_TOPICS=true",
+    );
+    let state = "
+        select pg_current_wal_insert_lsn()::text as lsn, paused_at is not null as is_paused
+          from outbox_control, pg_replication_slots where slot_name = $1 and database = current_database()";
+    let slot = connector.slot();
+    print_line(match client.query_typed(state, &[(&slot, Type::TEXT)]).await?.pop() {
+        Some(row) if row.try_get("is_paused")? => steps(connector, row.try_get("lsn")?),
+        Some(_) => format!("the outbox is not paused, although the connector's slot {slot} still exists"),
+        None => format!("this database has no replication slot {slot}, so the outbox was not paused"),
+    });
+    Ok(())
+}
+
+/// Returns the steps of the handover. `lsn` is a WAL position after the trigger's commit.
+pub(super) fn steps(connector: &Connector, lsn: &str) -> String {
+    let slot = connector.slot();
+    format!(
+        "the outbox stays paused until you have completed the handover:
 1. Wait until the connector has sent all older rows. This query then returns true:
      select confirmed_flush_lsn >= '{lsn}' from pg_replication_slots where slot_name = '{slot}';
 2. Stop the connector.
 3. Start outbox-publisher, and run: brewctl outbox resume
 4. Drop the slot, which would otherwise retain WAL:
      select pg_drop_replication_slot('{slot}');"
-    ));
-    Ok(())
+    )
 }

@@ -135,10 +135,10 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     let mut client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
     if options.remove {
         print_line(match options.sql {
-            true => bridge::removal_sql(&mut client, &table).await?,
-            false => bridge::remove(&mut client, &table)
-                .await
-                .map(|()| format!("removed the bridge of {table}"))?,
+            true => bridge::removal_sql(&client, &table).await?,
+            false => {
+                bridge::remove(&client, &table).await.map(|()| format!("removed the bridge of {table}"))?
+            }
         });
         return Ok(());
     }
@@ -146,16 +146,21 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     let migrations =
         MigrateOptions { name: options.name.clone(), ..MigrateOptions::default() }.migrations(name);
     let schema = schema(source);
-    let bridge = Bridge::find(&client, &table, &migrations, schema.as_deref()).await?;
+    let mut bridge = Bridge::find(&client, &table, &migrations, schema.as_deref()).await?;
     let mapping = match &connector {
         Some(connector) => {
             connector.check_capture(schema.as_deref().unwrap_or("public"))?;
+            bridge.pause_if_slot_exists(connector.slot());
             router::mapping(connector, &converter::columns(&client, bridge.table()).await?)?
         }
         None => options.expressions.clone().into(),
     };
     if options.sql {
         print_line(bridge.sql(&mut client, &mapping).await?);
+        if let Some(connector) = &connector {
+            let steps = handover::steps(connector, "RESULT OF pg_current_wal_insert_lsn() AFTER THE COMMIT");
+            steps.lines().for_each(|line| print_line(format_args!("-- {line}")));
+        }
         return Ok(());
     }
     warn_of_hidden_tables(&client, source).await?;
@@ -165,15 +170,7 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         return Ok(());
     }
 
-    let slot = match &connector {
-        Some(connector) => handover::find_slot(&client, connector).await?,
-        None => None,
-    };
-    if slot.is_some() && !bridge.is_active() {
-        outbox::install(&client, &migrations, schema.as_deref()).await?;
-        handover::pause(&mut client).await?;
-    }
-    let Installed { copied, remapped, .. } = bridge.install(&mut client, &mapping).await?;
+    let Installed { copied, remapped, left_pending, .. } = bridge.install(&mut client, &mapping).await?;
     print_line(format_args!("{} is bridged: each new row is appended to Brew's outbox", bridge.table()));
     match mapping.done {
         Some(_) => print_line(format_args!("copied {copied} pending row(s), and any that arrived meanwhile")),
@@ -182,8 +179,14 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     if remapped > 0 {
         print_line(format_args!("requeued {remapped} event(s) that the earlier mapping had failed on"));
     }
+    if left_pending > 0 {
+        print_line(format_args!(
+            "warning: at least {left_pending} row(s) are still pending, and the existing trigger may have appended them; \
+             mark them as done, or publish them with --remove followed by this command"
+        ));
+    }
     if let Some(connector) = &connector {
-        handover::print_steps(&client, connector, slot).await?;
+        handover::print_steps(&client, connector).await?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use super::{
 
 /// The headers that the router or Brew sets itself. `event-type` is not listed, because a mapping can set it.
 const RESERVED_HEADERS: [&str; 7] = [
-    "id",
+    header::ID,
     header::OUTBOX_ID,
     header::AGGREGATE_ID,
     header::OUTBOX_SOURCE,

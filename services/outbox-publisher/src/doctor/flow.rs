@@ -31,7 +31,13 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     if let Some(by) = &paused {
         report.problem(format_args!("the outbox was paused by {by:?}"), "brewctl outbox resume");
     }
-    check_bridges(client, report).await;
+    for outbox::bridge::Status { table, problem, .. } in outbox::bridge::bridges(client).await? {
+        let fix = "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove";
+        match problem {
+            Some(problem) => report.problem(format_args!("the bridge of {table} is broken: {problem}"), fix),
+            None => report.ok(format_args!("the bridge of {table} is active")),
+        }
+    }
     for topic in outbox::denied_topics(client).await? {
         let fix = "grant the Kafka login Write on the topic";
         report.problem(format_args!("the ACLs refuse writes to {topic}"), fix);
@@ -44,28 +50,6 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
         check_oldest_row(client, report).await?;
     }
     Ok(())
-}
-
-async fn check_bridges(client: &mut Client, report: &mut Report) {
-    let bridges = match outbox::bridge::bridges(client).await {
-        Ok(bridges) => bridges,
-        Err(error) => {
-            return report.problem(telemetry::chain(&error), "run doctor again to check the bridges");
-        }
-    };
-    for outbox::bridge::Status { table, problem, mapping_checked, .. } in bridges {
-        match problem {
-            Some(problem) => report.problem(
-                format_args!("the bridge of {table} is broken: {problem}"),
-                "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove",
-            ),
-            None if mapping_checked => report.ok(format_args!("the bridge of {table} is active")),
-            None => report.warning(
-                format_args!("the bridge of {table} is active, but this login cannot check its mapping"),
-                "grant this login USAGE on the table's schema",
-            ),
-        }
-    }
 }
 
 /// Reports the oldest pending row if it is older than `LATE_SECONDS` and is not published while `doctor` waits. This

@@ -135,6 +135,7 @@ async fn connector_options_are_refused_by_name_or_quoted_as_literals() {
         ("key.converter = io.confluent.connect.avro.AvroConverter", "key.converter"),
         ("producer.override.partitioner.class = Own", "producer.override.partitioner.class"),
         ("table.include.list = .*outbox", "Brew's table brew.outbox"),
+        ("database.password = first-half\n  hunter2", "a line that is no option"),
         ("slot.name = ${env:SLOT}", "slot.name"),
         (r"database.password = hunter2\u12", "line 9"),
     ] {
@@ -143,6 +144,14 @@ async fn connector_options_are_refused_by_name_or_quoted_as_literals() {
     }
     assert!(run("", "--key id").await.unwrap_err().contains("cannot be used with"));
     assert_eq!(fixture.database.number(BREW_SCHEMAS).await, 0);
+
+    let slot = format!("slot.name = {}", fixture.database.name());
+    let create =
+        format!("select pg_create_logical_replication_slot('{}', 'pgoutput')", fixture.database.name());
+    fixture.execute(&create).await;
+    fixture.execute(&run(&slot, "--sql").await.unwrap()).await;
+    fixture.execute(&format!("select pg_drop_replication_slot('{}')", fixture.database.name())).await;
+    assert_eq!(fixture.database.number("select count(paused_at) from brew.outbox_control").await, 1);
 
     let header = r"transforms.o.table.fields.additional.placement = type:header:it's {key} $brew$ \\'); --";
     let samples = run(header, "--dry-run").await.unwrap();

@@ -62,7 +62,7 @@ async fn doctor_reports_a_broken_bridge_and_running_the_command_again_loses_no_e
         ("drop trigger brew_bridge on events", "its trigger is missing", ("", "")),
         (
             "alter table events drop body, add data jsonb default '{}'",
-            "--payload: column \"body\"",
+            "uses the column body",
             ("body", "data"),
         ),
         ("alter table events rename to journal", "was renamed from public.events", ("events", "journal")),
@@ -82,13 +82,34 @@ async fn doctor_reports_a_broken_bridge_and_running_the_command_again_loses_no_e
         fixture.run(&command).await.unwrap();
         fixture.run("doctor").await.unwrap();
     }
-    // After the rename, the trigger could not apply --done. The last event was therefore both remapped and copied.
     let records = fixture.drain().await;
-    assert_eq!(ids(&records), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 10]);
+    assert_eq!(ids(&records), (1..=10).collect::<Vec<_>>());
     assert!(records.iter().all(|record| record.payload == b"{}"));
 
+    // After the rename, the trigger could not apply --done to its row.
+    assert!(fixture.run(&command).await.unwrap().contains("at least 1 row(s) are still pending"));
+
+    fixture.execute("create table child () inherits (journal)").await;
+    assert!(fixture.run("doctor").await.unwrap_err().contains("other tables inherit from it"));
+    assert!(fixture.run(&command).await.unwrap_err().contains("other tables inherit from it"));
+    fixture.execute("drop table child; alter table journal owner to pg_monitor").await;
+    assert!(fixture.run("doctor").await.unwrap_err().contains("the table has a new owner"));
     fixture.execute("drop table journal").await;
     assert!(fixture.run("doctor").await.unwrap_err().contains("public.journal is broken"));
     fixture.run("bridge --table public.journal --remove").await.unwrap();
     fixture.run("doctor").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_parked_row_whose_saved_columns_no_longer_exist_stays_parked_instead_of_becoming_a_tombstone() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture.execute("alter table events rename body to data; insert into events (key) values ('k')").await;
+    fixture.execute("alter table events rename data to body").await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    assert_eq!(fixture.drain().await, []);
+
+    fixture.execute("alter table events rename body to data").await;
+    fixture.run(&BRIDGE_POLLED.replace("body", "data")).await.unwrap();
+    assert_eq!(fixture.drain().await[0].payload, b"{}");
 }

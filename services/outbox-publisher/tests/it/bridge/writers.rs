@@ -48,7 +48,10 @@ async fn done_works_for_overlapping_serializable_writers_and_for_rows_that_they_
             writer.batch_execute("commit").await.unwrap();
         }
         assert_eq!(fixture.database.number("select count(*) from events where sent_at is null").await, 0);
-        assert_eq!(ids(&fixture.drain().await), (1..=16).collect::<Vec<_>>());
+        let mut records = fixture.drain().await;
+        records.sort_by_key(|record| record.key.clone());
+        // The updated rows are published as they were committed, with the key `other`.
+        assert_eq!(ids(&records), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 14, 15, 16, 11, 12, 13]);
     }
 }
 
@@ -89,7 +92,7 @@ async fn a_writer_needs_no_new_grant_and_its_session_settings_do_not_change_the_
             and not has_function_privilege('{name}_other', oid, 'execute')
             and not has_schema_privilege(proowner, 'brew', 'create')"
     );
-    assert_eq!(fixture.database.number(&safe_functions).await, 3);
+    assert_eq!(fixture.database.number(&safe_functions).await, 4);
 }
 
 #[tokio::test]
@@ -139,4 +142,12 @@ async fn only_an_event_above_the_size_limit_fails_its_writer() {
     }
     let sizes: Vec<usize> = fixture.drain().await.iter().map(|record| record.payload.len()).collect();
     assert_eq!(sizes, [950_002, 700_000]);
+
+    // An event that is parked saves its whole source row, however large the row's other columns are.
+    fixture
+        .execute("alter table events add notes text; insert into events (notes) values (repeat('é', 600000))")
+        .await;
+    let saved = "select length(string_agg(payload #>> '{}', '' order by id)::json ->> 'notes')::bigint
+                   from brew.outbox where topic = '(unmapped)'";
+    assert_eq!(fixture.database.number(saved).await, 600_000);
 }
