@@ -1,6 +1,6 @@
 //! Runs the relay inside the application's own process.
 
-use relay::{Mode, Setup, Source, Target, UpkeepOptions};
+use relay::{Mode, RecordFormat, Setup, Source, Target, UpkeepOptions};
 
 use crate::{CancellationToken, Error, KafkaOptions};
 
@@ -12,6 +12,8 @@ pub struct Relay {
     pub setup: Setup,
     /// The settings for partition maintenance.
     pub upkeep: UpkeepOptions,
+    /// The headers to write. Set this to add those of CloudEvents.
+    pub format: RecordFormat,
 }
 
 impl Relay {
@@ -27,7 +29,7 @@ impl Relay {
             observer: None,
             wake: relay::Wake::default(),
         };
-        Self { setup, upkeep: UpkeepOptions::default() }
+        Self { setup, upkeep: UpkeepOptions::default(), format: RecordFormat::Brew }
     }
 
     /// Publishes events and runs partition maintenance until `shutdown` is cancelled. Outages are logged with `tracing`
@@ -44,7 +46,9 @@ impl Relay {
             self.upkeep,
             shutdown.clone(),
         );
-        tokio::try_join!(relay::run(self.setup, shutdown), async { Ok(upkeep.await) })?;
+        tokio::try_join!(relay::run_with_format(self.setup, self.format, shutdown), async {
+            Ok(upkeep.await)
+        })?;
         Ok(())
     }
 
@@ -54,8 +58,12 @@ impl Relay {
     /// Returns an error if the database URL or the options are invalid.
     pub async fn drain(self) -> Result<usize, Error> {
         self.setup.source.url.parse::<database::ConnectionString>()?;
-        Ok(relay::run(Setup { mode: Mode::UntilDrained, ..self.setup }, CancellationToken::new())
-            .await?
-            .published)
+        Ok(relay::run_with_format(
+            Setup { mode: Mode::UntilDrained, ..self.setup },
+            self.format,
+            CancellationToken::new(),
+        )
+        .await?
+        .published)
     }
 }

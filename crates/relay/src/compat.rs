@@ -5,7 +5,8 @@ use std::time::Duration;
 use runtime::Health;
 
 use crate::{
-    Mode, Observer, Options, Setup, Source, Target, Turn, TurnError, Wake, polling::Polling, publish,
+    Mode, Observer, Options, RecordFormat, RunSetup, Source, Target, Turn, TurnError, Wake, polling::Polling,
+    publish,
 };
 
 /// A polling worker that the caller drives one iteration at a time.
@@ -15,7 +16,7 @@ impl Worker {
     /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
     #[must_use]
     pub fn new(source: Source, target: Target, options: Options, observer: Option<Observer>) -> Self {
-        let setup = Setup {
+        let setup = RunSetup {
             source,
             target,
             options,
@@ -23,6 +24,7 @@ impl Worker {
             mode: Mode::Forever,
             health: Health::default(),
             wake: Wake::default(),
+            format: RecordFormat::Brew,
         };
         let strategy = Polling::single(&setup);
         Self(publish::Worker::new(setup, strategy))

@@ -6,8 +6,8 @@ use outbox::{Decider, Mode as PublishMode};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Delivery, Error, Mode, Report, Setup, TurnError, cdc, exactly_once, gauges, metrics,
-    notify_listener::listen, polling, seeded_bugs, tracker::Tracker,
+    Delivery, Error, Mode, RecordFormat, Report, RunSetup, Setup, TurnError, cdc, exactly_once, gauges,
+    metrics, notify_listener::listen, polling, seeded_bugs, tracker::Tracker,
 };
 
 /// How often the publish mode is read.
@@ -24,7 +24,20 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
 pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
-    let Setup { source, options, .. } = &setup;
+    run_with_format(setup, RecordFormat::Brew, shutdown).await
+}
+
+/// Publishes an outbox as [`run`] does, with the headers that `format` selects.
+///
+/// # Errors
+/// Returns the same errors as [`run`].
+pub async fn run_with_format(
+    setup: Setup,
+    format: RecordFormat,
+    shutdown: CancellationToken,
+) -> Result<Report, Error> {
+    let setup = RunSetup::new(setup, format);
+    let RunSetup { source, options, .. } = &setup;
     options.validate()?;
     setup.health.not_ready(setup.health_part(), "not connected yet");
     let done = shutdown.child_token();
@@ -46,7 +59,7 @@ pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Er
     report
 }
 
-async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Report, Error> {
+async fn follow_mode(setup: &RunSetup, shutdown: &CancellationToken) -> Result<Report, Error> {
     let mut tracker = Tracker::new(setup);
     let mut setting_applied = false;
     while !shutdown.is_cancelled() {
@@ -71,7 +84,7 @@ async fn follow_mode(setup: &Setup, shutdown: &CancellationToken) -> Result<Repo
 /// Returns the publish mode to run in. Polling cannot claim the shards that a CDC leader has taken over, so a switch to
 /// polling first releases them. Returns `None` if that must wait, because another replica is still reading the WAL.
 async fn prepare_mode(
-    setup: &Setup,
+    setup: &RunSetup,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
     outbox::check_fixed_rows(&outbox::connect(&setup.options.direct_session(&setup.source)).await?).await?;
@@ -82,7 +95,7 @@ async fn prepare_mode(
 }
 
 /// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.
-async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result<(), outbox::Error> {
+async fn apply_mode_setting(setup: &RunSetup, setting_applied: &mut bool) -> Result<(), outbox::Error> {
     let (Some(mode), false) = (setup.source.mode.wanted(), *setting_applied) else { return Ok(()) };
     let mut client = outbox::connect(&setup.options.direct_session(&setup.source)).await?;
     if mode == PublishMode::Cdc {
@@ -98,7 +111,7 @@ async fn apply_mode_setting(setup: &Setup, setting_applied: &mut bool) -> Result
 /// Publishes in `mode` until the relay finishes or the stored mode changes. Returns the totals, and whether the relay
 /// has finished.
 async fn run_mode(
-    setup: &Setup,
+    setup: &RunSetup,
     mode: PublishMode,
     setting_applied: &mut bool,
     shutdown: &CancellationToken,
@@ -139,7 +152,7 @@ async fn run_mode(
 
 /// Waits until the stored publish mode differs from `mode`. In polling mode, this also returns if some shards are still
 /// reserved for the CDC leader, which happens when that leader dies during a switch.
-async fn mode_changed(setup: &Setup, mode: PublishMode, setting_applied: &mut bool) {
+async fn mode_changed(setup: &RunSetup, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
     let (mut client, mut last_error) = (None, String::new());
     loop {

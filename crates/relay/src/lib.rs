@@ -23,9 +23,11 @@ mod turn;
 pub use outbox::Wake;
 
 pub use compat::Worker;
-pub use driver::run;
+pub use driver::{run, run_with_format};
 pub use maintenance::{UpkeepOptions, upkeep};
 pub use options::{Delivery, Options, Source, Target, WantedMode};
+pub use records::RecordFormat;
+use setup::RunSetup;
 pub use setup::{Mode, Report, Setup};
 pub use turn::{Observer, Published, Turn, TurnError};
 

@@ -44,7 +44,7 @@ pub(crate) struct BatchMetrics {
 }
 
 impl BatchMetrics {
-    pub(crate) fn new(setup: &crate::Setup) -> Self {
+    pub(crate) fn new(setup: &crate::RunSetup) -> Self {
         let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
         Self {

@@ -21,6 +21,17 @@ const RESERVED: [&str; 7] = [
     header::CONTENT_TYPE,
 ];
 
+/// The headers that a relay writes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RecordFormat {
+    /// Brew's own headers.
+    #[default]
+    Brew,
+    /// Brew's own headers, and those of the binary content mode of the CloudEvents Kafka binding.
+    CloudEvents,
+}
+
 /// The payload of a row from `outbox_append_bytes`.
 struct Binary<'c> {
     content_type: &'c str,
@@ -36,8 +47,8 @@ impl<'c> Decoded<'c> {
         Self(rows.iter().map(|row| (row, binary(row))).collect())
     }
 
-    pub(crate) fn records(&self) -> Vec<Record<'_>> {
-        self.0.iter().map(|(row, binary)| record(row, binary.as_ref())).collect()
+    pub(crate) fn records(&self, format: RecordFormat) -> Vec<Record<'_>> {
+        self.0.iter().map(|(row, binary)| record(row, binary.as_ref(), format)).collect()
     }
 }
 
@@ -51,7 +62,7 @@ fn binary<'c>(row: &'c PendingRow<'c>) -> Option<Binary<'c>> {
     Some(Binary { content_type, bytes })
 }
 
-fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>) -> Record<'c> {
+fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>, format: RecordFormat) -> Record<'c> {
     let mut event_id = [0; 36];
     let event_id: &str = row.event_id.hyphenated().encode_lower(&mut event_id);
     let headers = Headers::default()
@@ -66,13 +77,21 @@ fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>) -> Record
         Some(Some(bytes)) => (bytes, headers),
         Some(None) => (&[][..], headers.with(header::TOMBSTONE, "true")),
     };
-    // Add the creation time as a header, unless the writer has set a header of that name itself.
-    let headers = match row.created_at.format(&Rfc3339) {
-        Ok(created_at) if !row.headers.contains_key(header::CREATED_AT) => {
-            headers.with(header::CREATED_AT, created_at)
-        }
-        _ => headers,
-    };
+    let created_at = row.created_at.format(&Rfc3339).unwrap_or_default();
+    let cloud_events = [
+        ("ce_specversion", "1.0"),
+        (header::CLOUDEVENTS_ID, event_id),
+        (header::CLOUDEVENTS_SOURCE, row.source),
+        (header::CLOUDEVENTS_TYPE, row.event_type),
+        ("ce_subject", row.aggregate_id),
+        ("ce_time", &created_at),
+    ];
+    // Add each of these headers unless it is empty, or the writer has set a header of that name itself.
+    let headers = [(header::CREATED_AT, created_at.as_str())]
+        .into_iter()
+        .chain(cloud_events.into_iter().filter(|_| format == RecordFormat::CloudEvents))
+        .filter(|(name, value)| !value.is_empty() && !row.headers.contains_key(*name))
+        .fold(headers, |headers, (name, value)| headers.with(name, value));
     let further = row.headers.iter().filter(|(name, _)| !RESERVED.contains(&name.as_str()));
     Record {
         topic: row.topic,

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::{
-    Report, Setup, TurnError,
+    Report, RunSetup, TurnError,
     publish::{Batch, Choice, Strategy, Worker},
 };
 
@@ -18,14 +18,14 @@ pub(crate) fn any_armed() -> bool {
         .any(seeded)
 }
 
-pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &RunSetup, stop: &CancellationToken) -> Report {
     Worker::new(setup.clone(), Buggy).run(stop.clone()).await
 }
 
 struct Buggy;
 
 impl Strategy for Buggy {
-    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error> {
         Session::connect(&setup.options.session(&setup.source)).await
     }
 
@@ -54,8 +54,7 @@ impl Strategy for Buggy {
         } else if seeded(Bug::SendsBackwards) {
             rows.reverse();
         }
-        let mut outcome =
-            Batch { rows: &rows, skip: batch.skip, deadline: batch.deadline }.send(producer).await;
+        let mut outcome = Batch { rows: &rows, ..batch }.send(producer).await;
         outcome.acks.resize(count, Some(Ack { partition: 0, offset: 0 }));
         if seeded(Bug::SendsBackwards) {
             outcome.acks.reverse();

@@ -3,7 +3,7 @@
 use outbox::Wake;
 use runtime::Health;
 
-use crate::{Observer, Options, Source, Target};
+use crate::{Observer, Options, RecordFormat, Source, Target};
 
 /// When a relay stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,25 @@ pub struct Setup {
     pub wake: Wake,
 }
 
-impl Setup {
+/// A [`Setup`] with the settings that were added after its release. A new field in `Setup` would break struct literals.
+#[derive(Clone)]
+pub(crate) struct RunSetup {
+    pub(crate) source: Source,
+    pub(crate) target: Target,
+    pub(crate) options: Options,
+    pub(crate) mode: Mode,
+    pub(crate) health: Health,
+    pub(crate) observer: Option<Observer>,
+    pub(crate) wake: Wake,
+    pub(crate) format: RecordFormat,
+}
+
+impl RunSetup {
+    pub(crate) fn new(setup: Setup, format: RecordFormat) -> Self {
+        let Setup { source, target, options, mode, health, observer, wake } = setup;
+        Self { source, target, options, mode, health, observer, wake, format }
+    }
+
     pub(crate) fn client_id(&self) -> String {
         format!("brew-relay-{}", self.source.name)
     }

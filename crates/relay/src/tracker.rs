@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
-use crate::{Report, Setup, TurnError, metrics};
+use crate::{Report, RunSetup, TurnError, metrics};
 
 /// How long a replica that cannot reach Kafka waits before it tries to retake the CDC leader lock or a lane's lock. The
 /// other replicas try every second, so one of them can take over in the meantime.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tracker<'a> {
-    setup: &'a Setup,
+    setup: &'a RunSetup,
     pub(crate) report: Report,
     delays: ExponentialBackoff,
 }
 
 impl<'a> Tracker<'a> {
-    pub(crate) fn new(setup: &'a Setup) -> Self {
+    pub(crate) fn new(setup: &'a RunSetup) -> Self {
         Self { setup, report: Report::default(), delays: delays() }
     }
 

@@ -47,7 +47,7 @@ pub async fn publish_all(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let AllSettings { base: settings, topic_partitions } = all;
+    let AllSettings { base: settings, topic_partitions, format } = all;
     settings.validate()?;
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
@@ -76,7 +76,7 @@ pub async fn publish_all(
             observer: observer.clone(),
             wake: Wake::default(),
         };
-        running.push(relay::run(setup, relays.clone()));
+        running.push(relay::run_with_format(setup, format, relays.clone()));
     }
     if mode == Mode::Forever {
         health.not_ready(BROKER_CHECK, "not checked yet");

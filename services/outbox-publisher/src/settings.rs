@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use messaging::KafkaOptions;
-use relay::{Delivery, Source, WantedMode};
+use relay::{Delivery, RecordFormat, Source, WantedMode};
 use runtime::AdminOptions;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
@@ -75,13 +75,15 @@ pub struct AllSettings {
     pub base: Settings,
     /// The partition count that each topic must have: the shop's topics, and those in `kafka.topic_partitions`.
     pub topic_partitions: BTreeMap<String, usize>,
+    /// The headers to write, as `relay.cloudevents` selects them.
+    pub format: RecordFormat,
 }
 
 impl From<Settings> for AllSettings {
     fn from(base: Settings) -> Self {
         let topic_partitions =
             events::topic::ALL.map(|topic| (topic.to_owned(), base.kafka.partitions)).into();
-        Self { base, topic_partitions }
+        Self { base, topic_partitions, format: RecordFormat::Brew }
     }
 }
 
@@ -157,11 +159,13 @@ fn read(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<AllSettings, settings::Error> {
     let mut values: serde_json::Value = settings::load(include_str!("../config/default.toml"), file, env)?;
-    let list = values["kafka"]
-        .as_object_mut()
-        .and_then(|kafka| kafka.remove("topic_partitions"))
-        .unwrap_or_default();
+    let mut take = |section: &str, key| values[section].as_object_mut()?.remove(key);
+    let (list, cloudevents) =
+        (take("kafka", "topic_partitions").unwrap_or_default(), take("relay", "cloudevents"));
     let mut all = AllSettings::from(serde_path_to_error::deserialize::<_, Settings>(values)?);
+    if cloudevents == Some(true.into()) {
+        all.format = RecordFormat::CloudEvents;
+    }
     for entry in list.as_str().unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty())
     {
         let (topic, count) = entry.split_once('=').unwrap_or_default();

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Mode, Options, Report, Setup, TurnError,
+    Mode, Options, Report, RunSetup, TurnError,
     gauges::StreamGauges,
     metrics::BatchMetrics,
     publish::{self, Worker, refresh_unknown_topics},
@@ -69,11 +69,11 @@ enum Exit {
 
 /// Publishes from the WAL until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the outbox is
 /// drained.
-pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &RunSetup, stop: &CancellationToken) -> Report {
     let options = Options { max_shards: 64, ..setup.options.clone() };
     let mut stream = Stream {
         setup,
-        sweeper: Worker::new(Setup { options, ..setup.clone() }, Sweep),
+        sweeper: Worker::new(RunSetup { options, ..setup.clone() }, Sweep),
         gauges: StreamGauges::new(&setup.source.name),
         leader: None,
         avoided: Avoided::default(),
@@ -107,7 +107,7 @@ pub(crate) async fn run(setup: &Setup, stop: &CancellationToken) -> Report {
 }
 
 struct Stream<'s> {
-    setup: &'s Setup,
+    setup: &'s RunSetup,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
     /// The Postgres connection that a standby replica reuses for its next attempt to take the leader lock.
@@ -220,7 +220,7 @@ impl Stream<'_> {
     }
 
     async fn open(&self, started: StartedStream) -> Result<StreamState, TurnError> {
-        let Setup { source, target, options, .. } = self.setup;
+        let RunSetup { source, target, options, .. } = self.setup;
         let mut producer =
             Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
         target.check(|topic| producer.partitions(topic))?;
@@ -337,7 +337,7 @@ impl Stream<'_> {
     }
 
     async fn send(&mut self, state: &mut StreamState, changes: &[Change]) -> Result<(), TurnError> {
-        let Setup { options, target, .. } = self.setup;
+        let RunSetup { options, target, format, .. } = self.setup;
         target.check(|topic| state.producer.partitions(topic))?;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);
@@ -346,7 +346,7 @@ impl Stream<'_> {
         let StreamState { producer, changes: stream, .. } = state;
         // Collect the next batch from the WAL during the send, because larger batches cost less per row.
         let outcome = tokio::select! {
-            outcome = producer.send(decoded.records(), deadline) => outcome,
+            outcome = producer.send(decoded.records(*format), deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},
         };
         refresh_unknown_topics(producer, &outcome, &mut state.topics_refreshed_at, options.connect_timeout())

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CHECK_INTERVAL, Exit, Stream, StreamState};
 use crate::{
-    Mode, Setup, Turn, TurnError,
+    Mode, RunSetup, Turn, TurnError,
     publish::{Choice, Strategy},
 };
 
@@ -28,7 +28,7 @@ const RETRY_STREAM: Duration = Duration::from_secs(5);
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
-    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error> {
         Ok(Session::connect(&setup.options.session(&setup.source)).await?.of_stream())
     }
 
@@ -46,7 +46,7 @@ impl Stream<'_> {
         cause: TurnError,
         stop: &CancellationToken,
     ) -> Result<Exit, TurnError> {
-        let Setup { source, health, options, mode, .. } = self.setup;
+        let RunSetup { source, health, options, mode, .. } = self.setup;
         if leader.take_shards().await.is_err() {
             return Err(cause);
         }

@@ -10,7 +10,7 @@ use messaging::{
 use outbox::{CaughtUp, LANES, Progress, Session};
 use tokio::time::Instant;
 
-use crate::{Setup, Target, TurnError, metrics};
+use crate::{RunSetup, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
@@ -32,8 +32,12 @@ impl Lane {
 
     /// Connects a producer with the lane's transactional id, which makes Kafka fence the previous producer. Then marks
     /// the rows that earlier Kafka transactions published, and returns the new producer.
-    pub(crate) async fn open(&mut self, session: &mut Session, setup: &Setup) -> Result<Producer, TurnError> {
-        let Setup { target, options, .. } = setup;
+    pub(crate) async fn open(
+        &mut self,
+        session: &mut Session,
+        setup: &RunSetup,
+    ) -> Result<Producer, TurnError> {
+        let RunSetup { target, options, .. } = setup;
         let timeout = options.connect_timeout();
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Mode, Report, Setup, Turn, TurnError, metrics::BatchMetrics, tracker::Tracker};
+use crate::{Error, Mode, Report, RunSetup, Turn, TurnError, metrics::BatchMetrics, tracker::Tracker};
 use link::KafkaLink;
 pub(crate) use link::refresh_unknown_topics;
 use rejections::{DeferredRejections, Rejections};
@@ -37,7 +37,7 @@ const CONTENDED_WAIT: Duration = Duration::from_millis(10);
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
-    setup: Setup,
+    setup: RunSetup,
     strategy: S,
     /// The `Session` is taken out of this field during an iteration, so that a database error or a cancellation drops
     /// it and closes its connection.
@@ -54,7 +54,7 @@ pub(crate) struct Worker<S> {
 
 impl<S: Strategy> Worker<S> {
     /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
-    pub(crate) fn new(setup: Setup, strategy: S) -> Self {
+    pub(crate) fn new(setup: RunSetup, strategy: S) -> Self {
         Self {
             strategy,
             session: None,
@@ -75,7 +75,7 @@ impl<S: Strategy> Worker<S> {
         mut producer: Producer,
         shards: &[i16],
     ) -> Result<Turn, TurnError> {
-        let Setup { source, options, .. } = &self.setup;
+        let RunSetup { source, options, .. } = &self.setup;
 
         // 1. Lock shards, starting after the previous claim's last shard. Lock no more shards than the batch may have
         //    rows (`max_rows`). When send timeouts have shrunk the batch, successive claims then rotate through the
@@ -102,7 +102,12 @@ impl<S: Strategy> Worker<S> {
 
         // 3. Produce, and wait for the acks.
         let started = SystemTime::now();
-        let batch = Batch { rows: &rows, skip: self.deferred.among(&rows), deadline: self.kafka.deadline() };
+        let batch = Batch {
+            rows: &rows,
+            skip: self.deferred.among(&rows),
+            deadline: self.kafka.deadline(),
+            format: self.setup.format,
+        };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
         let acknowledged = report_acks(&self.setup, &rows, &outcome);
@@ -263,7 +268,7 @@ impl<S: Strategy> Worker<S> {
 /// Reports the acknowledged rows to the observer and returns their positions in `rows`. Fault injection can crash the
 /// process here, after the acks and before the rows are marked.
 pub(crate) fn report_acks(
-    setup: &Setup,
+    setup: &RunSetup,
     rows: &[outbox::PendingRow<'_>],
     outcome: &messaging::SendOutcome,
 ) -> Vec<usize> {

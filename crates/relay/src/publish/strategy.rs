@@ -6,7 +6,7 @@ use messaging::{Producer, RefusedReason, SendOutcome};
 use outbox::{Claim, PendingRow, Session};
 use tokio::time::Instant;
 
-use crate::{Setup, Turn, TurnError, records::Decoded};
+use crate::{RecordFormat, RunSetup, Turn, TurnError, records::Decoded};
 
 /// What a worker does in this iteration.
 pub(crate) enum Choice {
@@ -29,11 +29,12 @@ pub(crate) struct Batch<'a> {
     /// rows of their aggregates.
     pub(crate) skip: BTreeMap<usize, RefusedReason>,
     pub(crate) deadline: Instant,
+    pub(crate) format: RecordFormat,
 }
 
 impl Batch<'_> {
     pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
-        producer.send_except(self.skip, Decoded::new(self.rows).records(), self.deadline).await
+        producer.send_except(self.skip, Decoded::new(self.rows).records(self.format), self.deadline).await
     }
 }
 
@@ -49,7 +50,7 @@ pub(crate) trait Strategy {
         true
     }
 
-    async fn connect_session(&mut self, setup: &Setup) -> Result<Session, outbox::Error>;
+    async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error>;
 
     /// Chooses the shards to lock in this iteration. `truncated` is true if the previous iteration left pending rows
     /// behind in its shards.
@@ -57,7 +58,7 @@ pub(crate) trait Strategy {
 
     async fn connect_producer(
         &mut self,
-        setup: &Setup,
+        setup: &RunSetup,
         _session: &mut Session,
     ) -> Result<Producer, TurnError> {
         Ok(Producer::connect(&setup.target.kafka, &setup.client_id(), setup.options.connect_timeout())

@@ -7,6 +7,7 @@ mod bridge;
 mod cdc;
 mod cdc_connection;
 mod cdc_gaps;
+mod cloudevents;
 #[path = "../common/mod.rs"]
 mod common;
 mod configuration;
