@@ -2,7 +2,7 @@
 //!
 //! | Feature | Provides |
 //! | --- | --- |
-//! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`] in a transaction of that driver. Needs no Kafka client. |
+//! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`] and [`accept`] in that driver's transactions, without Kafka. |
 //! | `batch` | `append_already_locked`, which appends many events in one statement but takes no locks. |
 //! | `relay` | `Relay`, which publishes in this process. The `outbox-publisher` program does the same on its own. |
 //! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
@@ -10,6 +10,7 @@
 //! The `relay` and `consumer` features also provide `migrate` and `create_topic`. `examples/library.rs` shows all parts
 //! together.
 
+mod accept;
 mod append;
 #[cfg(feature = "consumer")]
 pub mod consumer;
@@ -18,6 +19,7 @@ mod publish;
 #[cfg(feature = "setup")]
 mod setup;
 
+pub use accept::accept;
 pub use append::{Event, Transaction, append};
 #[cfg(feature = "consumer")]
 pub use consumer::{Consumer, Failure, Message};

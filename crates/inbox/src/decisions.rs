@@ -86,10 +86,8 @@ pub async fn record_decision(
                     where consumer = $1 and topic = $2 and partition = $3 and record_offset = $4";
         tx.execute(sql, &[&consumer, &first.topic, &first.partition, &first.offset]).await?;
         if let Some(event) = dead_letter.event {
-            let (id, source, event_id) = ([event.outbox_id.0], [&event.source], [event.event_id.0]);
-            let accept = include_str!("../sql/accept.sql");
-            tx.execute(accept, &[&id.as_slice(), &source.as_slice(), &event_id.as_slice(), &consumer])
-                .await?;
+            let discard = include_str!("../sql/discard.sql");
+            tx.execute(discard, &[&event.outbox_id.0, &event.source, &event.event_id.0, &consumer]).await?;
         }
     }
     let sql = "insert into dead_letter_decisions

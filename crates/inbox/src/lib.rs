@@ -13,10 +13,14 @@
 //! records are then dead-lettered too, until the blocking record is applied or discarded.
 //!
 //! [`run_pruner`] deletes the ids of events that can no longer be redelivered.
+//!
+//! Consumers in other languages use the same table through the SQL functions of `migrations/0005_sql_inbox.up.sql`.
 
 mod blocked;
 mod compat;
 mod decisions;
+mod event_id;
+mod offsets;
 mod prune;
 
 use std::collections::BTreeSet;
@@ -34,6 +38,8 @@ pub use decisions::{
     Action, DeadLetter, blocked_aggregates, blocking_positions, decided_dead_letters, record_decision,
     release,
 };
+pub use event_id::{envelope_by_event_id, event_uuid};
+pub use offsets::{advance_offsets, can_store_offsets};
 pub use prune::{Options, check_retention, prune, run_pruner};
 
 /// An error from the inbox.
@@ -157,6 +163,16 @@ pub fn migrations() -> Vec<Migration> {
             "inbox_0004_audit_release",
             include_str!("../migrations/0004_audit_release.up.sql"),
             include_str!("../migrations/0004_audit_release.down.sql"),
+        ),
+        Migration::new(
+            "inbox_0005_sql_inbox",
+            include_str!("../migrations/0005_sql_inbox.up.sql"),
+            include_str!("../migrations/0005_sql_inbox.down.sql"),
+        ),
+        Migration::new(
+            "inbox_0006_create_offsets",
+            include_str!("../migrations/0006_create_offsets.up.sql"),
+            include_str!("../migrations/0006_create_offsets.down.sql"),
         ),
     ]
     .map(repeatable)

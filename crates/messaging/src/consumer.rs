@@ -7,11 +7,12 @@
 mod apply;
 mod context;
 mod source;
+pub(crate) mod tracking;
 
 use std::{fmt::Display, future::Future, num::NonZeroUsize, ops::Add, sync::Arc, time::Duration};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use futures::future::join_all;
+use futures::{TryFutureExt, future::join_all};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +21,7 @@ use crate::{DeadLetters, Error, KafkaOptions, Received, admin};
 pub use apply::ApplyError;
 use apply::{Applied, BatchIo};
 use source::{Collected, Source};
+pub use tracking::{Progress, Step};
 
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,6 +130,14 @@ impl Consumer {
         Ok(Self { members, aggregates_wait: options.dead_letter_aggregates_wait, mode })
     }
 
+    /// Sets whether the consumer stores its offsets in its database too, so that it can detect a restore. A tracked
+    /// consumer must be run with [`run_with_steps`](Self::run_with_steps).
+    #[must_use]
+    pub fn tracked(mut self, is_tracked: bool) -> Self {
+        self.members.iter_mut().for_each(|member| member.source.is_tracked = is_tracked);
+        self
+    }
+
     /// Consumes batches until `shutdown`, or until the topics have been read to their end in
     /// [`ConsumeMode::UntilIdle`].
     ///
@@ -163,6 +173,30 @@ impl Consumer {
         G: Fn(Received) -> H,
         H: Future<Output = Result<(), ApplyError>>,
     {
+        let apply = |records, _| apply(records).map_ok(Progress::Applied);
+        self.tracked(false).run_with_steps(decode, apply, on_dead_letter, shutdown).await
+    }
+
+    /// Consumes as [`run`](Self::run) does. If the consumer is [tracked](Self::tracked), `apply` also receives the
+    /// offsets to check and store in its transaction, and may be called without records. If it returns
+    /// [`Progress::Behind`], the consumer reads the records again from the database's offsets.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`run`](Self::run).
+    pub async fn run_with_steps<T, E, A, F, G, H>(
+        self,
+        decode: impl Fn(&Received) -> Result<T, E>,
+        apply: A,
+        on_dead_letter: G,
+        shutdown: CancellationToken,
+    ) -> Result<Consumption, Error>
+    where
+        E: Display,
+        A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
+        F: Future<Output = Result<Progress, ApplyError>>,
+        G: Fn(Received) -> H,
+        H: Future<Output = Result<(), ApplyError>>,
+    {
         let on_dead_letter = self.aggregates_wait.then_some(&on_dead_letter);
         let (mode, shutdown) = (self.mode, shutdown.child_token());
         let run = async |Member { mut source, mut writer }: Member| {
@@ -182,6 +216,7 @@ impl Consumer {
                         total.dead_letters += dead_letters;
                         source.settle(&records);
                     }
+                    Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
                     // Both results mean that shutdown has begun: a failed dead-letter write is retried until shutdown,
                     // and returns its error only then. The batch's offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,

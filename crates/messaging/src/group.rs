@@ -9,7 +9,7 @@ use rdkafka::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, KafkaOptions, client_log::LogContext};
+use crate::{Error, KafkaOptions, client_log::LogContext, consumer::tracking};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -157,6 +157,18 @@ impl Group {
             let list = client.committed_offsets(partitions, TIMEOUT)?;
             let metadata = list.elements().first().map(|first| first.metadata().to_owned());
             Ok(Committed { offsets: Offsets::from_list(&list)?, metadata: metadata.unwrap_or_default() })
+        })
+        .await
+    }
+
+    /// Whether a [tracked](crate::Consumer::tracked) consumer has committed any of the group's offsets.
+    ///
+    /// # Errors
+    /// Returns an error if Kafka is unreachable or refuses the request.
+    pub async fn is_tracked(&self, topics: &[String]) -> Result<bool, Error> {
+        self.request("read committed offsets", topics, |client, partitions| {
+            let list = client.committed_offsets(partitions, TIMEOUT)?;
+            Ok(list.elements().iter().any(|element| element.metadata() == tracking::METADATA))
         })
         .await
     }

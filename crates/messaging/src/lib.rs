@@ -31,7 +31,8 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 pub use compat::*;
 pub use consumer::{
-    ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, HeldBack, wait_for_topics,
+    ApplyError, ConsumeMode, Consumer, ConsumerOptions, Consumption, HeldBack, Progress, Step,
+    wait_for_topics,
 };
 pub use dead_letter::DeadLetters;
 pub use embedded::EmbeddedBroker;

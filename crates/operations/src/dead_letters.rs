@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
-use events::{Envelope, EventId, Place, topic};
+use events::{Envelope, EventId, Place, header, topic};
 use inbox::Action;
-use messaging::{DeadLetter, KafkaOptions};
+use messaging::{DeadLetter, Group, KafkaOptions};
 use outbox::Decider;
 use tokio_postgres::{Client, error::SqlState};
 
@@ -99,6 +99,24 @@ pub async fn subscriptions(
     // printed.
     found.sort_by_key(|one| shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer)));
     Ok(found)
+}
+
+/// Lists every consumer that has rows in an inbox of `databases`, with its database. Returns none for the shop, whose
+/// consumers are fixed.
+pub async fn inbox_consumers(databases: &Databases) -> Result<Vec<(Database, String)>> {
+    let mut found = Vec::new();
+    for database in databases.all().iter().filter(|_| !databases.is_shop()) {
+        let names = consumers(database, Filter::default(), false).await?;
+        found.extend(names.into_iter().map(|name| (database.clone(), name)));
+    }
+    Ok(found)
+}
+
+/// Returns those of `topics` in which the Kafka consumer group `name` has committed an offset.
+pub async fn consumed_topics(kafka: &KafkaOptions, name: &str, topics: &[String]) -> Result<Vec<String>> {
+    let committed = Group::new(kafka, name)?.committed(topics).await?.offsets;
+    let consumed = committed.iter().filter(|(_, _, offset)| *offset > 0).map(|(topic, ..)| topic.to_owned());
+    Ok(consumed.collect::<BTreeSet<_>>().into_iter().collect())
 }
 
 /// Lists the consumers in a database's inbox. A consumer that has not applied any event yet has no inbox rows, so the
@@ -207,7 +225,6 @@ impl Queue {
     }
 
     async fn record(&mut self, action: Action, letters: &[&DeadLetter], decider: Decider<'_>) -> Result<()> {
-        let envelope = |letter: &DeadLetter| Envelope::from_headers(letter.received.header_pairs()).ok();
         let remaining: BTreeSet<EventId> =
             self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
         for letter in letters {
@@ -224,6 +241,14 @@ impl Queue {
         }
         Ok(())
     }
+}
+
+/// Returns the envelope of a dead letter's event. The id of another producer's event is taken from the headers that
+/// Debezium and CloudEvents use.
+fn envelope(DeadLetter { received, .. }: &DeadLetter) -> Option<Envelope> {
+    let by_header = |name| inbox::envelope_by_event_id(name, |name| received.header(name), None).ok();
+    let foreign = || [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID].into_iter().find_map(by_header);
+    Envelope::from_headers(received.header_pairs()).ok().or_else(foreign)
 }
 
 /// Formats a position as `partition:offset`, the form that the commands accept.

@@ -1,4 +1,5 @@
     callers_path text := current_setting('search_path');
+    callers_lock_timeout text := current_setting('lock_timeout');
     applied text[] := '{}';
     history text := 'seaql_migrations';
     record_version text;

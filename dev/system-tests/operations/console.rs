@@ -9,14 +9,14 @@ use crate::shop::BREW;
 
 const TOKEN: &str = "a-token-for-this-test";
 
-struct Console {
+pub(crate) struct Console {
     _process: Service,
     address: String,
     client: Client,
 }
 
 impl Console {
-    async fn start(url: &str, brokers: &str, flags: &[&str]) -> Self {
+    pub(crate) async fn start(url: &str, brokers: &str, flags: &[&str]) -> Self {
         let address = free_address();
         let arguments = [&["console", "--listen", &address, "--url", url], flags].concat();
         let _process =
@@ -25,7 +25,7 @@ impl Console {
         Self { _process, address, client: Client::builder().no_proxy().build().unwrap() }
     }
 
-    fn get(&self, path: &str) -> RequestBuilder {
+    pub(crate) fn get(&self, path: &str) -> RequestBuilder {
         self.client.get(format!("http://{}{path}", self.address)).bearer_auth(TOKEN)
     }
 

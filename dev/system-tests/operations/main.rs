@@ -10,4 +10,5 @@ mod recovery_commands;
 mod restore;
 #[path = "../shop/mod.rs"]
 mod shop;
+mod sql_inbox;
 mod stalls;

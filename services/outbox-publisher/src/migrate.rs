@@ -41,10 +41,14 @@ pub struct MigrateOptions {
     /// Also create the inbox tables, which a consumer needs.
     #[arg(long)]
     pub inbox: bool,
+    /// With --inbox, create only the inbox. Use this for a service that consumes events but publishes none.
+    #[arg(long, requires = "inbox", conflicts_with_all = ["adopt", "name"])]
+    pub no_outbox: bool,
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Print the migrations as one SQL script that is safe to run more than once. Does not connect to the database.
+    /// Print the migrations as one SQL script that is safe to run more than once. Does not connect to the database,
+    /// but takes the schema from ?schema= in its URL.
     #[arg(long, conflicts_with_all = ["adopt", "dry_run"])]
     pub sql: bool,
 }
@@ -55,7 +59,7 @@ impl MigrateOptions {
     }
 
     pub(crate) fn migrations(&self, source: &str) -> Vec<Migration> {
-        let mut all = outbox::migrations(&self.outbox_name(source));
+        let mut all = if self.no_outbox { Vec::new() } else { outbox::migrations(&self.outbox_name(source)) };
         all.extend(inbox::migrations().into_iter().filter(|_| self.inbox));
         all
     }
@@ -105,7 +109,9 @@ async fn migrate_source(
     options: &MigrateOptions,
 ) -> Result<Vec<String>, outbox::Error> {
     let client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
-    warn_of_hidden_tables(&client, source).await?;
+    if !options.no_outbox {
+        warn_of_hidden_tables(&client, source).await?;
+    }
     let migrations = options.migrations(name);
     if options.adopt {
         let (found, verb) = match options.dry_run {

@@ -6,8 +6,8 @@ use std::{
 };
 
 use futures::future::join_all;
-use messaging::Group;
-use operations::dead_letters::all_subscriptions;
+use messaging::{Group, admin};
+use operations::dead_letters::{all_subscriptions, consumed_topics, inbox_consumers};
 use telemetry::catalogue::CONSUMER_EVENTS;
 use url::Url;
 
@@ -18,6 +18,7 @@ use crate::{
 
 /// How often the list of consumers is refreshed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
+const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Default)]
 pub(crate) struct Consumers {
@@ -29,8 +30,8 @@ pub(crate) struct Consumers {
 pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
-    /// The number of unread records. `None` if the topics have records, but the Kafka consumer group called `name` has
-    /// never committed an offset.
+    /// The number of unread records. `None` if the Kafka consumer group called `name` has never committed an offset,
+    /// unless its topics are known to be empty.
     pub(crate) lag: Option<i64>,
     pub(crate) applied: Option<i64>,
     pub(crate) skipped: Option<i64>,
@@ -74,7 +75,8 @@ impl Reader {
                 tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
             let lags = ends.zip(&starts.zip(&committed.offsets, i64::max), |end, next| (end - next).max(0));
             let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
-            let is_known = lag == 0 || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
+            let is_known =
+                lag == 0 && !topics.is_empty() || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
             all.push(Consumer { lag: is_known.then_some(lag), ..consumer.clone() });
         }
         Ok(all)
@@ -84,6 +86,17 @@ impl Reader {
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for one in all_subscriptions(&options.databases, &options.kafka).await? {
             by_name.entry(one.consumer).or_default().push(one.topic);
+        }
+        // A consumer without a dead letter topic is recognised by its inbox, and its topics by its committed offsets.
+        let mut others = inbox_consumers(&options.databases).await?;
+        others.retain(|(_, name)| !by_name.contains_key(name));
+        if !others.is_empty() {
+            let topics: Vec<String> =
+                admin::topics(&options.kafka, TOPICS_TIMEOUT).await?.into_keys().collect();
+            for (_, name) in others {
+                let consumed = consumed_topics(&options.kafka, &name, &topics).await?;
+                by_name.insert(name, consumed);
+            }
         }
         let mut reader = Self { discovered_at: Some(Instant::now()), ..Self::default() };
         for (name, topics) in by_name {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use inbox::Arrival;
-use messaging::{ApplyError, HeldBack, Processing};
+use messaging::{ApplyError, HeldBack, Offsets, Processing, Progress, Step};
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, TransactionTrait};
 use telemetry::spans::statements_under;
 
@@ -76,6 +76,13 @@ pub struct Outcome<'a> {
     pub accepted: &'a Accepted,
 }
 
+enum Transacted<O> {
+    /// The outcome of each record, and the handler's output if any event was new.
+    Committed(Vec<Accepted>, Option<O>),
+    /// The transaction was rolled back, because the database has lost earlier ones. These are its offsets.
+    Behind(Offsets),
+}
+
 struct Decoded<E> {
     envelope: Envelope,
     event: E,
@@ -84,8 +91,8 @@ struct Decoded<E> {
 }
 
 impl Consumer {
-    /// Consumes records and passes their events to `handler`. Unlike [`Self::run`], it neither creates the dead-letter
-    /// topics nor prunes the inbox.
+    /// Consumes records and passes their events to `handler`. Unlike [`Self::run`], it does not create the dead-letter
+    /// topics, prune the inbox or detect a restore of the database.
     ///
     /// # Errors
     /// Returns an error if the Kafka settings are invalid, or if the Kafka client has a fatal error.
@@ -95,9 +102,43 @@ impl Consumer {
         mode: ConsumeMode,
         shutdown: CancellationToken,
     ) -> Result<Consumption, messaging::Error> {
+        self.run_loop(
+            messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?,
+            handler,
+            shutdown,
+        )
+        .await
+    }
+
+    /// Consumes as [`Self::consume`] does, and stores the offsets in the database too, if the inbox has the table.
+    pub(super) async fn consume_tracked<H: BatchHandler>(
+        &self,
+        handler: &H,
+        mode: ConsumeMode,
+        shutdown: CancellationToken,
+    ) -> Result<Consumption, messaging::Error> {
+        let Some(is_tracked) = shutdown.run_until_cancelled(self.can_track()).await else {
+            return Ok(Consumption::default());
+        };
+        let is_tracked = is_tracked?;
+        let consumer = messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?;
+        self.run_loop(consumer.tracked(is_tracked), handler, shutdown).await
+    }
+
+    async fn run_loop<H: BatchHandler>(
+        &self,
+        consumer: messaging::Consumer,
+        handler: &H,
+        shutdown: CancellationToken,
+    ) -> Result<Consumption, messaging::Error> {
         let decode = |record: &Received| {
-            let envelope =
-                Envelope::from_headers(record.header_pairs()).map_err(|error| error.to_string())?;
+            let envelope = match self.event_id_header {
+                Some(name) => {
+                    inbox::envelope_by_event_id(name, |name| record.header(name), record.aggregate())
+                }
+                None => Envelope::from_headers(record.header_pairs()),
+            };
+            let envelope = envelope.map_err(|error| error.to_string())?;
             let event = handler.decode(&envelope, record)?;
             Ok::<_, String>(event.map(|event| Decoded {
                 envelope,
@@ -106,39 +147,49 @@ impl Consumer {
                 first_place: record.first_place(),
             }))
         };
-        messaging::Consumer::new(&self.kafka, &self.options, self.name, mode)?
-            .run(
-                decode,
-                |records| self.process(handler, records),
-                |record| self.block_aggregate(record),
-                shutdown,
-            )
-            .await
+        let process = |records, steps| self.process(handler, records, steps);
+        consumer.run_with_steps(decode, process, |record| self.block_aggregate(record), shutdown).await
     }
 
     async fn process<H: BatchHandler>(
         &self,
         handler: &H,
         records: Vec<Arc<Option<Decoded<H::Event>>>>,
-    ) -> Result<Vec<HeldBack>, ApplyError> {
+        steps: Vec<Step>,
+    ) -> Result<Progress, ApplyError> {
+        if records.is_empty() {
+            return Ok(database::with_timeout(self.take_steps_alone(&steps)).await.map_err(Failure::from)?);
+        }
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
         // Work on copies of the envelopes, because each attempt at the batch overwrites their trace context with that
         // of its own tracing spans.
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));
-        let mut output = None;
+        let (mut output, mut behind) = (None, None);
         let attempts = async {
-            let accepted;
-            (accepted, output) = match self.transact(handler, &wanted, &envelopes, false).await {
+            let transacted = match self.transact(handler, &wanted, &envelopes, &steps, false).await {
                 Err(Failure(ApplyError::Conflict(_))) => {
-                    self.transact(handler, &wanted, &envelopes, true).await?
+                    self.transact(handler, &wanted, &envelopes, &steps, true).await?
                 }
                 first => first?,
             };
-            Ok::<_, Failure>(accepted)
+            match transacted {
+                Transacted::Committed(accepted, result) => {
+                    output = result;
+                    Ok(accepted)
+                }
+                Transacted::Behind(offsets) => {
+                    behind = Some(offsets);
+                    Err(Failure::retry("the database is behind the consumer"))
+                }
+            }
         };
-        let accepted = processing.run(attempts, Accepted::is_new).await?;
+        let accepted = processing.run(attempts, Accepted::is_new).await;
+        if let Some(offsets) = behind {
+            return Ok(Progress::Behind(offsets));
+        }
+        let accepted = accepted?;
 
         let outcomes = wanted.iter().zip(&accepted).map(|(one, accepted)| Outcome {
             envelope: &one.envelope,
@@ -147,11 +198,11 @@ impl Consumer {
         });
         handler.committed(output, &outcomes.collect::<Vec<_>>());
         let mut accepted = accepted.iter();
-        Ok(HeldBack::of(
+        Ok(Progress::Applied(HeldBack::of(
             records
                 .iter()
                 .map(|record| Option::as_ref(record).and_then(|_| accepted.next()?.blocked_reason())),
-        ))
+        )))
     }
 
     async fn transact<H: BatchHandler>(
@@ -159,13 +210,17 @@ impl Consumer {
         handler: &H,
         records: &[&Decoded<H::Event>],
         envelopes: &[Envelope],
+        steps: &[Step],
         after_conflict: bool,
-    ) -> Result<(Vec<Accepted>, Option<H::Output>), Failure> {
+    ) -> Result<Transacted<H::Output>, Failure> {
         let waits = self.options.dead_letter_aggregates_wait;
         let arrivals: Vec<_> =
             records.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
 
         let tx = handler.begin(&self.db).await?;
+        if let Some(offsets) = self.take_steps(&tx, steps).await? {
+            return Ok(Transacted::Behind(offsets));
+        }
         let accepted = inbox::accept(&tx, self.name, &arrivals).await?;
         let events: Vec<_> = (0..records.len())
             .filter(|at| accepted[*at] == Accepted::New)
@@ -185,7 +240,7 @@ impl Consumer {
             }
         }
         tx.commit().await?;
-        Ok((accepted, output))
+        Ok(Transacted::Committed(accepted, output))
     }
 
     /// Records a dead letter in the inbox, so that it blocks the later events of its aggregate.

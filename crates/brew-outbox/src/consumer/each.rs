@@ -45,8 +45,10 @@ where
     type Event = E;
     type Output = ();
 
-    fn decode(&self, _: &Envelope, record: &Received) -> Result<Option<E>, String> {
-        let is_tombstone = record.payload.is_empty() && record.header(events::header::TOMBSTONE).is_some();
+    fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<E>, String> {
+        // Other producers do not mark their tombstones with a header.
+        let is_marked = record.header(events::header::TOMBSTONE).is_some() || envelope.source.is_empty();
+        let is_tombstone = record.payload.is_empty() && is_marked;
         let json = if is_tombstone { b"null" } else { &record.payload[..] };
         serde_json::from_slice(json).map(Some).map_err(|error| match json {
             [b'"', b'{' | b'[', ..] => {

@@ -3,6 +3,7 @@
 mod batch;
 mod each;
 mod failure;
+mod offsets;
 
 use std::num::{NonZeroU64, NonZeroUsize};
 
@@ -26,6 +27,7 @@ pub struct Consumer {
     name: &'static str,
     db: DatabaseConnection,
     kafka: KafkaOptions,
+    event_id_header: Option<&'static str>,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
     /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Nothing is
@@ -63,11 +65,26 @@ impl Consumer {
             prune_every_ms: PRUNE_EVERY_MS,
             prune_chunk_rows: 1000,
         };
-        Self { name, db: db.clone(), kafka: kafka.clone(), options, inbox }
+        Self { name, db: db.clone(), kafka: kafka.clone(), event_id_header: None, options, inbox }
+    }
+
+    /// Identifies events by the header `name` alone, so that the consumer can read other producers' records. Debezium's
+    /// outbox router writes `id`, and CloudEvents producers write `ce_id`. The id must be unique among all producers
+    /// of the consumer's topics, so two tables with serial ids do not qualify. A `ce_id` that is not a UUID is combined
+    /// with `ce_source`.
+    ///
+    /// The inbox then has the same rows as with [`accept`](crate::accept), and each [`Envelope`] has the outbox id 0
+    /// and an empty source. Do not add or remove this call for an existing consumer: it would no longer recognise the
+    /// events that it has applied.
+    #[must_use]
+    pub fn event_id_header(self, name: &'static str) -> Self {
+        Self { event_id_header: Some(name), ..self }
     }
 
     /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates each topic's dead-letter
     /// topic, `<topic>.<name>.dlq`, if that is missing.
+    ///
+    /// If the database is restored or loses commits in a failover, the consumer applies the missing events again.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or a topic is missing at start-up, or if the Kafka client has a fatal
@@ -84,7 +101,7 @@ impl Consumer {
             true,
             shutdown.clone(),
         );
-        let consume = self.consume(&handler, ConsumeMode::Forever, shutdown);
+        let consume = self.consume_tracked(&handler, ConsumeMode::Forever, shutdown);
         tokio::try_join!(async { Ok(consume.await?) }, async { Ok(prune.await?) }).map(drop)
     }
 
@@ -95,7 +112,7 @@ impl Consumer {
     /// error.
     pub async fn drain(self, handler: impl BatchHandler) -> Result<Consumption, Error> {
         self.prepare_topics().await?;
-        Ok(self.consume(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
+        Ok(self.consume_tracked(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
     }
 
     async fn prepare_topics(&self) -> Result<(), Error> {

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use cli_common::output::{note, printable};
 use operations::{
     Database, Databases,
     dead_letters::{self, Filter, Queue},
@@ -84,6 +85,16 @@ impl QueueSelector {
             queues.push(Queue::read(&subscription, &kafka).await?);
         }
         if queues.is_empty() {
+            // A consumer need not have a dead letter topic. It then has no dead letters.
+            let mut known = dead_letters::inbox_consumers(&databases).await?;
+            known
+                .retain(|(_, name)| self.topic.is_none() && self.of.as_ref().is_none_or(|only| only == name));
+            for (_, name) in &known {
+                note(printable(&format!("{name} has an inbox, but no dead letter topic")));
+            }
+            if !known.is_empty() {
+                return Ok(queues);
+            }
             bail!(
                 "no dead letter topic matches a consumer with an inbox in this database \
                  (see --of, --topic and --url); the topics are {}",

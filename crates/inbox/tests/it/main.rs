@@ -3,6 +3,7 @@
 
 mod blocked;
 mod prune;
+mod sql;
 
 use std::collections::BTreeMap;
 

@@ -4,9 +4,9 @@ use std::{fmt::Display, future::Future, sync::Arc};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{DeadLetters, Error, HeldBack, Received, processing::APPLY_TIMEOUT};
+use crate::{DeadLetters, Error, HeldBack, Offsets, Received, processing::APPLY_TIMEOUT};
 
-use super::{backoff, source::Source};
+use super::{Progress, Step, backoff, source::Source};
 
 /// The reason why a batch was not applied. The batch has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +26,9 @@ pub(super) enum Applied {
     All {
         dead_letters: u64,
     },
+    /// The batch was abandoned, because a rebalance has revoked one of its partitions, or because the database has lost
+    /// transactions. These are the offsets at which the database is behind.
+    Behind(Offsets),
     /// Shutdown interrupted the batch. Its offsets are not committed.
     Stopped,
 }
@@ -49,11 +52,22 @@ pub(super) async fn batch<T, E, A, F, G, H>(
 ) -> Result<Applied, Error>
 where
     E: Display,
-    A: Fn(Vec<Arc<T>>) -> F,
-    F: Future<Output = Result<Vec<HeldBack>, ApplyError>>,
+    A: Fn(Vec<Arc<T>>, Vec<Step>) -> F,
+    F: Future<Output = Result<Progress, ApplyError>>,
     G: Fn(Received) -> H,
     H: Future<Output = Result<(), ApplyError>>,
 {
+    for delay in backoff() {
+        let Err(error) = io.source.fetch_expected_offsets().await else { break };
+        tracing::warn!(
+            error = telemetry::chain(&error),
+            ?delay,
+            "failed to fetch the committed offsets; retrying"
+        );
+        if io.source.wait(delay, io.shutdown).await? {
+            return Ok(Applied::Stopped);
+        }
+    }
     let mut dead_letters = 0;
     let mut items: Vec<Item<'_, T>> = Vec::with_capacity(records.len());
     for record in records {
@@ -74,9 +88,16 @@ where
         if part.is_empty() {
             continue;
         }
+        // The database's offset of a revoked partition cannot be checked, so its records could overtake lost ones.
+        if io.source.is_tracked && io.source.expected().has_lost_any(records) {
+            return Ok(Applied::Behind(Offsets::default()));
+        }
         let started = tokio::time::Instant::now();
-        match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect()).await {
-            Ok(held) => {
+        let steps = io.source.expected().steps_past(part.iter().map(|(_, record)| *record));
+        match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect(), steps.clone()).await {
+            Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
+            Ok(Progress::Applied(held)) => {
+                io.source.stepped(&steps);
                 delays = backoff();
                 dead_letters += io.write_blocked(part, held).await?;
             }
@@ -105,6 +126,27 @@ where
                     parts.push(left);
                 }
             },
+        }
+    }
+    // Move the database's offsets past any dead letters at the end of the batch. An empty batch checks all offsets.
+    for delay in backoff() {
+        let steps = match records {
+            [] => io.source.expected().checks(),
+            _ => io.source.expected().steps_past(records.iter()),
+        };
+        if steps.is_empty() {
+            break;
+        }
+        match apply(Vec::new(), steps.clone()).await {
+            Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
+            Ok(Progress::Applied(_)) => {
+                io.source.stepped(&steps);
+                break;
+            }
+            Err(error) => tracing::warn!(%error, ?delay, "failed to check the database's offsets; retrying"),
+        }
+        if io.source.wait(delay, io.shutdown).await? {
+            return Ok(Applied::Stopped);
         }
     }
     Ok(Applied::All { dead_letters })

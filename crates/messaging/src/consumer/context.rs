@@ -1,5 +1,5 @@
 //! The librdkafka callbacks of a consumer group member. They report its lag, detect assigned partitions that are not
-//! being fetched, and unpause partitions when they are revoked.
+//! being fetched, record the assignment, and unpause partitions when they are revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +18,7 @@ use rdkafka::{
 };
 use telemetry::{catalogue, metrics};
 
+use super::tracking::ExpectedOffsets;
 use crate::client_log;
 
 static LAG: LazyLock<Gauge<f64>> = LazyLock::new(|| metrics::gauge(&catalogue::CONSUMER_LAG));
@@ -35,6 +36,7 @@ pub(super) struct MemberContext {
     group: String,
     member: usize,
     unfetched: Mutex<Unfetched>,
+    expected: Mutex<ExpectedOffsets>,
 }
 
 /// The assigned partitions that librdkafka is not fetching.
@@ -49,7 +51,11 @@ struct Unfetched {
 impl MemberContext {
     pub(super) fn new(group: &str) -> Self {
         let member = NEXT_MEMBER_ID.fetch_add(1, Ordering::Relaxed);
-        Self { group: group.to_owned(), member, unfetched: Mutex::default() }
+        Self { group: group.to_owned(), member, unfetched: Mutex::default(), expected: Mutex::default() }
+    }
+
+    pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
+        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores this member's lag in `topic`, and returns the total lag of the group's members in this process.
@@ -105,6 +111,11 @@ impl ClientContext for MemberContext {
 
 impl ConsumerContext for MemberContext {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        match rebalance {
+            Rebalance::Assign(partitions) => self.expected().assign(partitions),
+            Rebalance::Revoke(partitions) => self.expected().revoke(partitions),
+            Rebalance::Error(_) => {}
+        }
         // Resume the partitions before they are revoked. librdkafka remembers that a partition is paused, and would not
         // fetch it if it were later assigned to this member again.
         if let Rebalance::Revoke(partitions) = rebalance

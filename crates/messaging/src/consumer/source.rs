@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -10,17 +10,24 @@ use futures::FutureExt;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _, StreamConsumer},
-    error::KafkaError,
+    error::{KafkaError, KafkaResult},
 };
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Received};
+use crate::{Error, KafkaOptions, Offsets, Received};
 
-use super::{ConsumeMode, ConsumerOptions, context::MemberContext};
+use super::{
+    ConsumeMode, ConsumerOptions, Step,
+    context::MemberContext,
+    tracking::{ExpectedOffsets, METADATA},
+};
 
 /// How long a member waits for a record before it checks whether it has reached the end of its partitions.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a tracked member checks its database's offsets for all its partitions, including the idle ones.
+const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After a batch's first record, a member waits `WAIT_PER_RECORD * (average batch size - QUIET_BATCH)` for more
 /// records, up to `batch_wait_ms`. A lightly loaded consumer therefore does not wait, and a busy one spreads the cost
@@ -40,6 +47,9 @@ pub(super) struct Source {
     buffered: VecDeque<Received>,
     /// A moving average of the records per batch. It is `None` before the first batch.
     recent_batch_size: Option<f32>,
+    /// Whether the offsets are stored in the database too. See `tracking.rs`.
+    pub(super) is_tracked: bool,
+    next_offset_check: Instant,
 }
 
 impl Source {
@@ -83,10 +93,12 @@ impl Source {
             options: options.clone(),
             buffered: VecDeque::new(),
             recent_batch_size: None,
+            is_tracked: false,
+            next_offset_check: Instant::now(),
         })
     }
 
-    /// Waits for the next batch, which has at least one record.
+    /// Waits for the next batch, which is empty if a tracked member must check its database's offsets.
     pub(super) async fn collect(
         &mut self,
         mode: ConsumeMode,
@@ -94,6 +106,14 @@ impl Source {
     ) -> Result<Collected, Error> {
         let first = loop {
             self.reassign_stalled_partitions();
+            if self.is_offset_check_due() {
+                self.next_offset_check = Instant::now() + OFFSET_CHECK_INTERVAL;
+                return Ok(if shutdown.is_cancelled() {
+                    Collected::End
+                } else {
+                    Collected::Records(Vec::new())
+                });
+            }
             if let Some(record) = self.buffered.pop_front() {
                 break record;
             }
@@ -102,7 +122,7 @@ impl Source {
                 record = self.receive() => if let Some(record) = record? { break record },
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => {
                     self.recent_batch_size = self.recent_batch_size.and(Some(0.0));
-                    if mode == ConsumeMode::UntilIdle && self.at_end().await? {
+                    if mode == ConsumeMode::UntilIdle && !self.is_offset_check_due() && self.at_end().await? {
                         return Ok(Collected::End);
                     }
                 }
@@ -113,7 +133,7 @@ impl Source {
             .recent_batch_size
             .map_or(Duration::MAX, |size| WAIT_PER_RECORD.mul_f32((size - QUIET_BATCH).max(0.0)));
         let wait = wait.min(Duration::from_millis(self.options.batch_wait_ms));
-        let until = tokio::time::Instant::now() + wait;
+        let until = Instant::now() + wait;
         while records.len() < self.options.batch_max_records {
             if let Some(record) = self.buffered.pop_front() {
                 records.push(record);
@@ -140,7 +160,7 @@ impl Source {
         shutdown: &CancellationToken,
     ) -> Result<bool, Error> {
         self.set_paused(true);
-        let until = tokio::time::Instant::now() + delay;
+        let until = Instant::now() + delay;
         let stopped = loop {
             tokio::select! {
                 () = shutdown.cancelled() => break true,
@@ -166,14 +186,86 @@ impl Source {
             next.insert((&record.topic, record.partition), record.offset + 1);
         }
         for ((topic, partition), next_offset) in next {
-            // `store_offset` takes the offset of the last processed record and adds one.
-            if let Err(error) = self.inner.store_offset(topic, partition, next_offset - 1) {
+            let mut list = TopicPartitionList::new();
+            let mut element = list.add_partition(topic, partition);
+            if self.is_tracked {
+                element.set_metadata(METADATA);
+            }
+            if let Err(error) =
+                element.set_offset(Offset::Offset(next_offset)).and_then(|()| self.inner.store_offsets(&list))
+            {
                 tracing::debug!(
                     %error, topic, partition,
                     "offset not committed: the partition is assigned to another group member"
                 );
             }
         }
+    }
+
+    /// The offsets that the database must have. An untracked member never learns any.
+    pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
+        self.inner.context().expected()
+    }
+
+    fn is_offset_check_due(&self) -> bool {
+        self.is_tracked && (self.next_offset_check <= Instant::now() || !self.expected().unknown().is_empty())
+    }
+
+    /// If this member is tracked, fetches the committed offsets of its new partitions, and schedules a check of them.
+    pub(super) async fn fetch_expected_offsets(&mut self) -> Result<(), Error> {
+        let unknown = if self.is_tracked { self.expected().unknown() } else { Vec::new() };
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let inner = Arc::clone(&self.inner);
+        let fetch = move || {
+            let mut list = TopicPartitionList::new();
+            for (topic, partition) in &unknown {
+                list.add_partition(topic, *partition);
+            }
+            let committed = inner.committed_offsets(list, WATERMARK_TIMEOUT)?;
+            committed.elements().iter().try_for_each(|element| element.error())?;
+            Ok(committed)
+        };
+        let committed =
+            tokio::task::spawn_blocking(fetch).await?.map_err(Error::kafka("failed to fetch offsets"))?;
+        self.expected().set_committed(&committed);
+        self.next_offset_check = Instant::now();
+        Ok(())
+    }
+
+    /// Records that the database has committed `steps`.
+    pub(super) fn stepped(&self, steps: &[Step]) {
+        steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
+    }
+
+    /// Continues at `offsets`, which the database has. The other partitions continue after their last applied record.
+    pub(super) async fn rewind(&mut self, offsets: &Offsets) -> Result<(), Error> {
+        for (topic, partition, offset) in offsets.iter() {
+            tracing::warn!(
+                topic,
+                partition,
+                offset,
+                "the database has lost applied events; reading them again"
+            );
+            self.expected().set(topic, partition, offset);
+            let (inner, name) = (Arc::clone(&self.inner), topic.to_owned());
+            let range = tokio::task::spawn_blocking(move || {
+                inner.fetch_watermarks(&name, partition, WATERMARK_TIMEOUT)
+            });
+            if let Some((oldest, _)) = range.await?.ok().filter(|(oldest, _)| *oldest > offset) {
+                tracing::error!(
+                    topic,
+                    partition,
+                    offset,
+                    oldest,
+                    "Kafka has deleted the first of these records"
+                );
+            }
+        }
+        self.buffered.clear();
+        self.next_offset_check = Instant::now();
+        self.reassign(|_, _| true).map_err(Error::kafka("failed to rewind the partitions"))
     }
 
     /// Commits the stored offsets synchronously, then leaves the group.
@@ -213,18 +305,23 @@ impl Source {
             return;
         }
         tracing::warn!(partitions = ?stalled, "assigned partitions are not being fetched; reassigning them");
-        let reassigned = self.inner.assignment().and_then(|assignment| {
-            let mut list = TopicPartitionList::new();
-            for element in assignment.elements() {
-                if stalled.contains(&(element.topic().to_owned(), element.partition())) {
-                    list.add_partition(element.topic(), element.partition());
-                }
-            }
-            self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
-        });
-        if let Err(error) = reassigned {
+        if let Err(error) = self.reassign(|topic, partition| stalled.contains(&(topic.to_owned(), partition)))
+        {
             tracing::warn!(%error, "failed to reassign partitions");
         }
+    }
+
+    /// Restarts the fetching of the selected partitions at their expected offsets, or else at their committed offsets.
+    fn reassign(&self, is_selected: impl Fn(&str, i32) -> bool) -> KafkaResult<()> {
+        let mut list = TopicPartitionList::new();
+        for element in self.inner.assignment()?.elements() {
+            let (topic, partition) = (element.topic(), element.partition());
+            if is_selected(topic, partition) {
+                let offset = self.expected().get(topic, partition).map_or(Offset::Invalid, Offset::Offset);
+                list.add_partition_offset(topic, partition, offset)?;
+            }
+        }
+        self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
     }
 
     fn set_paused(&self, paused: bool) {
@@ -258,14 +355,14 @@ fn at_end(consumer: &StreamConsumer<MemberContext>) -> Result<bool, KafkaError> 
     for element in assignment.elements() {
         let (topic, partition) = (element.topic(), element.partition());
         let (low, high) = consumer.fetch_watermarks(topic, partition, WATERMARK_TIMEOUT)?;
-        let offset = [&read, &committed]
-            .iter()
-            .filter_map(|list| list.find_partition(topic, partition))
-            .find_map(|element| match element.offset() {
-                Offset::Offset(offset) => Some(offset),
-                _ => None,
-            });
-        if offset.unwrap_or(low) < high {
+        let in_list = |list: &TopicPartitionList| match list.find_partition(topic, partition)?.offset() {
+            Offset::Offset(offset) => Some(offset),
+            _ => None,
+        };
+        // After a rewind, the committed offset is ahead of the next record to apply.
+        let expected = consumer.context().expected().get(topic, partition);
+        let offset = in_list(&read).or(expected).or_else(|| in_list(&committed));
+        if offset.unwrap_or(low).max(low) < high {
             return Ok(false);
         }
     }

@@ -1,54 +1,98 @@
 //! Finds an event's outcome at each consumer.
 
-use events::header;
+use std::collections::BTreeSet;
+
+use events::{header, topic};
 use messaging::KafkaOptions;
 use tokio_postgres::types::Type;
 
 use super::{Event, Verdict};
 use crate::{
     Databases, Result,
-    dead_letters::{self, Queue},
+    dead_letters::{self, Queue, Subscription},
 };
 
-/// Returns a row if an event is in a consumer's inbox. Discarding a dead letter also adds its event to the inbox, so
-/// the `discarded` column distinguishes a discarded event from an applied one.
+const NOT_APPLIED: &str = "not applied";
+
+/// Returns a row if an event is in a consumer's inbox, by its outbox id or by an event id alone. Discarding a dead
+/// letter also adds its event to the inbox, so the `discarded` column distinguishes a discarded event from an applied
+/// one.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
                     where topic = $4 and origin = any ($5) and action = 'discard') as discarded
-      from processed_outbox_ids where outbox_id = $1 and event_id = $2 and consumer = $3 limit 1";
+      from processed_outbox_ids
+     where (outbox_id = $1 and event_id = $2 or outbox_id = 0 and source = '' and event_id in ($2, $6))
+       and consumer = $3
+     limit 1";
 
 pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mut [Event]) -> Result<()> {
-    for subscription in dead_letters::all_subscriptions(databases, kafka).await? {
-        if events.iter().all(|event| event.topic != subscription.topic) {
-            continue;
-        }
-        let (client, mut queue) = (subscription.database.open().await?, None);
-        for event in events.iter_mut().filter(|event| event.topic == subscription.topic) {
-            let stored = client
-                .query_typed(
-                    IN_INBOX,
-                    &[
-                        (&event.outbox_id, Type::INT8),
-                        (&event.event_id, Type::UUID),
-                        (&subscription.consumer, Type::TEXT),
-                        (&subscription.dead_letter_topic(), Type::TEXT),
-                        (&event.records, Type::TEXT_ARRAY),
-                    ],
-                )
-                .await?;
-            if stored.is_empty() && queue.is_none() {
-                queue = Some(Queue::read_bounded(&subscription, kafka).await?);
+    let subscriptions = dead_letters::all_subscriptions(databases, kafka).await?;
+    for subscription in &subscriptions {
+        add_verdicts(subscription, Some(kafka), events).await?;
+    }
+    // A consumer without a dead letter topic is recognised by its inbox and its committed offsets.
+    let topics: BTreeSet<&String> =
+        events.iter().map(|event| &event.topic).filter(|name| topic::is_name(name)).collect();
+    let topics: Vec<String> = topics.into_iter().cloned().collect();
+    for (database, consumer) in dead_letters::inbox_consumers(databases).await? {
+        let is_new = |topic: &&String| {
+            !subscriptions.iter().any(|one| one.consumer == consumer && one.topic == **topic)
+        };
+        let others: Vec<String> = topics.iter().filter(is_new).cloned().collect();
+        let consumed = dead_letters::consumed_topics(kafka, &consumer, &others).await?;
+        for topic in others {
+            let is_consumed = consumed.contains(&topic);
+            let subscription = Subscription { database: database.clone(), topic, consumer: consumer.clone() };
+            add_verdicts(&subscription, None, events).await?;
+            // The group may have another name than the consumer. Its inbox is then the only evidence.
+            for event in events.iter_mut().filter(|event| !is_consumed && event.topic == subscription.topic) {
+                event.verdicts.pop_if(|verdict| verdict.outcome == NOT_APPLIED);
             }
-            let (outcome, reason) =
-                match (stored.first(), queue.as_ref().and_then(|queue| failure(queue, event))) {
-                    (Some(row), _) if row.try_get("discarded")? => ("discarded", None),
-                    (Some(_), _) if event.records.is_empty() => ("applied or discarded", None),
-                    (Some(_), _) => ("applied", None),
-                    (None, Some(reason)) => ("dead-lettered", Some(reason)),
-                    (None, None) => ("not applied", None),
-                };
-            event.verdicts.push(Verdict { consumer: subscription.consumer.clone(), outcome, reason });
         }
+    }
+    Ok(())
+}
+
+/// Adds the verdict of one consumer to each event of its topic. `dead_letters_in` is `None` if the consumer has no dead
+/// letter topic.
+async fn add_verdicts(
+    subscription: &Subscription,
+    dead_letters_in: Option<&KafkaOptions>,
+    events: &mut [Event],
+) -> Result<()> {
+    if events.iter().all(|event| event.topic != subscription.topic) {
+        return Ok(());
+    }
+    let (client, mut queue) = (subscription.database.open().await?, None);
+    for event in events.iter_mut().filter(|event| event.topic == subscription.topic) {
+        // A consumer of a bridged table may use the table's own id.
+        let headers: serde_json::Value = serde_json::from_str(&event.headers).unwrap_or_default();
+        let bridged_id = headers[header::ID].as_str().map(inbox::event_uuid);
+        let stored = client
+            .query_typed(
+                IN_INBOX,
+                &[
+                    (&event.outbox_id, Type::INT8),
+                    (&event.event_id, Type::UUID),
+                    (&subscription.consumer, Type::TEXT),
+                    (&subscription.dead_letter_topic(), Type::TEXT),
+                    (&event.records, Type::TEXT_ARRAY),
+                    (&bridged_id, Type::UUID),
+                ],
+            )
+            .await?;
+        if let Some(kafka) = dead_letters_in.filter(|_| stored.is_empty() && queue.is_none()) {
+            queue = Some(Queue::read_bounded(subscription, kafka).await?);
+        }
+        let (outcome, reason) = match (stored.first(), queue.as_ref().and_then(|queue| failure(queue, event)))
+        {
+            (Some(row), _) if row.try_get("discarded")? => ("discarded", None),
+            (Some(_), _) if event.records.is_empty() => ("applied or discarded", None),
+            (Some(_), _) => ("applied", None),
+            (None, Some(reason)) => ("dead-lettered", Some(reason)),
+            (None, None) => (NOT_APPLIED, None),
+        };
+        event.verdicts.push(Verdict { consumer: subscription.consumer.clone(), outcome, reason });
     }
     Ok(())
 }

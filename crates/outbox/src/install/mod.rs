@@ -18,6 +18,7 @@ use tokio_postgres::{Client, error::SqlState, types::Type};
 use crate::Error;
 use repair::{IS_FOREIGN_TABLE, repair_sql};
 
+const RESTORE_SETTINGS: &str = "perform set_config('search_path', callers_path, true), set_config('lock_timeout', callers_lock_timeout, true);";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
 
@@ -31,10 +32,13 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
             quoted(&format!("\n{up}"))
         )
     };
+    // An inbox alone can be installed beside an application's own table named `outbox`.
+    let has_outbox = migrations.iter().any(|migration| migration.name.starts_with("outbox_"));
+    let is_foreign_table = if has_outbox { IS_FOREIGN_TABLE } else { "false" };
     let body = format!(
-        "\ndeclare\n    own_schema text := {};\n{}{}{}\nperform set_config('search_path', callers_path, true);\nend\n",
+        "\ndeclare\n    own_schema text := {};\n{}{}{}\n{RESTORE_SETTINGS}\nend\n",
         schema.map_or("null".to_owned(), quoted),
-        include_str!("../../sql/install_prelude.sql").replace(":is_foreign_table", IS_FOREIGN_TABLE),
+        include_str!("../../sql/install_prelude.sql").replace(":is_foreign_table", is_foreign_table),
         repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),
     );

@@ -11,4 +11,5 @@ mod bridged;
 mod common;
 mod connect;
 mod handover;
+mod library_consumer;
 mod same_records;

@@ -78,3 +78,25 @@ async fn migrate_creates_a_named_outbox_in_an_empty_database() {
     let records = testkit::read(&topic).await;
     assert_eq!(records[0].header(events::header::OUTBOX_SOURCE), Some("kiosk"));
 }
+
+#[tokio::test]
+async fn migrate_can_install_only_the_inbox_beside_an_applications_own_outbox_table() {
+    let database = testkit::database(Vec::new()).await;
+    database.execute("create table outbox (own text)").await;
+    for schema in ["public", "other"] {
+        for _ in 0..2 {
+            run(&format!("{}?schema={schema}", database.url), "migrate --inbox --no-outbox").await.unwrap();
+        }
+        let accept = format!("select {schema}.inbox_accept('c', 'the same id')::integer::bigint");
+        assert_eq!([database.number(&accept).await, database.number(&accept).await], [1, 0]);
+    }
+    assert_eq!(database.number("select count(*) from pg_class where relname = 'outbox_shard'").await, 0);
+}
+
+#[tokio::test]
+async fn migration_script_restores_the_lock_timeout_of_the_transaction_that_runs_it() {
+    let database = testkit::database(Vec::new()).await;
+    let (client, script) = (database.client().await, run(&database.url, "migrate --sql").await.unwrap());
+    client.batch_execute(&format!("begin; set local lock_timeout = '7s'; {script}")).await.unwrap();
+    assert_eq!(client.query_one("show lock_timeout", &[]).await.unwrap().get::<_, &str>(0), "7s");
+}

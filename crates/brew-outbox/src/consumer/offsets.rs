@@ -1,0 +1,64 @@
+//! Stores the consumer's offsets in its database too, so that it notices a restore. `messaging`'s `consumer/tracking.rs`
+//! explains the protocol.
+
+use std::time::Duration;
+
+use messaging::{Offsets, Progress, Step};
+use sea_orm::{DatabaseTransaction, DbErr};
+
+use super::{Consumer, ConsumerOptions, Place};
+
+const NO_OFFSETS: &str =
+    "the table inbox_offsets is missing or not granted; run `outbox-publisher migrate --inbox --no-outbox`";
+const CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Consumer {
+    /// Whether the inbox can store offsets. Waits while the database or Kafka is unreachable. Returns an error if the
+    /// inbox has lost that ability, because the database may then have been restored from an older backup.
+    pub(super) async fn can_track(&self) -> Result<bool, messaging::Error> {
+        let ConsumerOptions { group, topics, .. } = &self.options;
+        loop {
+            let error = match database::with_timeout(inbox::can_store_offsets(&self.db)).await {
+                Ok(true) => return Ok(true),
+                Err(error) => error.to_string(),
+                Ok(false) => match messaging::Group::new(&self.kafka, group)?.is_tracked(topics).await {
+                    Ok(true) => {
+                        let problem = format!(
+                            "the group {group} has stored offsets in its database, but now {NO_OFFSETS}"
+                        );
+                        return Err(messaging::Error::Configuration { topic: topics.join(", "), problem });
+                    }
+                    Ok(false) => {
+                        tracing::warn!("a restore of the database would go unnoticed, because {NO_OFFSETS}");
+                        return Ok(false);
+                    }
+                    Err(error) => telemetry::chain(&error),
+                },
+            };
+            tracing::warn!(error, "failed to check the inbox; retrying");
+            tokio::time::sleep(CHECK_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Stores the offsets of `steps`. If the database was behind, returns its offsets, and `tx` must be rolled back.
+    pub(super) async fn take_steps(
+        &self,
+        tx: &DatabaseTransaction,
+        steps: &[Step],
+    ) -> Result<Option<Offsets>, DbErr> {
+        let steps = steps.iter().map(|Step { topic, partition, from, to, .. }| {
+            (Place { topic: topic.clone(), partition: *partition, offset: *from }, *to)
+        });
+        let behind = inbox::advance_offsets(tx, self.name, &self.options.group, steps.collect()).await?;
+        let offsets = behind.iter().map(|place| (place.topic.as_str(), place.partition, place.offset));
+        Ok((!behind.is_empty()).then(|| offsets.collect()))
+    }
+
+    pub(super) async fn take_steps_alone(&self, steps: &[Step]) -> Result<Progress, DbErr> {
+        let tx = database::session::begin_on_pool(&self.db).await?;
+        match self.take_steps(&tx, steps).await? {
+            Some(offsets) => Ok(Progress::Behind(offsets)),
+            None => tx.commit().await.map(|()| Progress::Applied(Vec::new())),
+        }
+    }
+}

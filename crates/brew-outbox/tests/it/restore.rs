@@ -1,0 +1,170 @@
+//! A consumer applies the events again that its database has lost in a restore.
+
+use std::{num::NonZeroUsize, time::Duration};
+
+use brew_outbox::{CancellationToken, Consumer, Failure, Message, Relay, consumer::each};
+use sea_orm::{ConnectionTrait, DatabaseTransaction};
+use testkit::{TestDatabase, until};
+
+/// The consumer's whole state is in these tables.
+const TABLES: [&str; 3] = ["seen", "processed_outbox_ids", "inbox_offsets"];
+
+async fn record(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(), Failure> {
+    tx.execute_unprepared(&format!("insert into seen (number) values ({})", message.event)).await?;
+    Ok(())
+}
+
+/// A producer's database and a consumer's database, with a topic between them.
+struct Fixture {
+    producer: TestDatabase,
+    database: TestDatabase,
+    topic: String,
+    consumer: Consumer,
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let (producer, kafka) = (testkit::database(outbox::migrations("source")).await, testkit::kafka());
+        let (database, topic) =
+            (testkit::database(inbox::migrations()).await, testkit::topic(&kafka, None).await);
+        database.execute("create table seen (number integer, position bigserial)").await;
+        let mut consumer = Consumer::new("restored", &database.application_pool().await, &kafka, &[&topic]);
+        consumer.options.group.clone_from(&topic);
+        Self { producer, database, topic, consumer }
+    }
+
+    /// Returns the statement that appends the numbers from `first` to `last`, spread over ten aggregates.
+    fn append_sql(&self, first: i64, last: i64) -> String {
+        let topic = &self.topic;
+        format!(
+            "select outbox_append((n % 10)::text, '{topic}', to_jsonb(n)) from generate_series({first}, {last}) n"
+        )
+    }
+
+    async fn publish(&self, sql: &str) {
+        self.producer.execute(sql).await;
+        Relay::new(&self.producer.url, &testkit::kafka()).drain().await.unwrap();
+    }
+
+    /// Copies the tables from one snapshot.
+    async fn back_up(&self) {
+        let copies = TABLES.map(|table| {
+            format!("drop table if exists {table}_backup; select * into {table}_backup from {table};")
+        });
+        self.database
+            .execute(&format!("begin isolation level repeatable read; {} commit", copies.concat()))
+            .await;
+    }
+
+    /// Replaces the tables' content in one transaction, as `pg_restore --single-transaction` does.
+    async fn restore(&self) {
+        let copies = TABLES.map(|table| format!("insert into {table} table {table}_backup;")).concat();
+        let restore = format!("truncate inbox_offsets, processed_outbox_ids, seen; {copies}");
+        self.database.execute(&restore).await;
+    }
+
+    async fn assert_applied_once_in_order(&self, count: i64) {
+        let number = async |sql| self.database.number(sql).await;
+        assert_eq!(number("select count(*) from seen").await, count);
+        assert_eq!(number("select count(distinct number) from seen").await, count);
+        let overtaken = "select count(*) from (select number < lag(number) over (partition by number % 10 order by position)
+                                                 as is_late from seen) events where is_late";
+        assert_eq!(number(overtaken).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn running_consumers_apply_each_event_once_and_in_order_although_their_database_is_restored_under_load()
+{
+    let (mut fixture, shutdown) = (Fixture::new().await, CancellationToken::new());
+    fixture.consumer.options.members = NonZeroUsize::new(2).unwrap();
+    let relay = tokio::spawn(Relay::new(&fixture.producer.url, &testkit::kafka()).run(shutdown.clone()));
+    let consumer = tokio::spawn(fixture.consumer.clone().run(each(record), shutdown.clone()));
+    let (client, stop_writing) = (fixture.database.client().await, CancellationToken::new());
+    let number = async |sql| client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0);
+    let applied = async || number("select count(*) from seen").await;
+    let until_applied =
+        async |count| until("more events", async || (applied().await >= count).then_some(())).await;
+
+    let write = async {
+        let (writer, mut pace) =
+            (fixture.producer.client().await, tokio::time::interval(Duration::from_millis(40)));
+        let mut written = 0;
+        while stop_writing.run_until_cancelled(pace.tick()).await.is_some() {
+            writer.batch_execute(&fixture.append_sql(written + 1, written + 5)).await.unwrap();
+            written += 5;
+        }
+        written
+    };
+    let restore_twice = async {
+        for _ in 0..2 {
+            until_applied(applied().await + 100).await;
+            fixture.back_up().await;
+            until_applied(applied().await + 200).await;
+            fixture.restore().await;
+        }
+        stop_writing.cancel();
+    };
+    let (written, ()) = tokio::join!(write, restore_twice);
+    until_applied(written).await;
+    // An idle consumer notices a restore too.
+    fixture.restore().await;
+    until_applied(written).await;
+    shutdown.cancel();
+    relay.await.unwrap().unwrap();
+    consumer.await.unwrap().unwrap();
+    fixture.assert_applied_once_in_order(written).await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_starts_on_a_restored_database_reads_only_the_lost_events_again() {
+    let fixture = Fixture::new().await;
+    let drain = async || fixture.consumer.clone().drain(each(record)).await.unwrap();
+    let unreadable = format!("select outbox_append('0', '{}', '\"text\"')", fixture.topic);
+    fixture.publish(&format!("{}; {unreadable}", fixture.append_sql(1, 30))).await;
+    assert_eq!(drain().await.dead_letters, 1);
+    // The dead letter at the end of its partition must not look like a lost event.
+    assert_eq!(drain().await.records, 0);
+
+    fixture.back_up().await;
+    fixture.publish(&fixture.append_sql(31, 50)).await;
+    assert_eq!(drain().await.records, 20);
+    fixture.restore().await;
+    assert_eq!(drain().await.records, 20);
+    fixture.assert_applied_once_in_order(50).await;
+
+    // An operator who moves the group past some records is obeyed.
+    fixture.publish(&fixture.append_sql(51, 60)).await;
+    let group = messaging::Group::new(&testkit::kafka(), &fixture.topic).unwrap();
+    group
+        .commit(group.ends(std::slice::from_ref(&fixture.topic)).await.unwrap(), String::new())
+        .await
+        .unwrap();
+    fixture.publish(&fixture.append_sql(61, 70)).await;
+    assert_eq!(drain().await.records, 10);
+}
+
+#[tokio::test]
+async fn a_consumer_still_runs_on_an_inbox_without_the_table_of_offsets() {
+    let fixture = Fixture::new().await;
+    fixture.database.execute("drop table inbox_offsets").await;
+    fixture.publish(&fixture.append_sql(1, 10)).await;
+    fixture.consumer.clone().drain(each(record)).await.unwrap();
+    fixture.assert_applied_once_in_order(10).await;
+}
+
+#[tokio::test]
+async fn a_consumer_stops_and_names_the_command_if_the_restored_backup_predates_the_table_of_offsets() {
+    let fixture = Fixture::new().await;
+    fixture.publish(&fixture.append_sql(1, 10)).await;
+    fixture.consumer.clone().drain(each(record)).await.unwrap();
+    let old_backup = "truncate seen, processed_outbox_ids; drop table inbox_offsets;
+                      delete from seaql_migrations where version like 'inbox_0006%'";
+    fixture.database.execute(old_backup).await;
+    let error = fixture.consumer.clone().drain(each(record)).await.unwrap_err();
+    assert!(error.to_string().contains("migrate --inbox"), "{error}");
+
+    outbox::install(&fixture.database.client().await, &inbox::migrations(), None).await.unwrap();
+    fixture.consumer.clone().drain(each(record)).await.unwrap();
+    fixture.assert_applied_once_in_order(10).await;
+}

@@ -1,0 +1,47 @@
+//! Identifies an event by one text id, as the SQL function `inbox_accept` does. Any producer's records can have one.
+
+use events::{DecodeError, Envelope, EventId, OutboxId, header};
+use sha2::{Digest, Sha256};
+use uuid::Uuid;
+
+/// Returns the UUID that the inbox stores for the event id `id`. It equals the result of the SQL function
+/// `inbox_event_uuid`: the id itself if it is a hyphenated UUID, or else the first half of its SHA-256.
+#[must_use]
+pub fn event_uuid(id: &str) -> Uuid {
+    parse_hyphenated(id).unwrap_or_else(|| Uuid::from_slice(&Sha256::digest(id)[..16]).unwrap_or_default())
+}
+
+fn parse_hyphenated(id: &str) -> Option<Uuid> {
+    Uuid::try_parse(id).ok().filter(|_| id.len() == 36)
+}
+
+/// Builds the envelope of a record whose event id is in the header `id_header`. Its outbox id is 0 and its source is
+/// empty. `header` returns a header's value by name, and `key` is the record's key.
+///
+/// A CloudEvents id is unique only within its source. Unless it is a UUID, the event id is therefore the header
+/// `ce_source`, a space and the header `ce_id`.
+///
+/// # Errors
+/// Returns an error if the header is missing or empty.
+pub fn envelope_by_event_id<'a>(
+    id_header: &'static str,
+    header: impl Fn(&str) -> Option<&'a str>,
+    key: Option<&str>,
+) -> Result<Envelope, DecodeError> {
+    let required =
+        |name| header(name).filter(|value| !value.is_empty()).ok_or(DecodeError::MissingHeader(name));
+    let id = required(id_header)?;
+    let event_id = match id_header == header::CLOUDEVENTS_ID && parse_hyphenated(id).is_none() {
+        true => event_uuid(&format!("{} {id}", required(header::CLOUDEVENTS_SOURCE)?)),
+        false => event_uuid(id),
+    };
+    let event_type = header(header::EVENT_TYPE).or_else(|| header(header::CLOUDEVENTS_TYPE));
+    Ok(Envelope {
+        outbox_id: OutboxId(0),
+        source: String::new(),
+        event_id: EventId(event_id),
+        event_type: event_type.unwrap_or("unknown").to_owned(),
+        aggregate_id: key.unwrap_or_default().to_owned(),
+        trace: header::trace(header),
+    })
+}

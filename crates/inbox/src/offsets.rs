@@ -1,0 +1,47 @@
+//! Stores how far a consumer group has applied each partition, so that a consumer can detect a restore of its database.
+
+use events::Place;
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement, Value};
+
+/// Whether `inbox_offsets` exists and this role may use it. An inbox that version 1.0.0 created lacks the table.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
+    let sql = "select from unnest('{select, insert, update}'::text[]) privilege
+               having bool_and(has_table_privilege(to_regclass('inbox_offsets'), privilege))";
+    Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
+}
+
+/// Checks that each partition has reached its expected position, and stores its next offset. Each of `steps` is such a
+/// position and offset, and they must be sorted.
+///
+/// Returns the stored positions that are lower than expected. If there are any, the caller must roll back.
+///
+/// # Errors
+/// Returns an error if the statement fails.
+pub async fn advance_offsets(
+    tx: &impl ConnectionTrait,
+    consumer: &str,
+    group: &str,
+    steps: Vec<(Place, i64)>,
+) -> Result<Vec<Place>, DbErr> {
+    if steps.is_empty() {
+        return Ok(Vec::new());
+    }
+    // An idle consumer checks its offsets regularly, and should not write for that.
+    let sql = match steps.iter().all(|(expected, next)| expected.offset == *next) {
+        true => include_str!("../sql/check_offsets.sql"),
+        false => include_str!("../sql/advance_offsets.sql"),
+    };
+    let (topics, partitions, expected, next): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
+        steps.into_iter().map(|(place, next)| (place.topic, place.partition, place.offset, next)).collect();
+    let values: [Value; 6] =
+        [consumer.into(), group.into(), topics.into(), partitions.into(), expected.into(), next.into()];
+    let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    let place = |row: &sea_orm::QueryResult| {
+        let (topic, partition) = (row.try_get("", "topic")?, row.try_get("", "partition")?);
+        Ok(Place { topic, partition, offset: row.try_get("", "stored")? })
+    };
+    rows.iter().map(place).collect()
+}

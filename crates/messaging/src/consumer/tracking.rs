@@ -1,0 +1,137 @@
+//! Detects that a consumer's database has lost transactions, for example in a restore.
+//!
+//! A **tracked** consumer stores each partition's next offset in the transaction that applies the records, and commits
+//! it to Kafka afterwards. The database's offset is therefore never lower than the committed one, unless the database
+//! has lost transactions. The consumer then reads the partition again from the database's offset.
+//!
+//! A tracked consumer's offset commits carry [`METADATA`]. An offset without it was set by an operator or by an older
+//! version, and is accepted as it is.
+
+use std::collections::BTreeMap;
+
+use rdkafka::{Offset, TopicPartitionList};
+
+use crate::{HeldBack, Offsets, Received};
+
+pub(crate) const METADATA: &str = "brew-inbox";
+
+/// A change of one partition's offset in the consumer's database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Step {
+    /// The partition's topic.
+    pub topic: String,
+    /// The partition's number.
+    pub partition: i32,
+    /// The offset that the database must already have reached. A missing offset counts as 0.
+    pub from: i64,
+    /// The offset to store.
+    pub to: i64,
+}
+
+/// The result of a transaction of a tracked consumer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Progress {
+    /// The transaction has committed. It has applied all records except the listed ones.
+    Applied(Vec<HeldBack>),
+    /// The transaction was rolled back, because the database has these offsets, which are below their [`Step::from`].
+    Behind(Offsets),
+}
+
+/// The offset that the database must have for an assigned partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Expected {
+    /// The group's committed offset has not been fetched yet.
+    Unknown,
+    /// Any offset, because no tracked consumer has committed the group's offset. That offset, if the group has one, is
+    /// stored at the next check.
+    Any(Option<i64>),
+    AtLeast(i64),
+}
+
+/// The expected offsets of one group member's assigned partitions.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ExpectedOffsets(BTreeMap<(String, i32), Expected>);
+
+impl ExpectedOffsets {
+    pub(super) fn assign(&mut self, partitions: &TopicPartitionList) {
+        let keys = partitions.elements().into_iter().map(|one| (one.topic().to_owned(), one.partition()));
+        self.0.extend(keys.map(|key| (key, Expected::Unknown)));
+    }
+
+    pub(super) fn revoke(&mut self, partitions: &TopicPartitionList) {
+        self.0.retain(|(topic, partition), _| partitions.find_partition(topic, *partition).is_none());
+    }
+
+    /// The partitions whose committed offsets must be fetched and passed to [`Self::set_committed`].
+    pub(super) fn unknown(&self) -> Vec<(String, i32)> {
+        self.0
+            .iter()
+            .filter(|(_, expected)| **expected == Expected::Unknown)
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+
+    pub(super) fn set_committed(&mut self, committed: &TopicPartitionList) {
+        for one in committed.elements() {
+            let expected = match one.offset() {
+                Offset::Offset(offset) if one.metadata() == METADATA => Expected::AtLeast(offset),
+                Offset::Offset(offset) => Expected::Any(Some(offset)),
+                _ => Expected::Any(None),
+            };
+            self.0.entry((one.topic().to_owned(), one.partition())).and_modify(|entry| *entry = expected);
+        }
+    }
+
+    /// The offset of the partition's next record to apply, if it is known.
+    pub(super) fn get(&self, topic: &str, partition: i32) -> Option<i64> {
+        match self.0.get(&(topic.to_owned(), partition)) {
+            Some(Expected::AtLeast(offset)) => Some(*offset),
+            _ => None,
+        }
+    }
+
+    /// Changes a partition's expected offset, unless the partition has been revoked meanwhile.
+    pub(super) fn set(&mut self, topic: &str, partition: i32, offset: i64) {
+        if let Some(entry @ (Expected::Any(_) | Expected::AtLeast(_))) =
+            self.0.get_mut(&(topic.to_owned(), partition))
+        {
+            *entry = Expected::AtLeast(offset);
+        }
+    }
+
+    /// Returns the steps that take the database past `records`, sorted by partition.
+    pub(super) fn steps_past<'r>(&self, records: impl Iterator<Item = &'r Received>) -> Vec<Step> {
+        let ends: BTreeMap<_, _> =
+            records.map(|one| ((one.topic.as_str(), one.partition), one.offset + 1)).collect();
+        let step = |((topic, partition), to): ((&str, i32), i64)| {
+            let from = match self.0.get(&(topic.to_owned(), partition))? {
+                Expected::Unknown => return None,
+                Expected::Any(_) => 0,
+                Expected::AtLeast(offset) => *offset,
+            };
+            (from != to).then(|| Step { topic: topic.to_owned(), partition, from, to })
+        };
+        ends.into_iter().filter_map(step).collect()
+    }
+
+    /// Returns a step for each partition that checks its offset without changing it, or stores its first offset.
+    pub(super) fn checks(&self) -> Vec<Step> {
+        let check = |((topic, partition), expected): (&(String, i32), &Expected)| {
+            let (from, to) = match *expected {
+                Expected::AtLeast(offset) => (offset, offset),
+                Expected::Any(committed) => (0, committed?),
+                Expected::Unknown => return None,
+            };
+            Some(Step { topic: topic.clone(), partition: *partition, from, to })
+        };
+        self.0.iter().filter_map(check).collect()
+    }
+
+    /// Whether a rebalance has revoked the partition of any of `records`, even if it was then assigned again.
+    pub(super) fn has_lost_any(&self, records: &[Received]) -> bool {
+        let expected = |record: &Received| self.0.get(&(record.topic.clone(), record.partition));
+        records.iter().any(|record| matches!(expected(record), None | Some(Expected::Unknown)))
+    }
+}

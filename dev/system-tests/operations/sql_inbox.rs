@@ -1,0 +1,65 @@
+//! The operator tools know a consumer that uses the SQL inbox, with or without a dead letter topic.
+
+use messaging::{DeadLetters, Group};
+use serde_json::{Value, json};
+use testkit::run_to_end;
+
+use crate::{console::Console, shop::BREW};
+
+#[tokio::test]
+async fn find_dlq_and_the_console_show_a_consumer_that_identifies_events_by_their_id_alone() {
+    let (database, kafka) = (
+        testkit::database([outbox::migrations("loans"), inbox::migrations()].concat()).await,
+        testkit::kafka(),
+    );
+    let (topic, name) = (testkit::topic(&kafka, None).await, database.name());
+    let settings = [("DATABASE_URL", &*database.url), ("KAFKA_BROKERS", &kafka.brokers)];
+    let brew = async |arguments: &str| {
+        let run = run_to_end(BREW, &arguments.split(' ').collect::<Vec<_>>(), &settings).await;
+        assert!(run.status.success(), "{arguments}: {run:?}");
+        String::from_utf8(run.stdout).unwrap()
+    };
+    let outcomes = async || {
+        let found: Value = serde_json::from_str(&brew("outbox find Dune --json").await).unwrap();
+        let events = found["events"].as_array().unwrap();
+        assert!(events.iter().all(|event| event["verdicts"][0]["consumer"] == name), "{found}");
+        json!(events.iter().map(|event| &event["verdicts"][0]["outcome"]).collect::<Vec<_>>())
+    };
+
+    // The consumer has applied the first event by its event id, and the second by the id of a bridged table.
+    database
+        .execute(&format!(
+            "select outbox_append('Dune', '{topic}', '{{}}', null, jsonb_build_object('id', 'row-' || n))
+               from generate_series(1, 3) n;
+             select inbox_accept('{name}', event_id::text), inbox_accept('{name}', 'row-2') from outbox where id = 1"
+        ))
+        .await;
+    let publisher = std::path::Path::new(BREW).with_file_name("outbox-publisher");
+    assert!(
+        run_to_end(publisher.to_str().unwrap(), &["--exit-when-drained"], &settings).await.status.success()
+    );
+    let third = testkit::read(&topic).await.remove(2);
+    let group = Group::new(&kafka, name).unwrap();
+    let commit = async || {
+        group.commit([(&*topic, third.partition, 2)].into_iter().collect(), String::new()).await.ok()
+    };
+    testkit::until("the group's coordinator", commit).await;
+
+    assert_eq!(outcomes().await, json!(["applied", "applied", "not applied"]));
+    assert_eq!(brew("dlq list --json").await.trim(), "[]");
+    let console = Console::start(&database.url, &kafka.brokers, &[]).await;
+    let card = format!("<h3>{name}</h3><code class=\"muted\">{topic}</code>");
+    let page =
+        async || console.get("/").send().await.ok()?.text().await.ok().filter(|page| page.contains(&card));
+    testkit::until("the consumer's card", page).await;
+
+    brew(&format!("topics --topic {topic} --consumer {name}")).await;
+    DeadLetters::new(&kafka, name).write(&mut vec![(&third, "unreadable".to_owned())]).await.unwrap();
+    assert_eq!(outcomes().await, json!(["applied", "applied", "dead-lettered"]));
+    brew("dlq discard --all --why obsolete").await;
+    assert_eq!(outcomes().await, json!(["applied", "applied", "discarded"]));
+    let is_new =
+        format!("select inbox_accept('{name}', event_id::text)::integer::bigint from outbox where id = 3");
+    assert_eq!(database.number(&is_new).await, 0);
+    assert_eq!(database.number("select count(*) from processed_outbox_ids where outbox_id <> 0").await, 0);
+}
