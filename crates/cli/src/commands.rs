@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::interrupt::Interrupt;
 
-use crate::{audit, console, dlq, end_offsets, outbox, shop, topics};
+use crate::{audit, console, dlq, end_offsets, inbox, outbox, shop, topics};
 
 /// Run, operate and test Brew, a coffee shop built on the transactional outbox.
 #[derive(Parser)]
@@ -27,6 +27,9 @@ enum Command {
     /// Inspect and manage the services' outboxes.
     #[command(subcommand)]
     Outbox(outbox::Command),
+    /// Test a consumer.
+    #[command(subcommand)]
+    Inbox(inbox::Command),
     /// Inspect, redrive or discard dead letters (records that a consumer could not apply).
     #[command(subcommand)]
     Dlq(dlq::Command),
@@ -61,6 +64,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Order(args) => shop::order::run(args).await,
         Command::Stock(args) => shop::stock::run(args).await,
         Command::Outbox(command) => outbox::run(command).await,
+        Command::Inbox(command) => inbox::run(command).await,
         Command::Dlq(command) => dlq::run(command).await,
         Command::Audit(args) => audit::run(args).await,
         Command::Console(args) => console::run(args).await,

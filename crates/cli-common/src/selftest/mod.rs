@@ -1,7 +1,8 @@
 //! Checks that an outbox, and a program that writes to it, follow the rules in `docs/outbox/writers.md`.
 //!
-//! The checks insert and delete rows, so they are meant for a development database.
+//! The checks insert and delete rows, so they are meant for a development database. [`consumer`] checks a consumer.
 
+pub mod consumer;
 mod database;
 mod writer;
 

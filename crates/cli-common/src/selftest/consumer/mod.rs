@@ -1,0 +1,244 @@
+//! Checks a consumer program, in any language, against the rules in `docs/outbox/consumers.md`.
+//!
+//! All records have the same key, so they share one partition. Once a record has taken effect, the consumer has
+//! therefore handled all earlier ones. A crash is made repeatable by a table lock: the program is killed while it waits
+//! for that lock, in the middle of an event.
+
+mod program;
+mod records;
+
+use std::{process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use messaging::KafkaOptions;
+use tokio::time::{Instant, sleep};
+use tokio_postgres::{Client, types::Type};
+use uuid::Uuid;
+
+use super::{Check, show};
+use crate::{interrupt::Interrupt, output::note};
+use program::Program;
+use records::{Event, Topic};
+
+/// How long each step may take. After a kill, the group waits for the session timeout, which is 45 seconds by default.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the program waits for the lock before it is killed. Kafka clients auto-commit every five seconds.
+const AUTO_COMMIT_WAIT: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const BLOCKED_SESSIONS: &str =
+    "from pg_stat_activity where $1 = any (pg_blocking_pids(pid)) and backend_type = 'client backend'";
+
+const WRONG_KEY: &str = "deduplicate on the header event-id, not on outbox-id";
+const WRONG_TRANSACTION: &str =
+    "accept the id and apply the event in one transaction, and commit the offset after it";
+
+/// The arguments of `brewctl inbox selftest`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// URL of the consumer's database. The command gets it in DATABASE_URL.
+    #[arg(long, env = "DATABASE_URL", hide_env_values = true)]
+    url: String,
+    /// The table in which the consumer stores its effects. The self-test locks it.
+    #[arg(long)]
+    table: String,
+    /// A query that returns how often the event with the marker $1 has taken effect.
+    #[arg(long, value_name = "SQL")]
+    count: String,
+    /// Each event's payload. {id} stands for the event's marker, which is a UUID.
+    #[arg(long, default_value = r#"{"type":"selftest","id":"{id}"}"#)]
+    payload: String,
+    /// The topic, which the command gets in KAFKA_TOPIC. The default is a temporary topic.
+    #[arg(long)]
+    topic: Option<String>,
+    /// The consumer's name, which the command gets in CONSUMER_NAME. The default is a new name.
+    #[arg(long)]
+    consumer: Option<String>,
+    /// Print JSON, for scripts.
+    #[arg(long)]
+    json: bool,
+    /// The consumer to test, after `--`. It must run until it is killed.
+    #[arg(last = true, required = true)]
+    command: Vec<String>,
+}
+
+/// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
+pub async fn run(args: &Args, kafka: &KafkaOptions) -> anyhow::Result<ExitCode> {
+    anyhow::ensure!(args.payload.contains("{id}"), "--payload must contain {{id}}");
+    let interrupt = Interrupt::listen()?;
+    let client = operations::connect(&args.url).await.context("failed to connect to --url")?;
+    let table = client.query_typed_one("select $1::regclass::text", &[(&args.table, Type::TEXT)]).await;
+    let table: String = table.context("--table")?.try_get(0)?;
+    let new_name = format!("selftest-{}", Uuid::new_v4().simple());
+    let consumer = args.consumer.as_deref().unwrap_or(&new_name);
+    let topic =
+        Topic::create(kafka, args.topic.as_deref().unwrap_or(&new_name), consumer, &args.payload).await?;
+    let variables = [
+        ("DATABASE_URL", args.url.as_str()),
+        ("KAFKA_BROKERS", &kafka.brokers),
+        ("KAFKA_TOPIC", &topic.name),
+        ("CONSUMER_NAME", consumer),
+    ];
+    let mut test = Test { args, client, topic: &topic, program: Program::new(&args.command, &variables) };
+    let checks = interrupt.run_until_signal(test.run(&table)).await;
+    drop(test);
+    if args.topic.is_none() {
+        topic.delete().await?;
+    }
+    let checks = checks?;
+    show(&checks, args.json)?;
+    Ok(if checks.iter().all(Check::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+struct Test<'a> {
+    args: &'a Args,
+    client: Client,
+    topic: &'a Topic,
+    program: Program,
+}
+
+/// The reason why the program did not complete a step.
+type Stalled = String;
+
+impl Test<'_> {
+    async fn run(&mut self, table: &str) -> anyhow::Result<Vec<Check>> {
+        // A restored database gives an old outbox id to a new event, as `third` has.
+        let [repeated, first, second, third] = [("shop", 1), ("shop", 2), ("warehouse", 2), ("shop", 2)]
+            .map(|(source, id)| Event::new(source, id));
+        self.effects(&repeated).await?;
+        self.program.start()?;
+        self.topic.send(&[&repeated, &repeated, &first, &second, &third, &repeated]).await?;
+        if let Err(why) = self.catch_up(3).await? {
+            return Ok(vec![Check::new("an event takes effect", Err(why))]);
+        }
+        let mut checks = vec![
+            self.once("equal outbox ids are different events", &[&first, &second, &third], WRONG_KEY).await?,
+        ];
+
+        self.topic.send(&[&Event::unreadable("shop", 4)]).await?;
+        let passed = self.catch_up(5).await?;
+        let is_stalled = passed.is_err();
+        let dead_letters = self.topic.describe_dead_letters().await?;
+        checks.push(Check::new("an unreadable record is passed", passed.map(|()| dead_letters)));
+        if is_stalled {
+            return Ok(checks);
+        }
+
+        let inbox = self.inbox_table(&repeated).await?;
+        let crashes = [
+            ("a crash before the effect", Some(table), AUTO_COMMIT_WAIT),
+            ("a crash before the inbox insert", inbox.as_deref(), Duration::ZERO),
+        ];
+        for (id, (name, locked, wait)) in (10..).step_by(2).zip(crashes) {
+            let Some(locked) = locked else {
+                note(format_args!("not tested, because the consumer does not use Brew's inbox: {name}"));
+                continue;
+            };
+            let event = Event::new("shop", id);
+            let mut recovered = self.crash_during(&event, locked, wait).await?;
+            if recovered.is_ok() {
+                self.topic.send(&[&repeated]).await?;
+                recovered = self.catch_up(id + 1).await?;
+            }
+            match recovered {
+                Ok(()) => checks.push(self.once(name, &[&event], WRONG_TRANSACTION).await?),
+                Err(why) => return Ok(checks.into_iter().chain([Check::new(name, Err(why))]).collect()),
+            }
+        }
+        checks.push(
+            self.once("duplicates are skipped", &[&repeated], "call inbox_accept for each record").await?,
+        );
+        Ok(checks)
+    }
+
+    async fn effects(&self, event: &Event) -> anyhow::Result<i64> {
+        // The newline ends a comment in the user's query. Postgres infers the type of $1, such as text or uuid.
+        let query = format!("select ({}\n)::bigint", self.args.count.trim_end().trim_end_matches(';'));
+        let statement = self.client.prepare(&query).await.context("--count")?;
+        let row = match statement.params() {
+            [Type::UUID] => self.client.query_one(&statement, &[&event.marker]).await,
+            _ => self.client.query_one(&statement, &[&event.marker.to_string()]).await,
+        };
+        Ok(row.context("--count must take the marker as $1")?.try_get::<_, Option<i64>>(0)?.unwrap_or(0))
+    }
+
+    /// Checks that each of `events` has taken effect exactly once.
+    async fn once(&self, name: &'static str, events: &[&Event], fix: &str) -> anyhow::Result<Check> {
+        for event in events {
+            let count = self.effects(event).await?;
+            if count != 1 {
+                return Ok(Check::new(name, Err(format!("an event took effect {count} times: {fix}"))));
+            }
+        }
+        Ok(Check::new(name, Ok("took effect once".to_owned())))
+    }
+
+    /// Sends a new event with the outbox id `id`, and waits until it has taken effect.
+    async fn catch_up(&mut self, id: i64) -> anyhow::Result<Result<(), Stalled>> {
+        let last = Event::new("shop", id);
+        self.topic.send(&[&last]).await?;
+        self.wait_for("apply the next event", async |test| Ok(test.effects(&last).await? > 0)).await
+    }
+
+    /// Returns the name of Brew's inbox table, if the consumer has stored `event` there.
+    async fn inbox_table(&self, event: &Event) -> anyhow::Result<Option<String>> {
+        let tables = "select oid::regclass::text from pg_class
+                       where relname = 'processed_outbox_ids' and has_table_privilege(oid, 'select')
+                         and has_schema_privilege(relnamespace, 'usage')";
+        for row in self.client.query(tables, &[]).await? {
+            let table: String = row.try_get(0)?;
+            let stored = format!("select from {table} where outbox_id in (0, 1) and event_id = $1");
+            if !self.client.query(&stored, &[&event.id]).await?.is_empty() {
+                return Ok(Some(table));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Locks `table` and sends `event`. Kills the program once it has waited for the lock for `wait`, and restarts it.
+    async fn crash_during(
+        &mut self,
+        event: &Event,
+        table: &str,
+        wait: Duration,
+    ) -> anyhow::Result<Result<(), Stalled>> {
+        note(format_args!("locking {table}, and killing the consumer while it waits ..."));
+        let holder = operations::connect(&self.args.url).await?;
+        let pid: i32 = holder.query_one("select pg_backend_pid()", &[]).await?.try_get(0)?;
+        let lock = format!("begin; set local lock_timeout = '30s'; lock table {table} in exclusive mode");
+        holder.batch_execute(&lock).await.with_context(|| format!("failed to lock {table}"))?;
+        self.topic.send(&[event]).await?;
+
+        let blocked = format!("select {BLOCKED_SESSIONS}");
+        let is_blocked = async |test: &Self| Ok(!test.client.query(&blocked, &[&pid]).await?.is_empty());
+        if let Err(why) = self.wait_for(&format!("write to {table}"), is_blocked).await? {
+            return Ok(Err(why));
+        }
+        sleep(wait).await;
+        self.program.kill().await?;
+        // End the waiting sessions too. Otherwise a statement outside a transaction would complete after the kill.
+        let end = format!("select pg_terminate_backend(pid, 10000) {BLOCKED_SESSIONS}");
+        self.client.query(&end, &[&pid]).await.context("failed to end the consumer's sessions")?;
+        holder.batch_execute("rollback").await?;
+        self.program.start().map(Ok)
+    }
+
+    /// Polls `condition` until it holds, the program exits or [`STEP_TIMEOUT`] has passed.
+    async fn wait_for(
+        &mut self,
+        action: &str,
+        condition: impl AsyncFn(&Self) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<Result<(), Stalled>> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while !condition(self).await? {
+            if let Some(status) = self.program.exit_status()? {
+                return Ok(Err(format!("the consumer ended with {status} before it could {action}")));
+            }
+            if Instant::now() > deadline {
+                return Ok(Err(format!("the consumer did not {action} within {STEP_TIMEOUT:?}")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(Ok(()))
+    }
+}

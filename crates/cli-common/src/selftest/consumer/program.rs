@@ -1,0 +1,56 @@
+//! Starts and kills the consumer under test.
+
+use std::process::{ExitStatus, Stdio};
+
+use anyhow::Context;
+use nix::{
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+use tokio::process::{Child, Command};
+
+/// The consumer runs in its own process group, so that a kill also reaches the child of a wrapper such as `npx`.
+/// Dropping this kills that group.
+pub(super) struct Program {
+    command: Command,
+    running: Option<(Child, Pid)>,
+}
+
+impl Program {
+    pub(super) fn new(words: &[String], variables: &[(&str, &str)]) -> Self {
+        let mut command = Command::new(words.first().map_or("", String::as_str));
+        command.args(words.iter().skip(1)).envs(variables.iter().copied()).process_group(0);
+        // Keep the program's output apart from the report.
+        command.stdin(Stdio::null()).stdout(std::io::stderr());
+        Self { command, running: None }
+    }
+
+    pub(super) fn start(&mut self) -> anyhow::Result<()> {
+        let child = self.command.spawn().context("failed to start the consumer")?;
+        let group = Pid::from_raw(child.id().context("the consumer has no process id")?.try_into()?);
+        self.running = Some((child, group));
+        Ok(())
+    }
+
+    pub(super) fn exit_status(&mut self) -> std::io::Result<Option<ExitStatus>> {
+        self.running.as_mut().map_or(Ok(None), |(child, _)| child.try_wait())
+    }
+
+    pub(super) async fn kill(&mut self) -> std::io::Result<()> {
+        let Some(mut child) = self.signal_kill() else { return Ok(()) };
+        child.wait().await.map(drop)
+    }
+
+    fn signal_kill(&mut self) -> Option<Child> {
+        let (child, group) = self.running.take()?;
+        // This fails only if every process of the group has exited already.
+        let _gone = killpg(group, Signal::SIGKILL);
+        Some(child)
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        self.signal_kill();
+    }
+}

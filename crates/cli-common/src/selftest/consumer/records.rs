@@ -1,0 +1,103 @@
+//! Creates the self-test's topics, and sends records with the headers that a publisher writes.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use events::{header, topic};
+use messaging::{DeadLetter, Headers, KafkaOptions, Producer, Record, admin};
+use operations::topics::TopicNames;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const KEY: &str = "selftest";
+const UNREADABLE: &[u8] = b"\xff\xfe{ not JSON";
+
+pub(super) struct Event {
+    pub(super) id: Uuid,
+    /// Identifies the event's effect. It differs from the event id, so that the payload cannot replace the headers.
+    pub(super) marker: Uuid,
+    source: &'static str,
+    outbox_id: i64,
+    is_readable: bool,
+}
+
+impl Event {
+    pub(super) fn new(source: &'static str, outbox_id: i64) -> Self {
+        Self { id: Uuid::new_v4(), marker: Uuid::new_v4(), source, outbox_id, is_readable: true }
+    }
+
+    pub(super) fn unreadable(source: &'static str, outbox_id: i64) -> Self {
+        Self { is_readable: false, ..Self::new(source, outbox_id) }
+    }
+}
+
+pub(super) struct Topic {
+    pub(super) name: String,
+    dead_letters: String,
+    kafka: KafkaOptions,
+    /// The template for each event's payload.
+    payload: String,
+}
+
+impl Topic {
+    /// Creates the topic `name` and the dead letter topic of `consumer`, unless they exist.
+    pub(super) async fn create(
+        kafka: &KafkaOptions,
+        name: &str,
+        consumer: &str,
+        payload: &str,
+    ) -> anyhow::Result<Self> {
+        let dead_letters = topic::dead_letter(name, consumer);
+        anyhow::ensure!(
+            topic::is_name(&dead_letters),
+            "--topic and --consumer must be valid in a topic name"
+        );
+        let partitions = admin::topics(kafka, TIMEOUT).await?.get(name).copied().unwrap_or(1);
+        let names = TopicNames { events: &[name], consumers: &[(name, consumer)], outboxes: &[] };
+        operations::topics::create(kafka, &names, partitions, None).await?;
+        Ok(Self { name: name.to_owned(), dead_letters, kafka: kafka.clone(), payload: payload.to_owned() })
+    }
+
+    pub(super) async fn delete(&self) -> anyhow::Result<()> {
+        Ok(admin::delete(&self.kafka, &[&self.name, &self.dead_letters], TIMEOUT).await?)
+    }
+
+    pub(super) async fn send(&self, events: &[&Event]) -> anyhow::Result<()> {
+        let payload = |event: &&Event| match event.is_readable {
+            true => self.payload.replace("{id}", &event.marker.to_string()).into_bytes(),
+            false => UNREADABLE.to_vec(),
+        };
+        let payloads: Vec<Vec<u8>> = events.iter().map(payload).collect();
+        let fields: serde_json::Value = serde_json::from_str(&self.payload).unwrap_or_default();
+        let records = events.iter().zip(&payloads).map(|(event, payload)| {
+            let headers = Headers::default()
+                .with(header::OUTBOX_ID, event.outbox_id.to_string())
+                .with(header::AGGREGATE_ID, KEY)
+                .with(header::OUTBOX_SOURCE, event.source)
+                .with(header::EVENT_ID, event.id.to_string())
+                .with(header::EVENT_TYPE, fields["type"].as_str().unwrap_or("unknown"))
+                .with(header::CONTENT_TYPE, header::JSON)
+                // A bridge, Debezium and CloudEvents producers have these headers for the event id.
+                .with(header::ID, event.id.to_string())
+                .with(header::CLOUDEVENTS_SOURCE, event.source)
+                .with(header::CLOUDEVENTS_ID, event.id.to_string());
+            Record { topic: &self.name, key: KEY.as_bytes(), payload, headers }
+        });
+        let mut producer = Producer::connect(&self.kafka, "brew-selftest", TIMEOUT).await?;
+        let outcome = producer.send(records.collect(), Instant::now() + TIMEOUT).await;
+        producer.retire().await;
+        outcome.why().map_or(Ok(()), |why| Err(anyhow::anyhow!(why))).context("failed to send the records")
+    }
+
+    /// Describes what the consumer has done with the unreadable record.
+    pub(super) async fn describe_dead_letters(&self) -> anyhow::Result<String> {
+        let mut records = messaging::read_all(&self.kafka, &self.dead_letters, TIMEOUT).await?.into_iter();
+        let description = match records.rfind(|record| record.payload == UNREADABLE).map(DeadLetter::read) {
+            Some(Some(_)) => "it became a dead letter that `brewctl dlq` can redrive",
+            Some(None) => "it became a dead letter, but lacks the headers that `brewctl dlq` needs",
+            None => "it is not in the dead letter topic, so it cannot be redriven",
+        };
+        Ok(description.to_owned())
+    }
+}

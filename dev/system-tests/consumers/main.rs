@@ -1,0 +1,111 @@
+//! Runs `brewctl inbox selftest` on the example consumers of `docs/outbox/consumers.md`, and on deliberately wrong ones.
+//! Also reads Brew's records with the CloudEvents SDK. Run these tests with `make test-consumers`, which builds the
+//! examples in the folder `CONSUMERS` and sets `PYTHON`.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
+
+mod cloudevents;
+
+use serde_json::Value;
+use tokio::process::Command;
+
+const PYTHON_EXAMPLE: &str = include_str!("../../../docs/outbox/consumers/consume.py");
+
+fn variable(name: &str) -> String {
+    std::env::var(name).expect("run this test with `make test-consumers`")
+}
+
+/// Runs the self-test on `command` in the examples' subfolder `folder`. Returns each check's name and result.
+async fn selftest(
+    folder: &str,
+    command: &[&str],
+    compression: &str,
+) -> Vec<(String, Result<String, String>)> {
+    let database = testkit::database(inbox::migrations()).await;
+    database.execute("create table ratings_seen (id text)").await;
+    let output = Command::new(env!("CARGO_BIN_EXE_brew"))
+        .args(["inbox", "selftest", "--json", "--url", &database.url, "--table", "ratings_seen", "--count"])
+        .args(["select count(*) from ratings_seen where id = $1", "--"])
+        .args(command)
+        .current_dir(format!("{}/{folder}", variable("CONSUMERS")))
+        .envs([
+            ("KAFKA_BROKERS", &*testkit::kafka().brokers),
+            ("BREW__KAFKA__CLIENT__COMPRESSION_TYPE", compression),
+        ])
+        .output()
+        .await
+        .unwrap();
+    let checks: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    assert_eq!(output.status.success(), checks.iter().all(|check| check["holds"] == true));
+    let result = |check: &Value| {
+        let [name, found] = ["check", "found"].map(|field| check[field].as_str().unwrap().to_owned());
+        (name, if check["holds"] == true { Ok(found) } else { Err(found) })
+    };
+    checks.iter().map(result).collect()
+}
+
+async fn assert_passes(folder: &str, command: &[&str], compression: &str) {
+    let checks = selftest(folder, command, compression).await;
+    assert!(checks.len() == 5 && checks.iter().all(|(_, result)| result.is_ok()), "{checks:?}");
+    assert!(checks[1].1.as_ref().unwrap().contains("`brewctl dlq` can redrive"), "{checks:?}");
+}
+
+/// Asserts that the Python example fails exactly the check `failed`, once `old` is replaced by `new` in its source.
+async fn assert_fails(old: &str, new: &str, failed: &str, times: u32) {
+    assert_eq!(PYTHON_EXAMPLE.matches(old).count(), 1, "{old}");
+    let checks = selftest(".", &[&variable("PYTHON"), "-c", &PYTHON_EXAMPLE.replace(old, new)], "lz4").await;
+    let (name, result) = checks.iter().find(|(_, result)| result.is_err()).expect("a failed check");
+    assert!(name == failed && result.as_ref().unwrap_err().contains(&format!("{times} times")), "{checks:?}");
+}
+
+#[tokio::test]
+async fn the_python_consumer_passes_the_selftest() {
+    assert_passes(".", &[&variable("PYTHON"), "consume.py"], "lz4").await;
+}
+
+#[tokio::test]
+async fn the_typescript_consumer_passes_the_selftest_with_gzip() {
+    assert_passes("node", &["node", "--import", "tsx", "consume.ts"], "gzip").await;
+}
+
+#[tokio::test]
+async fn the_java_consumer_passes_the_selftest() {
+    assert_passes("java", &["java", "-cp", "lib/*", "Consume.java"], "lz4").await;
+}
+
+/// The shell stays the parent of the consumer, so this also checks that the self-test kills a wrapper's child.
+#[tokio::test]
+async fn the_go_consumer_passes_the_selftest() {
+    assert_passes("go", &["sh", "-c", "./consume; exit"], "lz4").await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_deduplicates_on_the_outbox_id_fails() {
+    assert_fails(r#".get("event-id")"#, r#".get("outbox-id")"#, "equal outbox ids are different events", 0)
+        .await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_commits_its_offset_first_fails() {
+    let first = "consumer.commit(message=record, asynchronous=False)\n        with database.transaction():";
+    assert_fails("with database.transaction():", first, "a crash before the effect", 0).await;
+}
+
+#[tokio::test]
+async fn a_consumer_with_automatic_offset_commits_fails() {
+    assert_fails(r#"commit": False"#, r#"commit": True"#, "a crash before the effect", 0).await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_accepts_the_id_before_its_transaction_fails() {
+    assert_fails("with database.transaction():", "if True:", "a crash before the effect", 0).await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_accepts_the_id_after_its_transaction_fails() {
+    let after = r#"known = "select from processed_outbox_ids where event_id = %s"
+        if database.execute(known, (event_id,)).fetchone() is None:
+            database.execute("insert into ratings_seen values (%s)", (rating_id,))
+            database.execute("select inbox_accept(%s, %s)", (NAME, event_id))
+        if False:"#;
+    assert_fails("with database.transaction():", after, "a crash before the inbox insert", 2).await;
+}
