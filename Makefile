@@ -7,6 +7,7 @@ MAKEFLAGS += --no-print-directory
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BREW := $(TARGET)/debug/brew
+DEBEZIUM := $(TARGET)/debezium
 RELEASE = $(CARGO) build --release --workspace --bins --features inventory-service/jemalloc
 # Tests build the programs with bugs that can be switched on, to check that `brewctl verify` finds them.
 TESTED := --workspace --features runtime/seeded-bugs
@@ -116,6 +117,9 @@ load: ## Place RATE orders per second for DURATION, then verify (release build; 
 bench: ## Measure throughput, latency and resource use (release build; docs/outbox/performance.md)
 	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)
 
+bench-bridge: $(DEBEZIUM)/ready ## Measure what a bridge and Debezium cost a writer (release build; needs pgbench)
+	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) $(MAKE) bench BENCH="--only bridge $(BENCH)"
+
 ##@ Docker Compose
 
 stack-up: ## Start the Docker Compose stack and wait until it is healthy
@@ -189,7 +193,22 @@ test-writers: $(VENV)/ready ## Test the psql, Python and Go writers from docs/ou
 	@PYTHON=$(abspath $(VENV))/python GO_WRITER=$(abspath $(TARGET))/writers/append \
 	    $(BREW) local run --profile writers --fast -- $(CARGO) test $(TESTED) --test writers
 
-DEBEZIUM := $(TARGET)/debezium
+# The examples are built in a copy, which keeps their dependencies out of docs/.
+CONSUMERS := $(TARGET)/consumers
+test-consumers: $(VENV)/ready ## Run the inbox self-test on the consumers from docs/outbox/consumers.md, and on wrong ones
+	@mkdir -p $(CONSUMERS) && cp -r docs/outbox/consumers/. $(CONSUMERS)
+	@go build -C $(CONSUMERS)/go -o consume .
+	@cd $(CONSUMERS)/node && npm install --silent --no-package-lock && npm run --silent check
+	@mvn --quiet --batch-mode --file $(CONSUMERS)/java/pom.xml dependency:copy-dependencies
+	@$(CARGO) build $(TESTED) --bins
+	@PYTHON=$(abspath $(VENV))/python CONSUMERS=$(abspath $(CONSUMERS)) \
+	    $(BREW) local run --profile consumers --fast -- $(CARGO) test $(TESTED) --test consumers -- --test-threads 4
+
+test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
+	@$(CARGO) build $(TESTED) --bins
+	@PYTHON=$(VENV)/python PUBLISHER=$(TARGET)/debug/outbox-publisher BREW_KAFKA=embedded \
+	    $(BREW) local run --profile orms --fast -- dev/system-tests/orms.sh
+
 $(DEBEZIUM)/ready: deploy/debezium/pom.xml
 	@rm -rf $(DEBEZIUM) && mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(DEBEZIUM)) && touch $@
@@ -269,15 +288,17 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev
 
 DEPLOY_CHECKS := deploy/check_compose.py k8s/check.py k8s/manifests.py k8s/production_rules.py
+EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
-	@$(VENV)/shellcheck --external-sources .ci/run dev/compat/*.sh install/*.sh deploy/*.sh k8s/*.sh
+	@$(VENV)/shellcheck --external-sources .ci/run dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh
 	@$(VENV)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/soak
 	@$(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(VENV)/ruff check --no-cache dev/compat && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat
-	@$(VENV)/ruff check --no-cache docs/outbox/writers/protobuf.py
-	@$(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy docs/outbox/writers/protobuf.py
+	@$(VENV)/ruff check --no-cache $(EXAMPLES) docs/outbox/orms services/outbox-publisher/tests/debezium
+	@$(VENV)/mypy --strict --ignore-missing-imports --allow-subclassing-any --exclude 'tests\.py$$' --cache-dir $(TARGET)/mypy docs/outbox/orms/django
+	@$(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(EXAMPLES)
 
 lint-workflows: ## Check the GitHub workflows (needs actionlint)
 	@actionlint

@@ -16,7 +16,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("cli-common", "events messaging operations settings"),
     ("database", "telemetry"),
     ("inbox", "database events telemetry"),
-    ("lab", "cli-common database events messaging operations order-service outbox proto telemetry"),
+    ("lab", "cli-common database events inbox messaging operations order-service outbox proto telemetry"),
     ("messaging", "events telemetry"),
     ("operations", "database events inbox messaging outbox proto telemetry"),
     ("outbox", "database events telemetry"),

@@ -40,6 +40,8 @@ pub(crate) enum Part {
     Unnotified,
     Consumer,
     PlaceOrder,
+    Inbox,
+    Bridge,
     Backlog,
     Replicas,
     Untraced,

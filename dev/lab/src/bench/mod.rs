@@ -3,11 +3,13 @@
 
 mod backlog;
 mod baselines;
+mod bridge;
 mod collector;
 mod consumer;
 mod correctness;
 mod drain;
 mod environment;
+mod inbox;
 mod latency;
 mod meter;
 mod order_rule;
@@ -56,11 +58,15 @@ enum Measure {
     Replicas,
     /// Completed orders per second, and time from placement to completion.
     Shop,
+    /// Throughput of the SQL inbox and of the Rust inbox.
+    Inbox,
+    /// Cost of a bridge and of Debezium to a writer. Runs only if it is selected, and needs Debezium's jars.
+    Bridge,
 }
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Run only this benchmark. Can be repeated. By default, all of them run.
+    /// Run only this benchmark. Can be repeated. By default, all except `bridge` run.
     #[arg(long)]
     only: Vec<Measure>,
     /// Number of events in each throughput round.
@@ -69,7 +75,8 @@ pub struct Args {
     /// Number of rounds for each throughput figure. The table shows the median.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     repeats: u32,
-    /// Duration of each latency run (with and without NOTIFY), after a warm-up of at most 3 s.
+    /// Duration of each latency run (with and without NOTIFY), after a warm-up of at most 3 s. Also the
+    /// duration of each run of the writers in `bridge`.
     #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
     latency: Duration,
     /// Duration of each run of the whole shop. The overload run takes six times as long.
@@ -166,6 +173,14 @@ async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Results> {
     if args.wants(Measure::Shop) {
         note("the whole shop ...");
         figures.shop = shop::measure(env, args).await?;
+    }
+    if args.wants(Measure::Inbox) {
+        note("inbox ...");
+        figures.inbox = Some(inbox::measure(env, args).await?);
+    }
+    if args.only.contains(&Measure::Bridge) {
+        note("bridge ...");
+        figures.bridge = Some(bridge::measure(env, args).await?);
     }
     if let Some(events) = args.backlog {
         note("backlog ...");

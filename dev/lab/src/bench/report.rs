@@ -10,10 +10,12 @@ use crate::output::{align_numbers, line, table, verdict};
 
 use super::{
     backlog::BacklogDrain,
+    bridge::{BridgeCost, WriterRates},
     consumer::Consumed,
     correctness::{Check, Checked},
     drain::Drained,
     environment::Setup,
+    inbox::InboxRates,
     latency::{Latency, Quantiles},
     meter::Measurement,
     place_order::{Cost, Variant},
@@ -47,6 +49,8 @@ pub(crate) struct Results {
     pub(crate) place_order: Option<Cost>,
     pub(crate) replicas: Option<Checked<ScaleOut>>,
     pub(crate) shop: Option<Checked<ShopRuns>>,
+    pub(crate) inbox: Option<InboxRates>,
+    pub(crate) bridge: Option<BridgeCost>,
     pub(crate) backlog: Option<Checked<BacklogDrain>>,
 }
 
@@ -144,11 +148,35 @@ pub(crate) fn show(figures: &Results) {
         line("\nthe whole shop");
         runs.show();
     }
+    if let Some(InboxRates { stored, rust, sql }) = &figures.inbox {
+        line(format_args!("\ninbox, with {stored} ids of each form stored"));
+        line(format_args!(
+            "Rust: {rust:.0} ids/s; inbox_accept_batch: {sql:.0} ids/s; ratio: {:.2}",
+            sql / rust
+        ));
+    }
+    if let Some(BridgeCost { rounds, backlog_rows, backlog_seconds, longest_write_ms }) = &figures.bridge {
+        line("\nbridge: the writers' transactions per second, and their share of the unbridged rate");
+        line(writer_rates(rounds));
+        line(format_args!(
+            "bridging {backlog_rows} pending rows took {backlog_seconds:.0} s; longest write: {longest_write_ms:.0} ms"
+        ));
+    }
     if let Some(drain) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
         let others = drain.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));
         line(format_args!("\nbacklog; cores used by other processes: {others}"));
         line(backlog(figures, drain));
     }
+}
+
+fn writer_rates(rounds: &[WriterRates]) -> Table {
+    let mut table = table();
+    table.set_header(["unbridged", "bridge", "bridge and publisher", "Debezium"]);
+    for &WriterRates { unbridged, bridged, bridged_and_published, debezium } in rounds {
+        let cell = |rate: f64| format!("{rate:.0} ({:.0} %)", rate / unbridged * 100.0);
+        table.add_row([unbridged, bridged, bridged_and_published, debezium].map(cell));
+    }
+    table
 }
 
 fn correctness(figures: &Results) -> Table {

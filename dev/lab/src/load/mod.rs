@@ -1,7 +1,7 @@
 //! `brewctl load`: places orders at a fixed rate, and measures how fast they are accepted and completed.
 
 mod completion;
-mod pgbench;
+pub(crate) mod pgbench;
 mod place;
 mod seed;
 mod usage;

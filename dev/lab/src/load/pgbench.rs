@@ -24,12 +24,18 @@ pub(crate) async fn pgbench(state: &State, duration: Duration) -> anyhow::Result
     admin.batch_execute(&format!("create database {name}")).await?;
     let output = async {
         run(&url, "-i -q -s 10").await?;
-        run(&url, &format!("-c 8 -M prepared -T {}", duration.as_secs().clamp(1, MAX_SECONDS))).await
+        rate(&url, &format!("-c 8 -M prepared -T {}", duration.as_secs().clamp(1, MAX_SECONDS))).await
     }
     .await;
     admin.batch_execute(&format!("drop database {name} with (force)")).await?;
-    let tps = output?.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());
-    Ok(Some(tps.context("pgbench printed no rate")?))
+    output.map(Some)
+}
+
+/// Runs pgbench with `arguments`, and returns its transactions per second.
+pub(crate) async fn rate(url: &str, arguments: &str) -> anyhow::Result<f64> {
+    let output = run(url, arguments).await?;
+    let tps = output.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok());
+    tps.context("pgbench printed no rate")
 }
 
 async fn run(url: &str, arguments: &str) -> anyhow::Result<String> {

@@ -1,0 +1,236 @@
+//! Measures what a bridge costs an application's writers, beside Debezium on the same table. Also measures how long
+//! writers wait while a table with a large backlog is bridged.
+
+use std::{path::Path, process::Stdio, time::Duration};
+
+use anyhow::{Context, ensure};
+use messaging::Ends;
+use serde::Serialize;
+use tokio::{process::Command, time::Instant};
+use tokio_postgres::Client;
+
+use super::{
+    Args,
+    environment::{Environment, Part, TIMEOUT},
+    services::{migrate, start_publisher},
+};
+use crate::{load::pgbench, local::free_port, output::note};
+
+const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+
+const TABLES: &str = "
+    create table orders as select n as id, 0 as version from generate_series(1, 10000) n;
+    alter table orders add primary key (id);
+    create table events (id uuid primary key, aggregatetype varchar(255) not null, aggregateid varchar(255) not null,
+                         type varchar(255) not null, payload jsonb);
+    create publication dbz_publication for table events";
+
+/// The writers' transaction, as a pgbench script. Its event has about 300 bytes.
+const TRANSACTION: &str = "\\set id random(1, 10000)
+    begin;
+    update orders set version = version + 1 where id = :id;
+    insert into events values (gen_random_uuid(), 'TOPIC', :id, 'changed', jsonb_build_object('note', repeat('x', 288)));
+    commit;";
+
+/// The writers' transactions per second in one round.
+#[derive(Serialize)]
+pub(crate) struct WriterRates {
+    pub(crate) unbridged: f64,
+    pub(crate) bridged: f64,
+    pub(crate) bridged_and_published: f64,
+    pub(crate) debezium: f64,
+}
+
+#[derive(Serialize)]
+pub(crate) struct BridgeCost {
+    pub(crate) rounds: Vec<WriterRates>,
+    pub(crate) backlog_rows: u64,
+    pub(crate) backlog_seconds: f64,
+    pub(crate) longest_write_ms: f64,
+}
+
+struct Bench<'e> {
+    env: &'e Environment,
+    client: Client,
+    ends: Ends,
+    /// The folder for the pgbench script and Kafka Connect's files.
+    folder: &'e Path,
+    /// The URL for Brew's commands, which names the outbox's schema.
+    outbox_url: String,
+}
+
+pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<BridgeCost> {
+    let jars = std::env::var("DEBEZIUM_JARS").context("DEBEZIUM_JARS is not set; use `make bench-bridge`")?;
+    let (client, topic) = (env.create_database(Part::Bridge).await?, env.create_topic(Part::Bridge).await?);
+    client.batch_execute(TABLES).await?;
+    let mut outbox_url = reqwest::Url::parse(&env.url(Part::Bridge)?)?;
+    outbox_url.query_pairs_mut().append_pair("schema", "bridge");
+    let (folder, ends) = (tempfile::tempdir()?, Ends::of(&env.kafka()?, &topic, TIMEOUT).await?);
+    let bench = Bench { env, client, ends, folder: folder.path(), outbox_url: outbox_url.into() };
+    bench.write_files(&topic).await?;
+
+    let mut rounds = Vec::new();
+    for round in 1..=args.repeats {
+        note(format_args!("  round {round} of {}", args.repeats));
+        let unbridged = bench.write(args.latency).await?;
+        let (bridged, bridged_and_published) = bench.with_bridge(args.latency).await?;
+        let debezium = bench.with_debezium(&jars, args.latency).await?;
+        rounds.push(WriterRates { unbridged, bridged, bridged_and_published, debezium });
+    }
+    let backlog_rows = 5 * args.events;
+    let (backlog_seconds, longest_write_ms) = bench.bridge_backlog(backlog_rows).await?;
+    Ok(BridgeCost { rounds, backlog_rows, backlog_seconds, longest_write_ms })
+}
+
+impl Bench<'_> {
+    fn file(&self, name: &str) -> String {
+        self.folder.join(name).display().to_string()
+    }
+
+    async fn write_files(&self, topic: &str) -> anyhow::Result<()> {
+        let url: database::ConnectionString = self.env.url(Part::Bridge)?.parse()?;
+        let [host, port, user, password, name] =
+            ["host", "port", "user", "password", "dbname"].map(|name| url.get(name).unwrap_or_default());
+        let converters = "key.converter=org.apache.kafka.connect.storage.StringConverter
+                          value.converter=org.apache.kafka.connect.storage.StringConverter";
+        let connector = format!(
+            "name=bench\nconnector.class=io.debezium.connector.postgresql.PostgresConnector\ntopic.prefix=bench
+             database.hostname={host}\ndatabase.port={port}\ndatabase.user={user}\ndatabase.password={password}
+             database.dbname={name}\nplugin.name=pgoutput\nslot.name={name}\nsnapshot.mode=no_data
+             table.include.list=public.events\n{converters}
+             transforms=outbox\ntransforms.outbox.type=io.debezium.transforms.outbox.EventRouter
+             transforms.outbox.route.topic.replacement=${{routedByValue}}"
+        );
+        let worker = format!(
+            "bootstrap.servers={}\nlisteners=http://127.0.0.1:{}\noffset.storage.file.filename={}
+             plugin.discovery=only_scan\n{converters}",
+            self.env.kafka()?.brokers,
+            free_port()?,
+            self.file("offsets"),
+        );
+        for (name, content) in
+            [("connector", connector), ("worker", worker), ("script", TRANSACTION.replace("TOPIC", topic))]
+        {
+            tokio::fs::write(self.file(name), content).await?;
+        }
+        Ok(())
+    }
+
+    /// Empties the writers' table, runs them for `duration`, and returns their transactions per second.
+    async fn write(&self, duration: Duration) -> anyhow::Result<f64> {
+        for statement in ["truncate events", "vacuum orders", "checkpoint"] {
+            self.client.batch_execute(statement).await?;
+        }
+        let arguments =
+            format!("-n -c 4 -M prepared -T {} -f {}", duration.as_secs().max(1), self.file("script"));
+        pgbench::rate(&self.env.url(Part::Bridge)?, &arguments).await
+    }
+
+    /// Runs the writers as [`Self::write`] does, and then waits until Kafka has all their events.
+    async fn write_and_deliver(&self, duration: Duration) -> anyhow::Result<f64> {
+        let before = self.ends.sum().await?;
+        let rate = self.write(duration).await?;
+        self.until_delivered(before).await?;
+        Ok(rate)
+    }
+
+    /// Waits until the topic has one record for each row of the writers' table, in addition to `before` records.
+    async fn until_delivered(&self, before: i64) -> anyhow::Result<()> {
+        let rows: i64 = self.client.query_one("select count(*) from events", &[]).await?.try_get(0)?;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while self.ends.sum().await? < before + rows {
+            ensure!(Instant::now() < deadline, "not all of {rows} events reached Kafka");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    }
+
+    async fn bridge(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        migrate(
+            "outbox-publisher",
+            &[&["bridge"], arguments].concat(),
+            (URL_SETTING, self.outbox_url.clone()),
+        )
+        .await
+    }
+
+    /// Returns the writers' rates with the trigger alone, and with a running publisher too.
+    async fn with_bridge(&self, duration: Duration) -> anyhow::Result<(f64, f64)> {
+        self.bridge(&["--debezium", &self.file("connector")]).await?;
+        let (before, alone) = (self.ends.sum().await?, self.write(duration).await?);
+        let publisher = start_publisher(self.env, Part::Bridge, &[(URL_SETTING, self.outbox_url.clone())])?;
+        self.until_delivered(before).await?;
+        let published = self.write_and_deliver(duration).await?;
+        publisher.stop().await?;
+        self.bridge(&["--table", "events", "--remove"]).await?;
+        self.client.batch_execute("drop schema bridge cascade").await?;
+        Ok((alone, published))
+    }
+
+    async fn with_debezium(&self, jars: &str, duration: Duration) -> anyhow::Result<f64> {
+        self.client
+            .batch_execute("select pg_create_logical_replication_slot(current_database(), 'pgoutput')")
+            .await?;
+        tokio::fs::write(self.file("offsets"), "").await?;
+        let mut connect = Command::new("java")
+            .args(["-Xmx1G", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", &format!("{jars}/*")])
+            .args([
+                "org.apache.kafka.connect.cli.ConnectStandalone",
+                &self.file("worker"),
+                &self.file("connector"),
+            ])
+            .stdout(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .context("failed to run java")?;
+        // Warm up for twice as long as the measurement, so that the JVM has compiled the connector's code.
+        self.write_and_deliver(2 * duration).await?;
+        let rate = self.write_and_deliver(duration).await?;
+        connect.kill().await?;
+        let drop_slot = "
+            select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = current_database();
+            select pg_drop_replication_slot(current_database())";
+        self.client.batch_execute(drop_slot).await?;
+        Ok(rate)
+    }
+
+    /// Bridges a table with `rows` pending rows and no index for them, while a writer inserts a row every 10 ms. Returns
+    /// the command's duration in seconds, and the longest insert in milliseconds.
+    async fn bridge_backlog(&self, rows: u64) -> anyhow::Result<(f64, f64)> {
+        note("  bridging a backlog");
+        let fill = format!(
+            "create table polled (id bigserial primary key, key text, payload jsonb, sent_at timestamptz);
+             insert into polled (key, payload)
+             select n % 10000, jsonb_build_object('note', repeat('x', 288)) from generate_series(1, {rows}) n;
+             analyze polled"
+        );
+        self.client.batch_execute(&fill).await?;
+        let mapping = "--table|polled|--key|key|--topic|'unused'|--payload|payload|--order-by|id\
+                       |--pending|sent_at is null|--done|sent_at = now()";
+        let mapping: Vec<&str> = mapping.split('|').collect();
+        let (started, mut longest) = (Instant::now(), Duration::ZERO);
+        let write = async {
+            loop {
+                let started = Instant::now();
+                self.client.batch_execute("insert into polled (key, payload) values ('k', '{}')").await?;
+                longest = longest.max(started.elapsed());
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let bridge = async {
+            self.bridge(&mapping).await?;
+            let seconds = started.elapsed().as_secs_f64();
+            // Let the insert that waited for the lock finish.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            anyhow::Ok(seconds)
+        };
+        let seconds = tokio::select! { failed = write => failed, seconds = bridge => seconds }?;
+        let complete = "select (select count(*) from polled) = (select count(*) from bridge.outbox)";
+        ensure!(
+            self.client.query_one(complete, &[]).await?.try_get::<_, bool>(0)?,
+            "the outbox lacks rows of the backlog"
+        );
+        Ok((seconds, longest.as_secs_f64() * 1000.0))
+    }
+}

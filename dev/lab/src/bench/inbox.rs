@@ -1,0 +1,85 @@
+//! Compares the SQL function `inbox_accept_batch` with the Rust inbox, on one table that already holds many ids.
+
+use events::{Envelope, EventId, OutboxId};
+use inbox::Arrival;
+use sea_orm::{ConnectionTrait, DatabaseTransaction, DbBackend, Statement, TransactionTrait};
+use serde::Serialize;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::{
+    Args,
+    environment::{Environment, Part},
+};
+
+/// The default batch size of the library's consumer.
+const BATCH: i64 = 100;
+
+/// The accepted ids per second of one connection, including the commit of each batch.
+#[derive(Serialize)]
+pub(crate) struct InboxRates {
+    /// The number of ids of each form that were stored before the measurement.
+    pub(crate) stored: i64,
+    pub(crate) rust: f64,
+    pub(crate) sql: f64,
+}
+
+pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<InboxRates> {
+    let client = env.create_database(Part::Inbox).await?;
+    outbox::install(&client, &inbox::migrations(), None).await?;
+    let stored = 5 * i64::try_from(args.events)?;
+    let fill = "insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
+                select n, 'bench', gen_random_uuid(), 'rust' from generate_series(1, $1::bigint) n
+                 union all select 0, '', gen_random_uuid(), 'sql' from generate_series(1, $1::bigint)";
+    client.execute(fill, &[&stored]).await?;
+    for statement in ["vacuum analyze processed_outbox_ids", "checkpoint"] {
+        client.batch_execute(statement).await?;
+    }
+
+    let db = sea_orm::Database::connect(env.url(Part::Inbox)?).await?;
+    let batches = stored / 5 / BATCH * i64::from(args.repeats);
+    let mut seconds = [0.0; 2];
+    // The two forms alternate batch by batch, so that other load on the machine affects them equally.
+    for batch in 0..batches {
+        let envelopes: Vec<Envelope> =
+            (0..BATCH).map(|at| envelope(stored + batch * BATCH + at + 1)).collect();
+        for (is_sql, seconds) in [false, true].into_iter().zip(&mut seconds) {
+            let started = Instant::now();
+            let tx = db.begin().await?;
+            let new = if is_sql {
+                accept_in_sql(&tx, &envelopes).await?
+            } else {
+                accept_in_rust(&tx, &envelopes).await?
+            };
+            tx.commit().await?;
+            *seconds += started.elapsed().as_secs_f64();
+            anyhow::ensure!(new == envelopes.len(), "the inbox accepted {new} of {BATCH} new ids");
+        }
+    }
+    db.close().await?;
+    let [rust, sql] = seconds.map(|seconds| (batches * BATCH) as f64 / seconds);
+    Ok(InboxRates { stored, rust, sql })
+}
+
+fn envelope(outbox_id: i64) -> Envelope {
+    Envelope {
+        outbox_id: OutboxId(outbox_id),
+        source: "bench".to_owned(),
+        event_id: EventId(Uuid::new_v4()),
+        event_type: String::new(),
+        aggregate_id: String::new(),
+        trace: [].into(),
+    }
+}
+
+async fn accept_in_rust(tx: &DatabaseTransaction, envelopes: &[Envelope]) -> anyhow::Result<usize> {
+    let arrivals: Vec<_> = envelopes.iter().map(|envelope| Arrival { envelope, first_place: None }).collect();
+    let accepted = inbox::accept(tx, "rust", &arrivals).await?;
+    Ok(accepted.iter().filter(|one| one.is_new() == Some(true)).count())
+}
+
+async fn accept_in_sql(tx: &DatabaseTransaction, envelopes: &[Envelope]) -> anyhow::Result<usize> {
+    let ids: Vec<String> = envelopes.iter().map(|envelope| envelope.event_id.to_string()).collect();
+    let sql = "select * from inbox_accept_batch('sql', $1)";
+    Ok(tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, [ids.into()])).await?.len())
+}
