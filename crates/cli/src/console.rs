@@ -6,7 +6,7 @@ use anyhow::Context;
 use brew_console::{Access, Options};
 use cli_common::{login::Login, output::note};
 
-use crate::outbox::OutboxSelector;
+use crate::outbox::PipelineSelector;
 
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
@@ -16,7 +16,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 )]
 pub(crate) struct Args {
     #[command(flatten)]
-    selector: OutboxSelector,
+    selector: PipelineSelector,
     /// The address to listen on.
     #[arg(long, env = "BREW_CONSOLE_LISTEN", default_value = "127.0.0.1:8088")]
     listen: SocketAddr,
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());
     let options = Options {
         access,
-        kafka: args.selector.target.kafka(databases.is_shop())?,
+        kafka: args.selector.outboxes.target.kafka(databases.is_shop())?,
         databases,
         order_service: args.login.server(&args.order_service)?,
         jaeger: jaeger.as_deref().unwrap_or("http://127.0.0.1:16686").trim_end_matches('/').to_owned(),

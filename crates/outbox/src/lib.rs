@@ -48,7 +48,7 @@ pub use install::{
     adopt, grant_roles_sql, hidden_tables, install, install_sql,
     migrations::migrations,
     missing_migrations,
-    repair::{check_fixed_rows, has_foreign_table, missing_objects},
+    repair::{check_fixed_rows, has_foreign_table, is_inbox_only, missing_objects},
 };
 pub use lane::{CaughtUp, LANES, Progress, lane_of};
 pub use maintenance::{MaintenanceOptions, MaintenanceReport, maintain_partitions};

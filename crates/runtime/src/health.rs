@@ -96,7 +96,13 @@ pub async fn serve_admin(
     health: Health,
     shutdown: CancellationToken,
 ) -> std::io::Result<()> {
-    serve_admin_on(TcpListener::bind(address).await?, health, shutdown).await
+    let listener = TcpListener::bind(address).await.map_err(|error| {
+        std::io::Error::new(
+            error.kind(),
+            format!("cannot listen on {address} (BREW__ADMIN__ADDRESS): {error}"),
+        )
+    })?;
+    serve_admin_on(listener, health, shutdown).await
 }
 
 /// Serves the admin port until `shutdown`, on a listener that is already bound.

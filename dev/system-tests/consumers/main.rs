@@ -1,6 +1,6 @@
-//! Runs `brewctl inbox selftest` on the example consumers of `docs/outbox/consumers.md`, and on deliberately wrong ones.
-//! Also reads Brew's records with the CloudEvents SDK. Run these tests with `make test-consumers`, which builds the
-//! examples in the folder `CONSUMERS` and sets `PYTHON`.
+//! Runs `brewctl inbox selftest` on the example consumers of `docs/outbox/consumers.md`, and on deliberately wrong
+//! ones. Also reads Brew's records with the CloudEvents SDK. Run these tests with `make test-consumers`, which builds
+//! the examples in the folder `CONSUMERS` and sets `PYTHON`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod cloudevents;

@@ -63,3 +63,29 @@ async fn find_dlq_and_the_console_show_a_consumer_that_identifies_events_by_thei
     assert_eq!(database.number(&is_new).await, 0);
     assert_eq!(database.number("select count(*) from processed_outbox_ids where outbox_id <> 0").await, 0);
 }
+
+#[tokio::test]
+async fn find_and_the_console_show_a_consumer_whose_database_has_only_an_inbox() {
+    let (producer, kafka) = (testkit::database(outbox::migrations("loans")).await, testkit::kafka());
+    let (consumer, topic) =
+        (testkit::database(inbox::migrations()).await, testkit::topic(&kafka, None).await);
+    producer
+        .execute(&format!("select outbox_append('Dune', '{topic}', '{{}}', null, '{{\"id\": \"row-1\"}}')"))
+        .await;
+    consumer.execute("select inbox_accept('elsewhere', 'row-1')").await;
+
+    let find = ["outbox", "find", "Dune", "--url", &producer.url, "--inbox-url", &consumer.url];
+    let found = run_to_end(BREW, &find, &[("KAFKA_BROKERS", &kafka.brokers)]).await;
+    assert!(
+        found.status.success() && String::from_utf8_lossy(&found.stdout).contains("elsewhere: applied"),
+        "{found:?}"
+    );
+    assert!(run_to_end(BREW, &["outbox", "status", "--url", &consumer.url], &[]).await.status.success());
+
+    let console = Console::start(&producer.url, &kafka.brokers, &["--inbox-url", &consumer.url]).await;
+    let page = async || {
+        console.get("/").send().await.ok()?.text().await.ok().filter(|page| page.contains("<h3>elsewhere"))
+    };
+    let page = testkit::until("the consumer's card", page).await;
+    assert!(page.contains(producer.name()) && !page.contains(consumer.name()), "{page}");
+}

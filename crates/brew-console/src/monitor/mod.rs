@@ -57,7 +57,9 @@ impl Monitor {
             cache.reader.resize_with(databases.len(), Default::default);
             let readers = cache.reader.iter_mut().zip(databases);
             let read = join_all(readers.map(|(reader, database)| reader.read(database))).await;
-            let value = databases.iter().map(|database| database.name.clone()).zip(read).collect();
+            let named = databases.iter().zip(read);
+            let value =
+                named.filter_map(|(database, backlog)| Some((database.name.clone(), backlog?))).collect();
             cache.store(value, began);
         }
         cache.value.clone()

@@ -52,8 +52,13 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) async fn read(&mut self, database: &Database) -> Result<Backlog> {
-        let OutboxStatus { gauges, replicas, .. } = panel("Postgres", self.status(database)).await?;
+    /// Returns `None` if the database has only an inbox.
+    pub(super) async fn read(&mut self, database: &Database) -> Option<Result<Backlog>> {
+        let status = panel("Postgres", self.status(database)).await.transpose()?;
+        Some(status.map(|status| self.backlog(status)))
+    }
+
+    fn backlog(&mut self, OutboxStatus { gauges, replicas, .. }: OutboxStatus) -> Backlog {
         self.history.retain(|(at, _)| at.elapsed() < HISTORY);
         if self.history.is_empty() {
             self.replicas.clear();
@@ -67,22 +72,25 @@ impl Reader {
         };
         let mut replicas: Vec<_> = self.replicas.iter().map(with_rate).collect();
         replicas.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Backlog {
+        Backlog {
             pending: gauges.pending,
             oldest_pending_age_ms: (gauges.oldest_pending_age_s * 1000.0) as u64,
             parked: gauges.parked,
             paused: gauges.paused,
             replicas,
             history: self.history.clone(),
-        })
+        }
     }
 
-    async fn status(&mut self, database: &Database) -> Result<OutboxStatus> {
+    async fn status(&mut self, database: &Database) -> Result<Option<OutboxStatus>> {
         let mut client = match self.client.take() {
             Some(client) if !client.is_closed() => client,
             _ => database.open().await?,
         };
-        let status = status(&mut client, &database.name, false).await?;
+        let status = match outbox::is_inbox_only(&client).await? {
+            true => None,
+            false => Some(status(&mut client, &database.name, false).await?),
+        };
         self.client = Some(client);
         Ok(status)
     }

@@ -109,7 +109,11 @@ pub(crate) async fn page(console: App, Query(done): Query<Done>) -> Rendered {
 }
 
 async fn parked_rows(database: &Database) -> Result<Source> {
-    let rows = outbox::parked(&database.open().await?, i64::MIN, OFFERED as i64 + 1).await?;
+    let client = database.open().await?;
+    let rows = match outbox::is_inbox_only(&client).await? {
+        true => Vec::new(),
+        false => outbox::parked(&client, i64::MIN, OFFERED as i64 + 1).await?,
+    };
     let failure = |row: outbox::Parked| {
         let state = if row.parked { "parked" } else { "retrying" };
         Failure {

@@ -1,5 +1,5 @@
-//! Stores the consumer's offsets in its database too, so that it notices a restore. `messaging`'s `consumer/tracking.rs`
-//! explains the protocol.
+//! Stores the consumer's offsets in its database too, so that it notices a restore. The protocol is explained in
+//! `messaging/src/consumer/tracking.rs`.
 
 use std::time::Duration;
 

@@ -67,8 +67,10 @@ impl Fixture {
         let number = async |sql| self.database.number(sql).await;
         assert_eq!(number("select count(*) from seen").await, count);
         assert_eq!(number("select count(distinct number) from seen").await, count);
-        let overtaken = "select count(*) from (select number < lag(number) over (partition by number % 10 order by position)
-                                                 as is_late from seen) events where is_late";
+        let overtaken = "
+            select count(*) filter (where number < previous)
+              from (select number, lag(number) over (partition by number % 10 order by position) as previous
+                      from seen) events";
         assert_eq!(number(overtaken).await, 0);
     }
 }

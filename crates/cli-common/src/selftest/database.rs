@@ -59,7 +59,8 @@ async fn three_columns(client: &Client) -> Result<String, String> {
     match rolled_back(client, INSERT).await {
         Ok(()) => Ok("an INSERT with aggregate_id, topic and payload works for this role".to_owned()),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
-            Err("the outbox table does not exist: run `outbox-publisher migrate`".to_owned())
+            Err("the outbox table does not exist: run `outbox-publisher migrate`, or add ?schema= to --url"
+                .to_owned())
         }
         Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             let grant =

@@ -17,6 +17,9 @@ pub struct Args {
     /// URL of the outbox's database (postgres://user:password@host:port/name).
     #[arg(long, env = "BREW_OUTBOX_URL", hide_env_values = true)]
     url: String,
+    /// The DATABASE_URL for the writer, if it differs from --url. Most drivers reject a URL with ?schema=.
+    #[arg(long, env = "BREW_WRITER_URL", hide_env_values = true)]
+    writer_url: Option<String>,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
@@ -67,7 +70,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let outbox_is_valid = checks.iter().all(Check::passed);
     match args.writer.split_first() {
         Some((program, arguments)) if outbox_is_valid => {
-            checks.extend(writer::check(&args.url, program, arguments).await?);
+            let writer_url = args.writer_url.as_ref().unwrap_or(&args.url);
+            checks.extend(writer::check(&args.url, writer_url, program, arguments).await?);
         }
         Some(_) => note("the writer was not run: fix the outbox first"),
         None => {}

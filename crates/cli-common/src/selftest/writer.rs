@@ -36,12 +36,17 @@ const DROP_GATE: &str = "
     drop trigger if exists outbox_selftest_gate on outbox;
     drop function if exists outbox_selftest_gate()";
 
-pub(super) async fn check(url: &str, program: &str, arguments: &[String]) -> anyhow::Result<Vec<Check>> {
+pub(super) async fn check(
+    url: &str,
+    writer_url: &str,
+    program: &str,
+    arguments: &[String],
+) -> anyhow::Result<Vec<Check>> {
     let client = open(url).await?;
     let aggregate = format!("selftest-{}", Uuid::new_v4().simple());
     let run = || {
         let mut command = Command::new(program);
-        command.args(arguments).arg(&aggregate).env("DATABASE_URL", url).kill_on_drop(true);
+        command.args(arguments).arg(&aggregate).env("DATABASE_URL", writer_url).kill_on_drop(true);
         command.stdin(std::process::Stdio::null());
         tokio::spawn(async move { command.output().await })
     };

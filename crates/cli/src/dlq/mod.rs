@@ -95,9 +95,11 @@ impl QueueSelector {
             if !known.is_empty() {
                 return Ok(queues);
             }
+            let names: Vec<&str> = databases.all().iter().map(|database| database.name.as_str()).collect();
             bail!(
-                "no dead letter topic matches a consumer with an inbox in this database \
-                 (see --of, --topic and --url); the topics are {}",
+                "no dead letter topic matches a consumer with an inbox in {}; pass the consumer's database with \
+                 --url, and check --of and --topic; the topics are {}",
+                names.join(", "),
                 topics.join(", ")
             );
         }

@@ -5,13 +5,13 @@ use std::process::ExitCode;
 use cli_common::output::{line, note, printable};
 use operations::find::{DEFAULT_DEPTH, Event, find};
 
-use super::OutboxSelector;
+use super::PipelineSelector;
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if nothing was found, or if a database or Kafka could not be read.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    selector: OutboxSelector,
+    selector: PipelineSelector,
     /// An order id, aggregate id, outbox id or event id.
     id: String,
     /// Search this many of the newest rows of each outbox. A search by outbox id also finds older rows.
@@ -25,12 +25,16 @@ pub(crate) struct Args {
 pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let databases = args.selector.all().await?;
     let search =
-        find(&databases, &args.selector.target.kafka(databases.is_shop())?, &args.id, args.depth).await?;
+        find(&databases, &args.selector.outboxes.target.kafka(databases.is_shop())?, &args.id, args.depth)
+            .await?;
     if args.json {
         line(serde_json::to_string_pretty(&search)?);
     } else {
         search.events.iter().for_each(show);
         note(format_args!("found {} event(s)", search.events.len()));
+        if !search.events.is_empty() && search.events.iter().all(|event| event.verdicts.is_empty()) {
+            note("no consumer is known; name a consumer's database with --inbox-url");
+        }
         search.searched.iter().for_each(|range| note(format_args!("searched {range}")));
         search.problems.iter().for_each(|problem| note(format_args!("error: {problem}")));
     }

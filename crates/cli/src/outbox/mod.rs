@@ -127,6 +127,30 @@ pub(crate) struct OutboxSelector {
     url: Option<String>,
 }
 
+/// Selects outboxes, and the databases of their consumers.
+#[derive(Args)]
+pub(crate) struct PipelineSelector {
+    #[command(flatten)]
+    pub(crate) outboxes: OutboxSelector,
+    /// URL of a consumer's database, if its inbox is not beside the outbox. Can be repeated.
+    #[arg(long, env = "BREW_INBOX_URL", hide_env_values = true)]
+    inbox_url: Vec<String>,
+}
+
+impl PipelineSelector {
+    pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
+        let mut databases = self.outboxes.all().await?;
+        if let Databases::Own(all) = &mut databases {
+            for url in &self.inbox_url {
+                if all.iter().all(|known| known.url != *url) {
+                    all.push(Database::at(url).context("--inbox-url")?);
+                }
+            }
+        }
+        Ok(databases)
+    }
+}
+
 impl OutboxSelector {
     /// Returns the command-line options that select this outbox, for use in a command that is suggested to the
     /// operator. The value of `--url` is left out, because it may contain a password.

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use cli_common::output::{align_numbers, line, printable, table};
+use cli_common::output::{align_numbers, line, note, printable, table};
 use operations::status::{OutboxStatus, status};
 use outbox::bridge;
 use serde_json::json;
@@ -16,6 +16,10 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
     let (mut all, mut bridges) = (Vec::new(), Vec::new());
     for database in selector.all_for_status().await?.all() {
         let mut client = database.open().await?;
+        if outbox::is_inbox_only(&client).await? {
+            note(format_args!("{} has an inbox, but no outbox", database.name));
+            continue;
+        }
         all.push(status(&mut client, &database.name, count).await?);
         bridges.push(bridge::bridges(&client).await?);
     }

@@ -13,6 +13,9 @@ const MAX_MATCHES: i64 = 20;
 /// Searches one outbox for `query`. Returns the matching rows, and a description of the range of ids that was read.
 pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result<(Vec<Event>, String)> {
     let mut client = database.open().await?;
+    if outbox::is_inbox_only(&client).await? {
+        return Ok((Vec::new(), format!("{}: the inbox", database.name)));
+    }
     let tx = database::session::begin(&mut client).await?;
     tx.batch_execute(&format!(
         "set local transaction read only; set local statement_timeout = {}; set local enable_seqscan = off; 

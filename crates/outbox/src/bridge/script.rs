@@ -112,8 +112,8 @@ impl Bridge {
         .concat()
     }
 
-    /// Returns the statements that enable binary payloads in an unused outbox. If `are_needed` is true, they fail unless
-    /// binary payloads are enabled afterwards.
+    /// Returns the statements that enable binary payloads in an unused outbox. If `are_needed` is true, they fail
+    /// unless binary payloads are enabled afterwards.
     pub(super) fn binary_payloads_sql(&self, are_needed: bool) -> String {
         let check = format!(
             "begin if {are_needed} and not {}.outbox_binary_enabled() then

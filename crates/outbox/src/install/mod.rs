@@ -18,7 +18,8 @@ use tokio_postgres::{Client, error::SqlState, types::Type};
 use crate::Error;
 use repair::{IS_FOREIGN_TABLE, repair_sql};
 
-const RESTORE_SETTINGS: &str = "perform set_config('search_path', callers_path, true), set_config('lock_timeout', callers_lock_timeout, true);";
+const RESTORE_SETTINGS: &str = "perform set_config('search_path', callers_path, true),
+    set_config('lock_timeout', callers_lock_timeout, true);";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
 

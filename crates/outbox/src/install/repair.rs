@@ -30,6 +30,17 @@ pub async fn has_foreign_table(client: &Client) -> Result<bool, Error> {
     Ok(client.query_typed_one(IS_FOREIGN_TABLE, &[]).await?.try_get(0)?)
 }
 
+/// Whether the search path has an inbox and has never had an outbox, as after `migrate --inbox --no-outbox`. A tool
+/// that drops an outbox's tables leaves its functions, so such a database does not count.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn is_inbox_only(client: &Client) -> Result<bool, Error> {
+    let sql = "select to_regclass('processed_outbox_ids') is not null
+                      and to_regclass('outbox_shard') is null and to_regproc('outbox_set_source') is null";
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+}
+
 /// Lists the missing tables, functions and triggers of the outbox, such as `table outbox_shard`.
 ///
 /// # Errors

@@ -1,4 +1,5 @@
-//! Finds an external Kafka, or starts one in Docker, from Apache Kafka's jars or as an embedded broker.
+//! Finds an external Kafka, or starts a local one. A local Kafka runs in one of three ways: in Docker, from Apache
+//! Kafka's jars, or as an embedded broker.
 
 use std::{
     collections::BTreeMap,

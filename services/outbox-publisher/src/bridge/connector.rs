@@ -61,7 +61,7 @@ impl Connector {
             None => is_listed(KNOWN, name),
         };
         let unknown = connector.options.iter().filter(|(name, _)| !is_known(name));
-        // A line that continues a password without a backslash is parsed as an option, so not every name is safe to show.
+        // A line that continues a password without a backslash is parsed as an option, so a name may be a secret.
         let is_option =
             |name: &str, value: &str| !value.is_empty() && (name.contains('.') || name == "predicates");
         let unknown: Vec<&str> = unknown
@@ -70,7 +70,7 @@ impl Connector {
         if !unknown.is_empty() {
             return Err(refuse(&unknown.join("`, `"), "cannot be reproduced by a bridge"));
         }
-        // A config provider's placeholder, such as ${env:SLOT}, would hide the slot, and the outbox would not be paused.
+        // A placeholder such as ${env:SLOT} would hide the slot, and the outbox would not be paused.
         if !connector.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             return Err(refuse(
                 "slot.name",

@@ -181,8 +181,8 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     }
     if left_pending > 0 {
         print_line(format_args!(
-            "warning: at least {left_pending} row(s) are still pending, and the existing trigger may have appended them; \
-             mark them as done, or publish them with --remove followed by this command"
+            "warning: at least {left_pending} row(s) are still pending, and the existing trigger may have appended \
+             them; mark them as done, or publish them with --remove followed by this command"
         ));
     }
     if let Some(connector) = &connector {

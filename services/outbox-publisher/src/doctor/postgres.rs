@@ -14,7 +14,8 @@ use crate::{
     settings::{Settings, SourceSettings},
 };
 
-const OUTBOX_SCHEMA: &str = "select nspname::text from pg_namespace n join pg_class c on relnamespace = n.oid where c.oid = 'outbox'::regclass";
+const OUTBOX_SCHEMA: &str = "
+    select nspname::text from pg_namespace n join pg_class c on relnamespace = n.oid where c.oid = 'outbox'::regclass";
 
 /// Lists the roles that own the outbox or one of its partitions, and whose privileges the current role lacks.
 const OTHER_OWNERS: &str = "

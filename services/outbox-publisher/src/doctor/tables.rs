@@ -44,7 +44,11 @@ const MISSING_COLUMNS: &str = "
 
 /// Checks the schema and the privileges, and reports the first problem. Returns `true` if there is no problem.
 pub(super) async fn are_usable(client: &Client, report: &mut Report) -> Result<bool, Error> {
-    if outbox::has_foreign_table(client).await? {
+    if outbox::is_inbox_only(client).await? {
+        let fix =
+            format!("a database that only consumes needs no publisher; to add an outbox, run {MIGRATE}");
+        report.problem("there is an inbox, but no outbox in the search path", fix);
+    } else if outbox::has_foreign_table(client).await? {
         report.problem("Brew did not create the table outbox", format_args!("{MIGRATE} --adopt"));
     } else if !sees_every_row(client, report).await? {
         return Ok(false);

@@ -104,7 +104,8 @@ impl Case {
     /// Inserts [`ROWS`] rows, and deletes half of them in the same transaction.
     fn write(&self, prefix: &str) -> String {
         let documents = r#"'{"b":  1, "aa": [1, 2], "nested": {"none": null, "on": true}, "price": 1.5}',
-                           '{"text": "Größe ☕ 😀 \"q\" \\u0041 \n \u001f </>: ,"}', '{}', '"scalar"', '17', '[1, 2]', '[]', null"#;
+                           '{"text": "Größe ☕ 😀 \"q\" \\u0041 \n \u001f </>: ,"}',
+                           '{}', '"scalar"', '17', '[1, 2]', '[]', null"#;
         let payloads = match self.payload_type {
             "bytea" => format!(r"array['\x00ff80'::bytea, '', null, '{}']", "long ".repeat(30)),
             "text" => format!(r"array[{documents}, '', E' \t', 'not JSON']"),

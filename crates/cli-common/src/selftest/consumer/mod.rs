@@ -36,7 +36,7 @@ const WRONG_TRANSACTION: &str =
 /// The arguments of `brewctl inbox selftest`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// URL of the consumer's database. The command gets it in DATABASE_URL.
+    /// The consumer's own URL of its database, without Brew's ?schema=. The command gets it in DATABASE_URL.
     #[arg(long, env = "DATABASE_URL", hide_env_values = true)]
     url: String,
     /// The table in which the consumer stores its effects. The self-test locks it.
@@ -124,21 +124,32 @@ impl Test<'_> {
             return Ok(checks);
         }
 
-        let inbox = self.inbox_table(&repeated).await?;
-        let crashes = [
-            ("a crash before the effect", Some(table), AUTO_COMMIT_WAIT),
-            ("a crash before the inbox insert", inbox.as_deref(), Duration::ZERO),
-        ];
-        for (id, (name, locked, wait)) in (10..).step_by(2).zip(crashes) {
-            let Some(locked) = locked else {
+        // The uncommitted row of the same event blocks the consumer's insert. Unlike a table lock, it needs no more
+        // privileges than the consumer has.
+        let (inbox, [before_effect, before_inbox]) =
+            (self.inbox_table(&repeated).await?, [10, 12].map(|id| Event::new("shop", id)));
+        let take_id = inbox.map(|inbox| {
+            format!(
+                "insert into {inbox} (outbox_id, source, event_id, consumer)
+                 select case outbox_id when 0 then 0 else {} end, source, '{}', consumer
+                   from {inbox} where outbox_id in (0, 1) and event_id = '{}'",
+                before_inbox.outbox_id, before_inbox.id, repeated.id
+            )
+        });
+        let lock_table = Some(format!("lock table {table} in exclusive mode"));
+        for (name, event, lock, wait) in [
+            ("a crash before the effect", before_effect, lock_table, AUTO_COMMIT_WAIT),
+            ("a crash before the inbox insert", before_inbox, take_id, Duration::ZERO),
+        ] {
+            let Some(lock) = lock else {
                 note(format_args!("not tested, because the consumer does not use Brew's inbox: {name}"));
                 continue;
             };
-            let event = Event::new("shop", id);
-            let mut recovered = self.crash_during(&event, locked, wait).await?;
+            note(format_args!("testing {name} ..."));
+            let mut recovered = self.crash_during(&event, &lock, wait).await?;
             if recovered.is_ok() {
                 self.topic.send(&[&repeated]).await?;
-                recovered = self.catch_up(id + 1).await?;
+                recovered = self.catch_up(event.outbox_id + 1).await?;
             }
             match recovered {
                 Ok(()) => checks.push(self.once(name, &[&event], WRONG_TRANSACTION).await?),
@@ -195,23 +206,25 @@ impl Test<'_> {
         Ok(None)
     }
 
-    /// Locks `table` and sends `event`. Kills the program once it has waited for the lock for `wait`, and restarts it.
+    /// Runs the statement `lock` and sends `event`. Kills the program once it has waited for `wait`, and restarts it.
     async fn crash_during(
         &mut self,
         event: &Event,
-        table: &str,
+        lock: &str,
         wait: Duration,
     ) -> anyhow::Result<Result<(), Stalled>> {
-        note(format_args!("locking {table}, and killing the consumer while it waits ..."));
         let holder = operations::connect(&self.args.url).await?;
         let pid: i32 = holder.query_one("select pg_backend_pid()", &[]).await?.try_get(0)?;
-        let lock = format!("begin; set local lock_timeout = '30s'; lock table {table} in exclusive mode");
-        holder.batch_execute(&lock).await.with_context(|| format!("failed to lock {table}"))?;
+        let lock = format!("begin; set local lock_timeout = '30s'; {lock}");
+        holder
+            .batch_execute(&lock)
+            .await
+            .context("failed to take the lock; the role needs UPDATE or DELETE on --table")?;
         self.topic.send(&[event]).await?;
 
         let blocked = format!("select {BLOCKED_SESSIONS}");
         let is_blocked = async |test: &Self| Ok(!test.client.query(&blocked, &[&pid]).await?.is_empty());
-        if let Err(why) = self.wait_for(&format!("write to {table}"), is_blocked).await? {
+        if let Err(why) = self.wait_for("write to the locked table", is_blocked).await? {
             return Ok(Err(why));
         }
         sleep(wait).await;

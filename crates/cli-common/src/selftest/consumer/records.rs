@@ -18,7 +18,7 @@ pub(super) struct Event {
     /// Identifies the event's effect. It differs from the event id, so that the payload cannot replace the headers.
     pub(super) marker: Uuid,
     source: &'static str,
-    outbox_id: i64,
+    pub(super) outbox_id: i64,
     is_readable: bool,
 }
 

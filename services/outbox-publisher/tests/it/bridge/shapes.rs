@@ -58,7 +58,8 @@ const SHAPES: [Shape; 8] = [
         table: "outbox_record (id varchar(255) primary key, record_key varchar(255), record_type varchar(255),
                                payload text, context text, status varchar(20), created_at timestamptz)",
         insert: r#"insert into outbox_record values (-:n, 'k', 'TOPIC', :payload, '{"tenant": "t"}',
-                                                     case when :sent then 'COMPLETED' else 'NEW' end, to_timestamp(:n))"#,
+                                                     case when :sent then 'COMPLETED' else 'NEW' end,
+                                                     to_timestamp(:n))"#,
         arguments: r#"--table outbox_record --key record_key --topic record_type --payload payload --id id
                       --type "'made'" --headers context --pending "status = 'NEW'" --order-by created_at
                       --done "status = 'COMPLETED'""#,
@@ -86,7 +87,8 @@ const SHAPES: [Shape; 8] = [
     Shape {
         table: "outbox (id serial primary key, topic text, aggregate_id text, payload jsonb, event_type text,
                         created_at timestamp(3) default now(), published_at timestamp(3))",
-        insert: "insert into outbox values (:n, 'TOPIC', 'k', :payload, 'made', default, case when :sent then now() end)",
+        insert: "insert into outbox values (:n, 'TOPIC', 'k', :payload, 'made', default,
+                                            case when :sent then now() end)",
         arguments: "--table outbox --key aggregate_id --topic topic --payload payload --id id --type event_type
                     --pending 'published_at is null' --order-by id --done 'published_at = now()'",
         is_jsonb: true,

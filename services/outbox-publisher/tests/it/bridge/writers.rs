@@ -17,7 +17,7 @@ async fn writers_that_insert_the_event_before_they_lock_the_business_row_keep_th
 }
 
 #[tokio::test]
-async fn done_works_for_overlapping_serializable_writers_and_for_rows_that_they_changed_or_deleted() {
+async fn done_option_lets_concurrent_serializable_writers_commit_even_if_they_update_or_delete_their_rows() {
     for command in [BRIDGE_POLLED.to_owned(), BRIDGE_POLLED.replace("'sent_at = now()'", "delete")] {
         // After ANALYZE, the planner would prefer a sequential scan of this small table.
         let fixture =
