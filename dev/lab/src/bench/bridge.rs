@@ -30,7 +30,8 @@ const TABLES: &str = "
 const TRANSACTION: &str = "\\set id random(1, 10000)
     begin;
     update orders set version = version + 1 where id = :id;
-    insert into events values (gen_random_uuid(), 'TOPIC', :id, 'changed', jsonb_build_object('note', repeat('x', 288)));
+    insert into events values (gen_random_uuid(), 'TOPIC', :id, 'changed',
+                               jsonb_build_object('note', repeat('x', 288)));
     commit;";
 
 /// The writers' transactions per second in one round.
@@ -189,14 +190,15 @@ impl Bench<'_> {
         let rate = self.write_and_deliver(duration).await?;
         connect.kill().await?;
         let drop_slot = "
-            select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = current_database();
+            select pg_terminate_backend(active_pid, 10000)
+              from pg_replication_slots where slot_name = current_database();
             select pg_drop_replication_slot(current_database())";
         self.client.batch_execute(drop_slot).await?;
         Ok(rate)
     }
 
-    /// Bridges a table with `rows` pending rows and no index for them, while a writer inserts a row every 10 ms. Returns
-    /// the command's duration in seconds, and the longest insert in milliseconds.
+    /// Bridges a table with `rows` pending rows and no index for them, while a writer inserts a row every 10 ms.
+    /// Returns the command's duration in seconds, and the longest insert in milliseconds.
     async fn bridge_backlog(&self, rows: u64) -> anyhow::Result<(f64, f64)> {
         note("  bridging a backlog");
         let fill = format!(

@@ -18,10 +18,13 @@ const BATCH: i64 = 100;
 /// The accepted ids per second of one connection, including the commit of each batch.
 #[derive(Serialize)]
 pub(crate) struct InboxRates {
-    /// The number of ids of each form that were stored before the measurement.
+    /// The number of ids that the Rust inbox and the SQL function each had before the measurement.
     pub(crate) stored: i64,
     pub(crate) rust: f64,
+    /// The SQL function's rate with random UUIDs, which are inserted all over the primary key's index.
     pub(crate) sql: f64,
+    /// Its rate with time-ordered UUIDs. Like the Rust inbox's outbox ids, those are inserted into one index page.
+    pub(crate) sql_ordered: f64,
 }
 
 pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<InboxRates> {
@@ -38,12 +41,13 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<In
 
     let db = sea_orm::Database::connect(env.url(Part::Inbox)?).await?;
     let batches = stored / 5 / BATCH * i64::from(args.repeats);
-    let mut seconds = [0.0; 2];
-    // The two forms alternate batch by batch, so that other load on the machine affects them equally.
+    let mut seconds = [0.0; 3];
+    // The variants alternate batch by batch, so that other load on the machine affects them equally.
     for batch in 0..batches {
-        let envelopes: Vec<Envelope> =
-            (0..BATCH).map(|at| envelope(stored + batch * BATCH + at + 1)).collect();
-        for (is_sql, seconds) in [false, true].into_iter().zip(&mut seconds) {
+        let variants = [(false, Uuid::new_v4 as fn() -> Uuid), (true, Uuid::new_v4), (true, Uuid::now_v7)];
+        for ((is_sql, new_id), seconds) in variants.into_iter().zip(&mut seconds) {
+            let envelopes: Vec<_> =
+                (1..=BATCH).map(|at| envelope(stored + batch * BATCH + at, new_id())).collect();
             let started = Instant::now();
             let tx = db.begin().await?;
             let new = if is_sql {
@@ -57,15 +61,15 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<In
         }
     }
     db.close().await?;
-    let [rust, sql] = seconds.map(|seconds| (batches * BATCH) as f64 / seconds);
-    Ok(InboxRates { stored, rust, sql })
+    let [rust, sql, sql_ordered] = seconds.map(|seconds| (batches * BATCH) as f64 / seconds);
+    Ok(InboxRates { stored, rust, sql, sql_ordered })
 }
 
-fn envelope(outbox_id: i64) -> Envelope {
+fn envelope(outbox_id: i64, event_id: Uuid) -> Envelope {
     Envelope {
         outbox_id: OutboxId(outbox_id),
         source: "bench".to_owned(),
-        event_id: EventId(Uuid::new_v4()),
+        event_id: EventId(event_id),
         event_type: String::new(),
         aggregate_id: String::new(),
         trace: [].into(),

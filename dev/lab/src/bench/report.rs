@@ -148,12 +148,11 @@ pub(crate) fn show(figures: &Results) {
         line("\nthe whole shop");
         runs.show();
     }
-    if let Some(InboxRates { stored, rust, sql }) = &figures.inbox {
-        line(format_args!("\ninbox, with {stored} ids of each form stored"));
-        line(format_args!(
-            "Rust: {rust:.0} ids/s; inbox_accept_batch: {sql:.0} ids/s; ratio: {:.2}",
-            sql / rust
-        ));
+    if let Some(InboxRates { stored, rust, sql, sql_ordered }) = &figures.inbox {
+        line(format_args!("\ninbox, with {stored} ids stored by each implementation\nRust: {rust:.0} ids/s"));
+        for (ids, rate) in [("random", sql), ("time-ordered", sql_ordered)] {
+            line(format_args!("inbox_accept_batch, {ids} UUIDs: {rate:.0} ids/s; ratio: {:.2}", rate / rust));
+        }
     }
     if let Some(BridgeCost { rounds, backlog_rows, backlog_seconds, longest_write_ms }) = &figures.bridge {
         line("\nbridge: the writers' transactions per second, and their share of the unbridged rate");
