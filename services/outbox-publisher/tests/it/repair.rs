@@ -49,7 +49,7 @@ async fn definitions(database: &TestDatabase) -> BTreeSet<String> {
 #[tokio::test]
 async fn migrate_repairs_an_outbox_of_any_release_after_its_tables_are_truncated_or_dropped() {
     let (all, topic) = (outbox::migrations("default"), testkit::topic(&testkit::kafka(), None).await);
-    let expected = definitions(&testkit::database(all.clone()).await).await;
+    let expected = definitions(&testkit::database([all.clone(), inbox::migrations()].concat()).await).await;
     for released in [13, 19, all.len()] {
         for damage in [truncate_all(), drizzle_push(), typeorm_drop()] {
             let database = testkit::database([&all[..released], &inbox::migrations()].concat()).await;
