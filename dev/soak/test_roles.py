@@ -77,6 +77,7 @@ SHARED_TABLES = {
     "dead_letter_decisions": (APPEND, NONE),
     "dead_letter_waits": (DML, NONE),
     "processed_outbox_ids": (DML, NONE),
+    "inbox_offsets": (DML, NONE),
     "recovered_events": (DML, NONE),
     "restore_check": (DML, NONE),
     "restore_findings": (DML, NONE),
