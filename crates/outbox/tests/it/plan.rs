@@ -230,7 +230,7 @@ async fn poll_of_a_standby_publisher_does_not_read_rows_that_another_publisher_h
                    analyze outbox";
     database.client().await.batch_execute(publish).await.unwrap();
     fill(&database.client().await, 10).await;
-    let before = database.number(ROWS_READ).await;
+    let before = rows_read_by_setup(&database, 20_000).await;
     assert!(!session.pending_shards().await.unwrap().is_empty());
     drop(session);
     let read = rows_read(&database).await - before;
@@ -250,11 +250,18 @@ async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     client.batch_execute(publish).await.unwrap();
     fill(&client, 10).await;
     drop(client);
-    let before = rows_read(&database).await;
+    let before = rows_read_by_setup(&database, 50_000).await;
     let gauges = outbox::gauges(&mut connect().await).await.unwrap();
     assert_eq!(gauges.pending, 10);
     let read = rows_read(&database).await - before;
     assert!(read <= 100, "gauges read {read} rows");
+}
+
+/// Returns the number of outbox rows that a test's setup has read, once that includes the `updated` rows of its UPDATE.
+/// A session reports its statistics with a delay, so they could otherwise be counted as reads of the code under test.
+async fn rows_read_by_setup(database: &testkit::TestDatabase, updated: i64) -> i64 {
+    let reported = async || Some(database.number(ROWS_READ).await).filter(|read| *read >= updated);
+    testkit::until("the setup's statistics", reported).await
 }
 
 /// Returns the total number of outbox rows that Postgres has read so far. Waits for the relay sessions to end first,
