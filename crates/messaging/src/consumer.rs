@@ -16,7 +16,7 @@ use futures::{TryFutureExt, future::join_all};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
-use crate::{DeadLetters, Error, KafkaOptions, Received, admin};
+use crate::{DeadLetters, Error, KafkaOptions, Offsets, Received, admin};
 
 pub use apply::ApplyError;
 use apply::{Applied, BatchIo};
@@ -217,6 +217,7 @@ impl Consumer {
                         source.settle(&records);
                     }
                     Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
+                    Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
                     // Both results mean that shutdown has begun: a failed dead-letter write is retried until shutdown,
                     // and returns its error only then. The batch's offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,

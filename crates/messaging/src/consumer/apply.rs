@@ -26,9 +26,10 @@ pub(super) enum Applied {
     All {
         dead_letters: u64,
     },
-    /// The batch was abandoned, because a rebalance has revoked one of its partitions, or because the database has lost
-    /// transactions. These are the offsets at which the database is behind.
+    /// The batch was abandoned, because the database has lost transactions. These are the offsets at which it is behind.
     Behind(Offsets),
+    /// The batch was abandoned, because a rebalance has revoked one of its partitions.
+    Revoked,
     /// Shutdown interrupted the batch. Its offsets are not committed.
     Stopped,
 }
@@ -90,7 +91,7 @@ where
         }
         // The database's offset of a revoked partition cannot be checked, so its records could overtake lost ones.
         if io.source.is_tracked && io.source.expected().has_lost_any(records) {
-            return Ok(Applied::Behind(Offsets::default()));
+            return Ok(Applied::Revoked);
         }
         let started = tokio::time::Instant::now();
         let steps = io.source.expected().steps_past(part.iter().map(|(_, record)| *record));
