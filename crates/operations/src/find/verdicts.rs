@@ -12,7 +12,16 @@ use crate::{
     dead_letters::{self, Queue, Subscription},
 };
 
-const NOT_APPLIED: &str = "not applied";
+/// What shows that a consumer reads a topic.
+#[derive(Clone, Copy)]
+enum Evidence<'k> {
+    /// It has a dead letter topic in this Kafka cluster.
+    DeadLetters(&'k KafkaOptions),
+    /// The consumer group of the same name has committed offsets.
+    Offsets,
+    /// Nothing does, but its group may have another name. Only the events in its inbox get a verdict.
+    InboxOnly,
+}
 
 /// Returns a row if an event is in a consumer's inbox, by its outbox id or by an event id alone. Discarding a dead
 /// letter also adds its event to the inbox, so the `discarded` column distinguishes a discarded event from an applied
@@ -28,7 +37,7 @@ const IN_INBOX: &str = "
 pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mut [Event]) -> Result<()> {
     let subscriptions = dead_letters::all_subscriptions(databases, kafka).await?;
     for subscription in &subscriptions {
-        add_verdicts(subscription, Some(kafka), events).await?;
+        add_verdicts(subscription, Evidence::DeadLetters(kafka), events).await?;
     }
     // A consumer without a dead letter topic is recognised by its inbox and its committed offsets.
     let topics: BTreeSet<&String> =
@@ -41,23 +50,18 @@ pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mu
         let others: Vec<String> = topics.iter().filter(is_new).cloned().collect();
         let consumed = dead_letters::consumed_topics(kafka, &consumer, &others).await?;
         for topic in others {
-            let is_consumed = consumed.contains(&topic);
+            let evidence = if consumed.contains(&topic) { Evidence::Offsets } else { Evidence::InboxOnly };
             let subscription = Subscription { database: database.clone(), topic, consumer: consumer.clone() };
-            add_verdicts(&subscription, None, events).await?;
-            // The group may have another name than the consumer. Its inbox is then the only evidence.
-            for event in events.iter_mut().filter(|event| !is_consumed && event.topic == subscription.topic) {
-                event.verdicts.pop_if(|verdict| verdict.outcome == NOT_APPLIED);
-            }
+            add_verdicts(&subscription, evidence, events).await?;
         }
     }
     Ok(())
 }
 
-/// Adds the verdict of one consumer to each event of its topic. `dead_letters_in` is `None` if the consumer has no dead
-/// letter topic.
+/// Adds the verdict of one consumer to each event of its topic.
 async fn add_verdicts(
     subscription: &Subscription,
-    dead_letters_in: Option<&KafkaOptions>,
+    evidence: Evidence<'_>,
     events: &mut [Event],
 ) -> Result<()> {
     if events.iter().all(|event| event.topic != subscription.topic) {
@@ -81,7 +85,7 @@ async fn add_verdicts(
                 ],
             )
             .await?;
-        if let Some(kafka) = dead_letters_in.filter(|_| stored.is_empty() && queue.is_none()) {
+        if let (Evidence::DeadLetters(kafka), [], None) = (evidence, stored.as_slice(), &queue) {
             queue = Some(Queue::read_bounded(subscription, kafka).await?);
         }
         let (outcome, reason) = match (stored.first(), queue.as_ref().and_then(|queue| failure(queue, event)))
@@ -90,7 +94,8 @@ async fn add_verdicts(
             (Some(_), _) if event.records.is_empty() => ("applied or discarded", None),
             (Some(_), _) => ("applied", None),
             (None, Some(reason)) => ("dead-lettered", Some(reason)),
-            (None, None) => (NOT_APPLIED, None),
+            (None, None) if matches!(evidence, Evidence::InboxOnly) => continue,
+            (None, None) => ("not applied", None),
         };
         event.verdicts.push(Verdict { consumer: subscription.consumer.clone(), outcome, reason });
     }
