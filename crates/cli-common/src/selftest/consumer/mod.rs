@@ -1,8 +1,8 @@
 //! Checks a consumer program, in any language, against the rules in `docs/outbox/consumers.md`.
 //!
 //! All records have the same key, so they share one partition. Once a record has taken effect, the consumer has
-//! therefore handled all earlier ones. A crash is made repeatable by a table lock: the program is killed while it waits
-//! for that lock, in the middle of an event.
+//! therefore handled all earlier ones. Locks make the two crashes repeatable. The program is killed in the middle of
+//! an event, first while it waits for a table lock, and then while it waits for an uncommitted inbox row.
 
 mod program;
 mod records;
