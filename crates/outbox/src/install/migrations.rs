@@ -43,5 +43,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0019_keep_adopted_rows"),
         migration!("0020_audit_rename"),
         migration!("0021_check_size_on_insert"),
+        migration!("0022_cheaper_append"),
     ]
 }
