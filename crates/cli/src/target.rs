@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use anyhow::{Context, anyhow};
 use cli_common::profile::{Addresses, Profile, shop_servers};
 use config::{Config, Environment, File, FileFormat};
+use database::ConnectionString;
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
@@ -47,6 +48,18 @@ struct Source {
     direct_url: String,
 }
 
+/// Replaces each of `databases` that names a pattern of schemas with the outboxes that match it.
+pub(crate) async fn own_databases(
+    databases: impl IntoIterator<Item = Database>,
+) -> anyhow::Result<Databases> {
+    let mut all = Vec::new();
+    for database in databases {
+        all.extend(database.expand().await?);
+    }
+    anyhow::ensure!(!all.is_empty(), "no schema that matches the pattern has an outbox");
+    Ok(Databases::Own(all))
+}
+
 impl Target {
     /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists, or
     /// `DATABASE_URL` if it lists none. Without `--config`, returns the database at `DATABASE_URL` if it has Brew's
@@ -54,19 +67,26 @@ impl Target {
     pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
         if self.config.is_some() {
             let sources = self.settings()?.sources.into_iter().filter(|(name, _)| name != "_");
-            let database = |(name, source): (String, Source)| Database {
-                name,
-                url: if source.direct_url.is_empty() { source.url } else { source.direct_url },
-            };
-            let all: Vec<Database> = sources.map(database).collect();
-            if !all.is_empty() {
-                return Ok(Databases::Own(all));
+            let mut all = Vec::new();
+            for (name, Source { url, direct_url }) in sources {
+                let url = match (ConnectionString::schema_pattern(&url), direct_url.is_empty()) {
+                    (_, true) => url,
+                    (Some(pattern), false) => ConnectionString::with_schema(&direct_url, &pattern)?,
+                    (None, false) => direct_url,
+                };
+                all.push(Database { name, url });
             }
-            let url = std::env::var("DATABASE_URL")
-                .context("--config names no source, and DATABASE_URL is not set")?;
-            return Ok(Databases::Own(vec![Database::at(&url)?]));
+            if all.is_empty() {
+                let url = std::env::var("DATABASE_URL")
+                    .context("--config names no source, and DATABASE_URL is not set")?;
+                all.push(Database::at(&url)?);
+            }
+            return own_databases(all).await;
         }
         if let Ok(url) = std::env::var("DATABASE_URL") {
+            if ConnectionString::schema_pattern(&url).is_some() {
+                return own_databases([Database::at(&url)?]).await;
+            }
             let is_own = "
                 select (to_regclass('outbox_shard') is not null or to_regclass('processed_outbox_ids') is not null)
                        and current_database() not in ('order_service', 'inventory_service', 'payment_service')";

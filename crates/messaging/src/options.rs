@@ -26,6 +26,17 @@ pub struct KafkaOptions {
     pub client: BTreeMap<String, SecretString>,
 }
 
+impl PartialEq for KafkaOptions {
+    fn eq(&self, other: &Self) -> bool {
+        fn fields(options: &KafkaOptions) -> impl PartialEq {
+            let KafkaOptions { brokers, max_message_bytes, partitions, client } = options;
+            let client: Vec<_> = client.iter().map(|(key, value)| (key, value.expose_secret())).collect();
+            (brokers, max_message_bytes, partitions, client)
+        }
+        fields(self) == fields(other)
+    }
+}
+
 /// The librdkafka properties that `kafka.client` cannot override, including their aliases. Brew's ordering, acks,
 /// offset handling and size limits depend on them.
 const FIXED: &str = "

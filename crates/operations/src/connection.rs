@@ -1,8 +1,13 @@
 //! Selects and connects to the databases that the operator's commands work on.
 
+use database::ConnectionString;
+use outbox::shared::{Schemas, matching_schemas};
 use tokio_postgres::Client;
 
 use crate::{Error, Result, error::Context, shop};
+
+/// The maximum number of names in an error message.
+const MAX_LISTED: usize = 20;
 
 /// A database with an outbox, an inbox, or both.
 #[derive(Clone)]
@@ -16,8 +21,25 @@ pub struct Database {
 impl Database {
     /// The database at `url`, named after the URL's `dbname`.
     pub fn at(url: &str) -> Result<Self> {
-        let name = url.parse::<database::ConnectionString>()?.get("dbname").unwrap_or("default").to_owned();
+        let name = url.parse::<ConnectionString>()?.get("dbname").unwrap_or("default").to_owned();
         Ok(Self { name, url: url.to_owned() })
+    }
+
+    /// If the URL names a pattern of schemas, returns the outbox of each matching schema, named `NAME/SCHEMA`.
+    /// Otherwise returns this database.
+    pub async fn expand(self) -> Result<Vec<Self>> {
+        let Some(pattern) = ConnectionString::schema_pattern(&self.url) else { return Ok(vec![self]) };
+        let outbox = |schema: String| {
+            Ok(Self {
+                name: format!("{}/{schema}", self.name),
+                url: ConnectionString::with_schema(&self.url, &schema)?,
+            })
+        };
+        matching_schemas(&self.open().await?, &pattern, Schemas::WithOutbox)
+            .await?
+            .into_iter()
+            .map(outbox)
+            .collect()
     }
 
     /// Opens a new connection.
@@ -54,7 +76,11 @@ impl Databases {
     pub fn select(&self, name: Option<&str>, option: &str) -> Result<Database> {
         let all = self.all();
         let has_default = self.is_shop() || all.len() == 1;
-        let names = all.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+        let mut names =
+            all.iter().take(MAX_LISTED).map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+        if all.len() > MAX_LISTED {
+            names += &format!(", and {} more", all.len() - MAX_LISTED);
+        }
         let found = all.iter().find(|one| name.map_or(has_default, |name| name == one.name));
         found.cloned().ok_or_else(|| Error::Invalid(format!("{option} must be one of: {names}")))
     }
@@ -63,7 +89,7 @@ impl Databases {
 /// Returns `url` with its database name replaced by `database`.
 pub fn database_url(url: &str, database: &str) -> Result<String> {
     let url = url.trim();
-    let parsed: ::database::ConnectionString = url.parse()?;
+    let parsed: ConnectionString = url.parse()?;
     let old = format!("/{}", parsed.get("dbname").unwrap_or_default());
     // Build several candidate connection strings, and use the first that parses to the original settings with the new
     // database name. Replacing the URL's path comes first, because it keeps the URL simple. The other candidates append

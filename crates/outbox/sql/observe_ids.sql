@@ -5,13 +5,19 @@
 -- table.
 -- $1 and $2: the id and created_at of the newest row that this session has seen, or null.
 with sequence as materialized (
-    select case when is_called then last_value else last_value - 1 end as drawn from outbox_id_seq)
+    select case when is_called then last_value else last_value - 1 end as drawn,
+           case when is_called then last_value end as last_value
+      from outbox_id_seq)
 select bound.low as stored_watermark,
        -- Sessions discard their watermarks when this value changes. It changes after TRUNCATE, a restart, a failover
-       -- and crash recovery. A connection to a pooler can outlive a restart or failover, so the session might not
-       -- otherwise notice one.
+       -- and crash recovery, and if the outbox or its database is created again. Watermarks outlive a connection, so
+       -- the session might not otherwise notice.
        bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
-                     * 1000000)::bigint as generation,
+                     * 1000000)::bigint
+                  + 'outbox_id_seq'::regclass::oid::bigint
+                  + (select oid::bigint from pg_database where datname = current_database()) as generation,
+       'outbox_id_seq'::regclass::oid as sequence_oid,
+       sequence.last_value,
        newest.id as newest_id,
        newest.created_at as newest_created_at,
        pg_snapshot_xmin(snapshot)::text::bigint as oldest_xid,

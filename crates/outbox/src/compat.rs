@@ -205,7 +205,7 @@ impl Session {
     /// Returns an error if a query fails. The session must then be dropped.
     pub async fn pending_shards(&mut self) -> Result<Vec<i16>, Error> {
         let pending = self.poll().await?;
-        self.last_polled_id = Some(pending.oldest_id.unwrap_or(self.watermarks.of_all() + 1));
+        self.last_polled_id = Some(pending.oldest_id.unwrap_or(self.scan.watermarks.of_all() + 1));
         Ok(pending.shards)
     }
 
@@ -240,7 +240,7 @@ impl Session {
     /// The watermark of `shard`.
     #[must_use]
     pub fn low_bound(&self, shard: i16) -> i64 {
-        self.watermarks.of(&[shard])
+        self.scan.watermarks.of(&[shard])
     }
 
     /// Whether a rejected row has a retry scheduled. This is the old name of [`Self::has_scheduled_retries`].

@@ -20,6 +20,8 @@ mod maintenance;
 mod replicas;
 mod requeue_scan;
 mod session;
+#[doc(hidden)]
+pub mod shared;
 mod statements;
 mod tls;
 mod wake;

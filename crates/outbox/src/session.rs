@@ -9,6 +9,7 @@ use crate::{
     Error,
     claim::{Fairness, Observation, Watermarks},
     connection::{configure_session, connect},
+    shared::{self, LOCK_TIMEOUT_SQL, Sequence},
     statements::Statements,
 };
 
@@ -54,12 +55,26 @@ pub struct Pending {
     pub backlog: i64,
 }
 
+/// What a session has learned about its outbox. It can be kept while the connection serves other outboxes.
+pub struct ScanState {
+    pub(crate) watermarks: Watermarks,
+    pub(crate) fairness: Fairness,
+    /// An estimate of how many rows fit into the size limit of a batch. It caps the row limit of the next fetch.
+    pub(crate) rows_that_fit: i64,
+}
+
+impl Default for ScanState {
+    fn default() -> Self {
+        Self { watermarks: Watermarks::default(), fairness: Fairness::default(), rows_that_fit: i64::MAX }
+    }
+}
+
 /// One connection with its prepared statements. Dropping it rolls back an open claim.
 pub struct Session {
     pub(crate) client: Client,
     pub(crate) statements: Box<Statements>,
     /// The SQL that begins a transaction. Behind a pooler, it also applies the session's settings with `SET LOCAL`.
-    begin_sql: String,
+    pub(crate) begin_sql: String,
     /// Postgres ends a claim that is idle for this long.
     pub(crate) idle_timeout: Duration,
     /// Whether a claim's transaction is open.
@@ -67,10 +82,9 @@ pub struct Session {
     /// True if the session claims only the shards that are assigned to CDC, and false if it claims only those assigned
     /// to polling. The column `outbox_shard.streamed` stores each shard's assignment.
     pub(crate) streamed: bool,
-    pub(crate) watermarks: Box<Watermarks>,
-    pub(crate) fairness: Fairness,
-    /// An estimate of how many rows fit into the size limit of a batch. It caps the row limit of the next fetch.
-    pub(crate) rows_that_fit: i64,
+    /// Whether the connection serves several outboxes in turn, and therefore has a lock timeout.
+    pub(crate) is_shared: bool,
+    pub(crate) scan: Box<ScanState>,
     /// An id below which the last [`Self::pending_shards`] call found no pending row. It is kept only for the old
     /// method [`Self::oldest_pending`].
     pub(crate) last_polled_id: Option<i64>,
@@ -82,19 +96,31 @@ impl Session {
     /// # Errors
     /// Returns an error if the URL is invalid, the server is unreachable, or the outbox has not been migrated.
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
-        let client = connect(options).await?;
+        Self::prepare(connect(options).await?, options, false).await
+    }
+
+    /// Connects like [`Self::connect`], for a connection that several outboxes will use in turn.
+    #[doc(hidden)]
+    pub async fn connect_shared(options: &SessionOptions) -> Result<Self, Error> {
+        Self::prepare(shared::connect(options).await?, options, true).await
+    }
+
+    async fn prepare(client: Client, options: &SessionOptions, is_shared: bool) -> Result<Self, Error> {
         let names_pooler =
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
         // Turn off synchronous_commit. If a Postgres crash undoes the marking of a row, the only harm is that the row
         // is sent twice. Set tcp_user_timeout to end the claim of a publisher that freezes while the server is sending
         // it rows.
-        let local_settings = format!(
+        let mut local_settings = format!(
             "{}set local synchronous_commit = off;
              set local idle_in_transaction_session_timeout = {timeout}; set local tcp_user_timeout = {timeout};",
             include_str!("../sql/plan_settings.sql"),
             timeout = options.idle_in_transaction_timeout.as_millis(),
         );
+        if is_shared {
+            local_settings += &format!("set local {LOCK_TIMEOUT_SQL};");
+        }
         let is_configured = !options.pooled
             && configure_session(&client, &local_settings.replace("set local", "set")).await?;
         let begin_sql = match is_configured {
@@ -108,14 +134,35 @@ impl Session {
             idle_timeout: options.idle_in_transaction_timeout,
             in_claim: false,
             streamed: false,
-            watermarks: Box::default(),
-            fairness: Fairness::default(),
-            rows_that_fit: i64::MAX,
+            is_shared,
+            scan: Box::default(),
             last_polled_id: None,
         };
         let ids = session.in_transaction(session.observe_ids()).await?;
         session.validate_watermarks(&ids).await?;
         Ok(session)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Exchanges what the session has learned about its outbox, before the connection is moved to another outbox.
+    /// Returns `None` if a claim was abandoned, in which case the session must be dropped.
+    #[doc(hidden)]
+    pub fn replace_scan_state(&mut self, state: Box<ScanState>) -> Option<Box<ScanState>> {
+        let previous = std::mem::replace(&mut self.scan, state);
+        (!self.in_claim).then_some(previous)
+    }
+
+    /// Returns a reading of the id sequence if the last poll has proved that no new row can appear until the sequence
+    /// moves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn quiet_at(&self) -> Option<Sequence> {
+        self.scan.watermarks.quiet_at
     }
 
     /// Restricts the session to the shards that are assigned to the replication stream. Only the CDC
@@ -135,15 +182,18 @@ impl Session {
         loop {
             self.check_open_writers().await?;
             let poll = async {
-                self.statements.poll.row(&self.client, &[&self.watermarks.of_all(), &self.streamed]).await
+                self.statements
+                    .poll
+                    .row(&self.client, &[&self.scan.watermarks.of_all(), &self.streamed])
+                    .await
             };
             let (ids, found) = self.in_transaction(try_join(self.observe_ids(), poll)).await?;
             if !self.validate_watermarks(&ids).await? {
                 continue;
             }
             let oldest_id: Option<i64> = found.try_get("oldest_id")?;
-            self.watermarks.polled(oldest_id, found.try_get("oldest_shard")?);
-            let backlog = match (found.try_get("many")?, oldest_id, self.watermarks.newest) {
+            self.scan.watermarks.polled(oldest_id, found.try_get("oldest_shard")?);
+            let backlog = match (found.try_get("many")?, oldest_id, self.scan.watermarks.newest) {
                 (true, Some(oldest), Some(newest)) => newest.id.saturating_sub(oldest).max(0),
                 _ => 0,
             };
@@ -157,7 +207,7 @@ impl Session {
     /// Returns an error if a query fails. The session must then be dropped.
     pub async fn save_watermark(&mut self) -> Result<(), Error> {
         self.roll_back_claim().await?;
-        let (watermark, generation) = (self.watermarks.of_all(), self.watermarks.generation);
+        let (watermark, generation) = (self.scan.watermarks.of_all(), self.scan.watermarks.generation);
         self.in_transaction(self.statements.save_watermark.execute(&self.client, &[&watermark, &generation]))
             .await?;
         Ok(())
@@ -169,10 +219,6 @@ impl Session {
     /// Returns an error if a query fails. The session must then be dropped.
     pub async fn has_scheduled_retries(&self) -> Result<bool, Error> {
         Ok(self.statements.has_scheduled_retries.row(&self.client, &[]).await?.try_get("exists")?)
-    }
-
-    pub(crate) async fn begin(&self) -> Result<(), DbError> {
-        self.client.batch_execute(&self.begin_sql).await
     }
 
     /// Rolls back the transaction of a claim that was dropped without a call to `Claim::settle`.
@@ -193,11 +239,17 @@ impl Session {
         &self,
         queries: impl Future<Output = Result<T, DbError>>,
     ) -> Result<T, DbError> {
-        Ok(try_join3(self.begin(), queries, self.client.batch_execute("commit")).await?.1)
+        Ok(try_join3(
+            self.client.batch_execute(&self.begin_sql),
+            queries,
+            self.client.batch_execute("commit"),
+        )
+        .await?
+        .1)
     }
 
     pub(crate) async fn observe_ids(&self) -> Result<Row, DbError> {
-        let (id, created_at) = self.watermarks.newest.map(|row| (row.id, row.created_at)).unzip();
+        let (id, created_at) = self.scan.watermarks.newest.map(|row| (row.id, row.created_at)).unzip();
         self.statements.observe_ids.row(&self.client, &[&id, &created_at]).await
     }
 
@@ -206,7 +258,7 @@ impl Session {
     /// caller must start again.
     pub(crate) async fn validate_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
         let observation = Observation::from_row(ids)?;
-        if self.watermarks.ids_were_reused(&observation) {
+        if self.scan.watermarks.ids_were_reused(&observation) {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
             self.roll_back_claim().await?;
             // Increment the counter `outbox_bound.life`, which makes every `Session` discard its watermarks. The
@@ -218,20 +270,20 @@ impl Session {
             .await?;
             return Ok(false);
         }
-        let same_generation = self.watermarks.generation == observation.generation;
+        let same_generation = self.scan.watermarks.generation == observation.generation;
         if !same_generation {
             self.roll_back_claim().await?;
         }
-        self.watermarks.observe(&observation);
+        self.scan.watermarks.observe(&observation);
         Ok(same_generation)
     }
 
     /// If an open transaction keeps the watermarks from advancing, checks which transactions have written to the
     /// outbox. The watermarks then wait only for those transactions, and not for long transactions on other tables.
     pub(crate) async fn check_open_writers(&mut self) -> Result<(), Error> {
-        if self.watermarks.is_held_up() {
+        if self.scan.watermarks.is_held_up() {
             let oldest = self.in_transaction(self.statements.oldest_writer.row(&self.client, &[])).await?;
-            self.watermarks.writers_ended_before(oldest.try_get("oldest_xid")?);
+            self.scan.watermarks.writers_ended_before(oldest.try_get("oldest_xid")?);
         }
         Ok(())
     }

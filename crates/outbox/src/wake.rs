@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, SessionOptions, connection};
 
-/// The LISTEN and NOTIFY channel. A fixed name is enough, because a database has only one outbox.
+/// The LISTEN and NOTIFY channel. All outboxes of a database share it.
 const CHANNEL: &str = "brew_outbox";
 
 /// The minimum time between two NOTIFYs. They are rate-limited because each takes a server-wide lock when it commits.

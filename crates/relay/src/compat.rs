@@ -1,12 +1,12 @@
 //! Adapters and former names, so that code written against earlier releases still compiles.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use runtime::Health;
 
 use crate::{
-    Mode, Observer, Options, RecordFormat, RunSetup, Source, Target, Turn, TurnError, Wake, polling::Polling,
-    publish,
+    Mode, Observer, Options, RunSetup, Setup, SharedOptions, Source, Target, Turn, TurnError, Wake,
+    polling::Polling, publish, shared::Database,
 };
 
 /// A polling worker that the caller drives one iteration at a time.
@@ -16,16 +16,10 @@ impl Worker {
     /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
     #[must_use]
     pub fn new(source: Source, target: Target, options: Options, observer: Option<Observer>) -> Self {
-        let setup = RunSetup {
-            source,
-            target,
-            options,
-            observer,
-            mode: Mode::Forever,
-            health: Health::default(),
-            wake: Wake::default(),
-            format: RecordFormat::Brew,
-        };
+        let database = Arc::new(Database::new(&source.name, false, 1));
+        let (mode, health, wake) = (Mode::Forever, Health::default(), Wake::default());
+        let setup = Setup { source, target, options, observer, mode, health, wake };
+        let setup = RunSetup::new(setup, &SharedOptions::default(), database);
         let strategy = Polling::single(&setup);
         Self(publish::Worker::new(setup, strategy))
     }

@@ -6,64 +6,33 @@ use outbox::{Decider, Mode as PublishMode};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Delivery, Error, Mode, RecordFormat, Report, RunSetup, Setup, TurnError, cdc, exactly_once, gauges,
-    metrics, notify_listener::listen, polling, seeded_bugs, tracker::Tracker,
+    Delivery, Error, Mode, Report, RunSetup, TurnError, cdc, exactly_once, gauges, maintenance, metrics,
+    polling, seeded_bugs, tracker::Tracker,
 };
 
-/// How often the publish mode is read.
+/// How often the publish mode is read, unless the slow round is longer.
 const MODE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the publish mode is read during a switch to polling, while polling must wait for the CDC leader to stop
 /// reading the WAL.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. A batch
-/// in progress is finished first. Failures are logged and retried, with a backoff that grows from 50 ms to 5 s.
-///
-/// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
-///
-/// # Errors
-/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
-pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
-    run_with_format(setup, RecordFormat::Brew, shutdown).await
-}
-
-/// Publishes an outbox as [`run`] does, with the headers that `format` selects.
-///
-/// # Errors
-/// Returns the same errors as [`run`].
-pub async fn run_with_format(
-    setup: Setup,
-    format: RecordFormat,
-    shutdown: CancellationToken,
-) -> Result<Report, Error> {
-    let setup = RunSetup::new(setup, format);
-    let RunSetup { source, options, .. } = &setup;
-    options.validate()?;
-    setup.health.not_ready(setup.health_part(), "not connected yet");
-    let done = shutdown.child_token();
-    // The guard stops the background tasks if this future is dropped before it finishes.
-    let _cancel_on_drop = done.clone().drop_guard();
-    let listener = (source.listen && setup.mode == Mode::Forever).then(|| {
-        let session = options.direct_session(source);
-        tokio::spawn(listen(source.name.clone(), session, setup.wake.clone(), done.clone()))
-    });
-    let gauges = (setup.mode == Mode::Forever).then(|| {
-        let session = options.direct_session(source);
-        tokio::spawn(gauges::run(source.name.clone(), session, setup.health.clone(), done.clone()))
-    });
-    let report = follow_mode(&setup, &shutdown).await;
-    done.cancel();
-    for task in [listener, gauges].into_iter().flatten() {
-        task.await?;
+/// Publishes one outbox until `shutdown`, or until it is drained in [`Mode::UntilDrained`]. In [`Mode::Forever`], this
+/// also updates its gauges and maintains its partitions.
+pub(crate) async fn run_outbox(setup: RunSetup, shutdown: CancellationToken) -> Result<Report, Error> {
+    let is_forever = setup.mode == Mode::Forever;
+    tokio::select! {
+        report = follow_mode(&setup, &shutdown) => report,
+        never = gauges::record_status(&setup), if is_forever => match never {},
+        never = gauges::scan_for_late_rows(&setup), if is_forever => match never {},
+        never = maintenance::in_slow_round(&setup), if is_forever && setup.upkeep.enabled => match never {},
     }
-    report
 }
 
 async fn follow_mode(setup: &RunSetup, shutdown: &CancellationToken) -> Result<Report, Error> {
     let mut tracker = Tracker::new(setup);
     let mut setting_applied = false;
     while !shutdown.is_cancelled() {
-        let pause = match prepare_mode(setup, &mut setting_applied).await {
+        let pause = match Box::pin(prepare_mode(setup, &mut setting_applied)).await {
             Ok(Some(mode)) => {
                 tracker.reset_delay();
                 let (report, finished) = run_mode(setup, mode, &mut setting_applied, shutdown).await?;
@@ -87,23 +56,36 @@ async fn prepare_mode(
     setup: &RunSetup,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
-    outbox::check_fixed_rows(&outbox::connect(&setup.options.direct_session(&setup.source)).await?).await?;
+    let session = setup.options.direct_session(&setup.source);
+    let borrowed = setup.database.checks.client(&session).await?;
+    outbox::check_fixed_rows(&borrowed.client).await?;
+    borrowed.give_back();
     if setup.mode == Mode::UntilDrained {
         apply_mode_setting(setup, setting_applied).await?;
     }
-    cdc::effective_mode(setup).await
+    let borrowed = setup.database.checks.client(&session).await?;
+    let is_polling = outbox::shared::is_polling(&borrowed.client).await?;
+    borrowed.give_back();
+    if is_polling { Ok(Some(PublishMode::Polling)) } else { cdc::effective_mode(setup).await }
 }
 
 /// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.
 async fn apply_mode_setting(setup: &RunSetup, setting_applied: &mut bool) -> Result<(), outbox::Error> {
     let (Some(mode), false) = (setup.source.mode.wanted(), *setting_applied) else { return Ok(()) };
-    let mut client = outbox::connect(&setup.options.direct_session(&setup.source)).await?;
+    let session = setup.options.direct_session(&setup.source);
+    let decider = Decider { who: "publisher", why: "its settings" };
     if mode == PublishMode::Cdc {
+        // Use a separate connection, because creating the replication slot waits for all open transactions.
+        let mut client = outbox::connect(&session).await?;
         // First check that this role can read the WAL. If it cannot, the switch would stop the other replicas from
         // polling, and no replica would publish.
         outbox::check_stream(&client).await?.usable()?;
+        outbox::set_mode(&mut client, mode, decider).await?;
+    } else {
+        let mut borrowed = setup.database.checks.client(&session).await?;
+        outbox::set_mode(&mut borrowed.client, mode, decider).await?;
+        borrowed.give_back();
     }
-    outbox::set_mode(&mut client, mode, Decider { who: "publisher", why: "its settings" }).await?;
     *setting_applied = true;
     Ok(())
 }
@@ -123,14 +105,15 @@ async fn run_mode(
             Mode::UntilDrained => std::future::pending().await,
         }
     };
+    // The large futures are boxed, because every outbox would otherwise reserve memory for them.
     let work = async {
         match (mode, setup.source.delivery) {
             (PublishMode::Polling, Delivery::AtLeastOnce) if seeded_bugs::any_armed() => {
-                Ok(seeded_bugs::run(setup, &stop).await)
+                Ok(Box::pin(seeded_bugs::run(setup, &stop)).await)
             }
             (PublishMode::Polling, Delivery::AtLeastOnce) => polling::run(setup, &stop).await,
             (PublishMode::Polling, Delivery::ExactlyOnce) => exactly_once::run(setup, &stop).await,
-            (PublishMode::Cdc, Delivery::AtLeastOnce) => Ok(cdc::run(setup, &stop).await),
+            (PublishMode::Cdc, Delivery::AtLeastOnce) => Ok(Box::pin(cdc::run(setup, &stop)).await),
             (PublishMode::Cdc, Delivery::ExactlyOnce) => {
                 let why = "exactly-once delivery requires polling, but the outbox is in CDC mode: run `brewctl \
                      outbox mode polling`";
@@ -154,7 +137,7 @@ async fn run_mode(
 /// reserved for the CDC leader, which happens when that leader dies during a switch.
 async fn mode_changed(setup: &RunSetup, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
-    let (mut client, mut last_error) = (None, String::new());
+    let mut last_error = String::new();
     loop {
         // Switch to the configured publish mode here, concurrently with publishing. A switch to CDC creates a
         // replication slot, which waits for all open transactions and would otherwise delay publishing.
@@ -167,19 +150,17 @@ async fn mode_changed(setup: &RunSetup, mode: PublishMode, setting_applied: &mut
                 last_error = text;
             }
         }
-        tokio::time::sleep(MODE_INTERVAL).await;
-        let connected = match client.take() {
-            Some(client) => Ok(client),
-            None => outbox::connect(&session).await,
-        };
-        let Ok(connected) = connected else { continue };
+        tokio::time::sleep(setup.round_wait(MODE_INTERVAL)).await;
         let changed = async {
-            let orphaned = mode == PublishMode::Polling && outbox::is_streaming(&connected).await?;
-            Ok::<_, outbox::Error>(orphaned || outbox::effective_mode(&connected).await?.0 != mode)
+            let borrowed = setup.database.checks.client(&session).await?;
+            let orphaned = mode == PublishMode::Polling && outbox::is_streaming(&borrowed.client).await?;
+            let changed = orphaned || outbox::effective_mode(&borrowed.client).await?.0 != mode;
+            borrowed.give_back();
+            Ok::<_, outbox::Error>(changed)
         };
         match changed.await {
             Ok(true) => return,
-            Ok(false) => client = Some(connected),
+            Ok(false) => {}
             Err(error) => {
                 tracing::debug!(
                     source = setup.source.name,

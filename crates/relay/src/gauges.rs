@@ -1,17 +1,18 @@
 //! Records the outbox and CDC gauges. Also finds pending rows below the watermark, which no claim would fetch, and
 //! requeues them so that they are published.
 
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use opentelemetry::{KeyValue, metrics::Gauge};
-use outbox::SessionOptions;
-use runtime::Health;
 use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
-use tokio_util::sync::CancellationToken;
 
-/// The minimum wait between two checks of the outbox's status, which update the gauges. Each check opens its own
-/// connection.
+use crate::RunSetup;
+
+/// The minimum wait between two checks of the outbox's status, which update the gauges.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
 /// The interval between searches for pending rows below the watermark. Postgres stores the time of the last search, so
 /// only one replica searches per interval.
@@ -21,70 +22,94 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// old snapshot and prevents vacuuming.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
-/// Updates the gauges and requeues rows below the watermark, until `shutdown`.
+const STATUS_GAUGES: [&catalogue::Metric; 5] = [
+    &catalogue::OUTBOX_PENDING,
+    &catalogue::OUTBOX_OLDEST,
+    &catalogue::OUTBOX_PARKED,
+    &catalogue::OUTBOX_SLOT,
+    &catalogue::NOTIFY_QUEUE,
+];
+
+/// Updates the gauges periodically.
 ///
 /// Reports the relay as not ready while a Kafka ACL denies writes to a topic, or while a row that the migrations
 /// inserted, such as a shard's row in `outbox_shard`, is missing. If Postgres is unreachable, the gauges keep their
 /// last values, and the workers report the failure.
-pub(crate) async fn run(
-    source: String,
-    session: SessionOptions,
-    health: Health,
-    shutdown: CancellationToken,
-) {
-    tokio::select! {
-        () = record_status(&source, &session, &health) => {}
-        () = scan_for_late_rows(&source, &session) => {}
-        () = shutdown.cancelled() => {}
-    }
-}
-
-async fn record_status(source: &str, session: &SessionOptions, health: &Health) {
-    let label = [KeyValue::new("source", source.to_owned())];
-    let pending = metrics::gauge(&catalogue::OUTBOX_PENDING);
-    let oldest = metrics::gauge(&catalogue::OUTBOX_OLDEST);
-    let parked = metrics::gauge(&catalogue::OUTBOX_PARKED);
-    let notify_queue = metrics::gauge(&catalogue::NOTIFY_QUEUE);
-    let slot = metrics::gauge(&catalogue::OUTBOX_SLOT);
+pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
+    let RunSetup { source, health, .. } = setup;
+    let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));
     loop {
-        let started = Instant::now();
+        let mut borrowed_at = None;
         let found = async {
-            let mut client = outbox::connect(session).await?;
-            let part = format!("schema of {source}");
-            match outbox::check_fixed_rows(&client).await {
-                Ok(()) => health.ready(part),
-                Err(error) => health.not_ready(part, telemetry::chain(&error)),
+            let mut borrowed = setup.database.checks.client(&session).await?;
+            borrowed_at = Some(Instant::now());
+            let client = &mut borrowed.client;
+            match outbox::check_fixed_rows(client).await {
+                Ok(()) => health.ready(&schema_part),
+                Err(error) => health.not_ready(&schema_part, telemetry::chain(&error)),
             }
-            let part = format!("topics of {source}");
-            match outbox::denied_topics(&client).await?.as_slice() {
-                [] => health.ready(part),
-                denied => health.not_ready(part, format!("not authorized to write to {}", denied.join(", "))),
+            match outbox::denied_topics(client).await?.as_slice() {
+                [] => health.ready(&topics_part),
+                denied => health
+                    .not_ready(&topics_part, format!("not authorized to write to {}", denied.join(", "))),
             }
-            Ok::<_, outbox::Error>((
-                outbox::gauges(&mut client).await?,
-                outbox::notify_queue_usage(&client).await?,
-            ))
+            let (found, queue_usage) =
+                (outbox::gauges(client).await?, outbox::notify_queue_usage(client).await?);
+            borrowed.give_back();
+            let (pending, parked) = (found.pending as f64, found.parked as f64);
+            Ok::<_, outbox::Error>([
+                pending,
+                found.oldest_pending_age_s,
+                parked,
+                found.slot_lag_bytes,
+                queue_usage,
+            ])
         };
         match found.await {
-            Ok((found, queue_usage)) => {
-                notify_queue.record(queue_usage, &label);
-                pending.record(found.pending as f64, &label);
-                oldest.record(found.oldest_pending_age_s, &label);
-                parked.record(found.parked as f64, &label);
-                slot.record(found.slot_lag_bytes, &label);
-            }
+            Ok(values) => record(setup, values),
             Err(error) => {
-                tracing::debug!(source, error = telemetry::chain(&error), "failed to query outbox status");
+                tracing::debug!(
+                    source = source.name,
+                    error = telemetry::chain(&error),
+                    "failed to query outbox status"
+                );
             }
         }
-        tokio::time::sleep(MIN_STATUS_WAIT.max(started.elapsed() * STATUS_WAIT_FACTOR)).await;
+        let duration = borrowed_at.map_or(Duration::ZERO, |at| at.elapsed());
+        tokio::time::sleep(setup.round_wait(MIN_STATUS_WAIT.max(duration * STATUS_WAIT_FACTOR))).await;
     }
 }
 
-async fn scan_for_late_rows(source: &str, session: &SessionOptions) {
+/// Withdraws what [`record_status`] has reported about an outbox that no longer exists. A series cannot be removed, so
+/// the gauges are set to 0, which ends their alerts.
+pub(crate) fn clear(setup: &RunSetup) {
+    health_parts(setup).iter().for_each(|part| setup.health.forget(part));
+    record(setup, Default::default());
+}
+
+fn health_parts(setup: &RunSetup) -> [String; 2] {
+    ["schema", "topics"].map(|part| format!("{part} of {}", setup.source.name))
+}
+
+/// Records `values`, which are in the order of [`STATUS_GAUGES`].
+fn record(setup: &RunSetup, values: [f64; STATUS_GAUGES.len()]) {
+    let label = [KeyValue::new("source", setup.source.name.clone())];
+    for (metric, value) in STATUS_GAUGES.into_iter().zip(values) {
+        metrics::gauge(metric).record(value, &label);
+    }
+}
+
+/// Periodically requeues the pending rows below the watermark.
+pub(crate) async fn scan_for_late_rows(setup: &RunSetup) -> Infallible {
+    let (source, session) = (&setup.source.name, setup.options.direct_session(&setup.source));
+    tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
     loop {
-        let found =
-            async { outbox::requeue_late_rows(&mut outbox::connect(session).await?, SCAN_INTERVAL).await };
+        let found = async {
+            let mut borrowed = setup.database.maintenance.client(&session).await?;
+            let late = outbox::requeue_late_rows(&mut borrowed.client, SCAN_INTERVAL).await?;
+            borrowed.give_back();
+            Ok::<_, outbox::Error>(late)
+        };
         match found.await {
             Ok(0) => {}
             Ok(late) => {
@@ -102,7 +127,7 @@ async fn scan_for_late_rows(source: &str, session: &SessionOptions) {
                 );
             }
         }
-        tokio::time::sleep(SCAN_INTERVAL / 4).await;
+        tokio::time::sleep(setup.round_wait(SCAN_INTERVAL / 4)).await;
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! Start reading at `publish/mod.rs`, which has the loop: lock shards, fetch, produce, mark, commit. Three independent
 //! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run`] picks one of them.
+//! `shared/` lets idle outboxes sleep, and lets the outboxes of one database share their connections.
 
 mod cdc;
 mod compat;
+mod databases;
 mod driver;
 mod exactly_once;
 mod gauges;
@@ -17,13 +19,14 @@ mod publish;
 mod records;
 mod seeded_bugs;
 mod setup;
+mod shared;
 mod tracker;
 mod turn;
 
 pub use outbox::Wake;
 
 pub use compat::Worker;
-pub use driver::{run, run_with_format};
+pub use databases::{SharedOptions, run, run_all, run_with_format};
 pub use maintenance::{UpkeepOptions, upkeep};
 pub use options::{Delivery, Options, Source, Target, WantedMode};
 pub use records::RecordFormat;

@@ -2,11 +2,12 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use outbox::{MaintenanceOptions, MaintenanceReport};
+use outbox::{MaintenanceOptions, MaintenanceReport, SessionOptions};
 use serde::Deserialize;
+use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Options, Source, options::check_rules};
+use crate::{Error, Options, RunSetup, Source, options::check_rules, shared::Pool};
 
 /// The settings for partition maintenance, which creates daily partitions and drops expired ones.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -81,36 +82,50 @@ pub async fn upkeep(
     options: UpkeepOptions,
     shutdown: CancellationToken,
 ) -> Result<(), Infallible> {
-    if !options.enabled {
-        return Ok(());
+    if options.enabled {
+        let (pool, session) = (Pool::without_reuse(), relay.direct_session(&source));
+        shutdown.run_until_cancelled(maintain(&source.name, &pool, &session, &options)).await;
     }
-    let session = relay.direct_session(&source);
+    Ok(())
+}
+
+/// Maintains the partitions of one of a database's outboxes, starting at its moment in the slow round.
+pub(crate) async fn in_slow_round(setup: &RunSetup) -> Infallible {
+    tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
+    let session = setup.options.direct_session(&setup.source);
+    maintain(&setup.source.name, &setup.database.maintenance, &session, &setup.upkeep).await
+}
+
+async fn maintain(
+    source: &str,
+    pool: &Pool<Client>,
+    session: &SessionOptions,
+    options: &UpkeepOptions,
+) -> Infallible {
     loop {
         let run = async {
-            outbox::maintain_partitions(&mut outbox::connect(&session).await?, options.for_outbox()).await
+            let mut borrowed = pool.client(session).await?;
+            let report = outbox::maintain_partitions(&mut borrowed.client, options.for_outbox()).await?;
+            borrowed.give_back();
+            Ok::<_, outbox::Error>(report)
         };
-        let result = tokio::select! {
-            result = run => result,
-            () = shutdown.cancelled() => return Ok(()),
-        };
-        let wait = match result {
+        let wait = match run.await {
             Ok(report) => {
-                log_report(&source.name, &report);
+                log_report(source, &report);
                 if report.left.is_empty() { options.every_ms } else { options.every_ms.min(30_000) }
             }
             Err(error) => {
-                let error = telemetry::chain(&error);
-                tracing::warn!(source = source.name, error, "outbox partition maintenance failed");
+                tracing::warn!(
+                    source,
+                    error = telemetry::chain(&error),
+                    "outbox partition maintenance failed"
+                );
                 options.every_ms
             }
         };
         // Add jitter, because outboxes in one database share the maintenance lock. With equal intervals, the same
         // outbox could find the lock taken every time.
-        let wait = wait - fastrand::u64(..=wait / 10);
-        tokio::select! {
-            () = tokio::time::sleep(Duration::from_millis(wait)) => {}
-            () = shutdown.cancelled() => return Ok(()),
-        }
+        tokio::time::sleep(Duration::from_millis(wait - fastrand::u64(..=wait / 10))).await;
     }
 }
 

@@ -47,13 +47,15 @@ impl BatchMetrics {
     pub(crate) fn new(setup: &crate::RunSetup) -> Self {
         let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
+        // The tenants of a pattern share their histograms, because each histogram has up to 19 series.
+        let histogram_label = &[KeyValue::new("source", setup.configured_name.clone())];
         Self {
             sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),
             published: PUBLISHED.bind(label),
             moved: TURNS.bind(&[source.clone(), KeyValue::new("outcome", MOVED)]),
-            batches: BATCHES.bind(label),
-            waits: WAITS.bind(label),
-            claims: CLAIMS.bind(label),
+            batches: BATCHES.bind(histogram_label),
+            waits: WAITS.bind(histogram_label),
+            claims: CLAIMS.bind(histogram_label),
             source,
         }
     }

@@ -1,9 +1,14 @@
 //! The input and the result of a relay run.
 
+use std::{sync::Arc, time::Duration};
+
 use outbox::Wake;
 use runtime::Health;
 
-use crate::{Observer, Options, RecordFormat, Source, Target};
+use crate::{
+    Observer, Options, RecordFormat, SharedOptions, Source, Target, UpkeepOptions,
+    shared::{Database, schema_of},
+};
 
 /// When a relay stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,16 +65,48 @@ pub(crate) struct RunSetup {
     pub(crate) observer: Option<Observer>,
     pub(crate) wake: Wake,
     pub(crate) format: RecordFormat,
+    pub(crate) upkeep: UpkeepOptions,
+    pub(crate) database: Arc<Database>,
+    /// The schema that `source.url` names.
+    pub(crate) schema: Option<String>,
+    /// The source's name in the settings. For a tenant, it is the name of the pattern's source.
+    pub(crate) configured_name: String,
+    /// This outbox's moment in the slow round, as a fraction of the round.
+    pub(crate) moment: f64,
 }
 
 impl RunSetup {
-    pub(crate) fn new(setup: Setup, format: RecordFormat) -> Self {
+    pub(crate) fn new(setup: Setup, shared: &SharedOptions, database: Arc<Database>) -> Self {
         let Setup { source, target, options, mode, health, observer, wake } = setup;
-        Self { source, target, options, mode, health, observer, wake, format }
+        Self {
+            schema: schema_of(&source.url),
+            configured_name: source.name.clone(),
+            moment: fastrand::f64(),
+            format: shared.format,
+            upkeep: shared.upkeep.clone(),
+            source,
+            target,
+            options,
+            mode,
+            health,
+            observer,
+            wake,
+            database,
+        }
+    }
+
+    /// Derives the setup of one tenant from the setup of its pattern.
+    pub(crate) fn for_tenant(&self, source: Source) -> Self {
+        Self { schema: schema_of(&source.url), moment: fastrand::f64(), source, ..self.clone() }
+    }
+
+    /// The wait before periodic work is repeated: `interval`, or longer if the database has many outboxes.
+    pub(crate) fn round_wait(&self, interval: Duration) -> Duration {
+        self.database.round_wait(self.moment, interval)
     }
 
     pub(crate) fn client_id(&self) -> String {
-        format!("brew-relay-{}", self.source.name)
+        format!("brew-relay-{}", self.database.name)
     }
 
     /// The relay's name in `/readyz`.

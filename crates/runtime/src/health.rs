@@ -34,6 +34,11 @@ impl Health {
         self.parts().insert(part.into(), None);
     }
 
+    /// Removes a part that the service no longer has.
+    pub fn forget(&self, part: &str) {
+        self.parts().remove(part);
+    }
+
     /// Lists each part that is not ready, with its reason. The list is empty if the service is ready.
     #[must_use]
     pub fn waiting_for(&self) -> Vec<String> {

@@ -4,7 +4,10 @@ use opentelemetry::{
     global,
     metrics::{Counter, Gauge, Histogram},
 };
-use opentelemetry_sdk::{Resource, metrics::SdkMeterProvider};
+use opentelemetry_sdk::{
+    Resource,
+    metrics::{Instrument, SdkMeterProvider, Stream},
+};
 use prometheus::{Registry, TextEncoder};
 
 use crate::catalogue::Metric;
@@ -13,6 +16,9 @@ use crate::catalogue::Metric;
 const SECONDS: [f64; 16] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0];
 const ROWS: [f64; 11] = [1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1000.0, 2500.0, 10_000.0];
+/// The maximum number of series of one of the relay's metrics. A publisher of 500 outboxes would exceed the SDK's
+/// default of 2,000.
+const RELAY_SERIES: usize = 14_000;
 
 /// Creates a counter. It records nothing if it is created before [`init`](crate::init).
 #[must_use]
@@ -64,5 +70,14 @@ pub(crate) fn provider(resource: Resource) -> Result<SdkMeterProvider, crate::Er
         .without_counter_suffixes()
         .scope_info_enabled(false)
         .build()?;
-    Ok(SdkMeterProvider::builder().with_resource(resource).with_reader(exporter).build())
+    let per_outbox = |instrument: &Instrument| {
+        let is_per_outbox =
+            ["brew_relay_", "brew_outbox_"].iter().any(|start| instrument.name().starts_with(start));
+        is_per_outbox.then(|| Stream::builder().with_cardinality_limit(RELAY_SERIES).build().ok())?
+    };
+    Ok(SdkMeterProvider::builder()
+        .with_resource(resource)
+        .with_reader(exporter)
+        .with_view(per_outbox)
+        .build())
 }

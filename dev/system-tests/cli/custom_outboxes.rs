@@ -85,3 +85,22 @@ async fn outbox_status_shows_a_bridge_and_its_disabled_trigger() {
     database.execute("alter table events disable trigger all").await;
     assert!(brew(&status, &[]).await.unwrap().contains("BROKEN: its trigger is disabled"));
 }
+
+#[tokio::test]
+async fn outbox_status_of_many_tenants_lists_only_those_that_need_attention() {
+    let database = testkit::database(Vec::new()).await;
+    let client = database.client().await;
+    for schema in (10..32).map(|n| format!("t{n}")) {
+        outbox::install(&client, &outbox::migrations(&schema), Some(&schema)).await.unwrap();
+    }
+    database.execute("select t17.outbox_append('a', 't', '1')").await;
+    let status = format!("outbox status --url {}?schema=t*", database.url);
+    let table = brew(&status, &[]).await.unwrap();
+    assert!(table.contains("/t17") && !table.contains("/t18") && table.contains("21 of 22"), "{table}");
+    let all: Vec<Value> =
+        serde_json::from_str(&brew(&format!("{status} --json"), &[]).await.unwrap()).unwrap();
+    assert_eq!(all.len(), 22);
+    assert!(brew(&status.replace("status", "pause"), &[]).await.unwrap_err().contains("and 2 more"));
+    database.execute("drop table t20.outbox_bound").await;
+    assert!(brew(&status, &[]).await.unwrap_err().contains("/t20"));
+}

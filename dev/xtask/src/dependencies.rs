@@ -11,7 +11,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("brew-outbox", "database events inbox messaging outbox relay runtime telemetry"),
     (
         "cli",
-        "auth brew-console cli-common events lab messaging operations outbox proto runtime settings telemetry",
+        "auth brew-console cli-common database events lab messaging operations outbox proto runtime settings telemetry",
     ),
     ("cli-common", "events messaging operations settings"),
     ("database", "telemetry"),
@@ -21,7 +21,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("operations", "database events inbox messaging outbox proto telemetry"),
     ("outbox", "database events telemetry"),
     ("recovery", "database events inbox messaging outbox telemetry"),
-    ("relay", "events messaging outbox runtime telemetry"),
+    ("relay", "database events messaging outbox runtime telemetry"),
     ("runtime", "telemetry"),
     (
         "shop-service",

@@ -25,3 +25,10 @@ pub enum Error {
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
 }
+
+impl Error {
+    /// Describes why a command failed for the source `name`.
+    pub(crate) fn of_source(name: &str, why: &str) -> Self {
+        database::Error::Database(sea_orm::DbErr::Migration(format!("sources.{name}: {why}"))).into()
+    }
+}

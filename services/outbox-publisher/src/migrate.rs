@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use database::{ConnectionString, Migration};
-use outbox::adopt::Table;
+use outbox::{adopt::Table, shared::Schemas};
 use secrecy::ExposeSecret;
 use tokio::time::Instant;
 use tokio_postgres::Client;
@@ -14,6 +14,7 @@ use crate::{
     settings::{Settings, SourceSettings},
 };
 
+const MAX_NAME_LENGTH: usize = 63;
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 
@@ -55,7 +56,8 @@ pub struct MigrateOptions {
 
 impl MigrateOptions {
     fn outbox_name(&self, source: &str) -> String {
-        self.name.clone().unwrap_or_else(|| source.to_lowercase().replace('_', "-"))
+        let valid = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+        self.name.clone().unwrap_or_else(|| source.chars().take(MAX_NAME_LENGTH).map(valid).collect())
     }
 
     pub(crate) fn migrations(&self, source: &str) -> Vec<Migration> {
@@ -80,24 +82,35 @@ pub async fn migrate(settings: Settings, name: &str) -> Result<(), Error> {
 pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Result<(), Error> {
     if options.sql {
         let first = settings.sources.first_key_value();
+        if let Some((name, _)) = first.filter(|(_, source)| source.is_pattern()) {
+            return Err(Error::of_source(name, "--sql needs one schema, not a pattern"));
+        }
         let migrations = options.migrations(first.map_or(crate::settings::DEFAULT_SOURCE, |(name, _)| name));
         print_line(outbox::install_sql(&migrations, first.and_then(|(_, source)| schema(source)).as_deref()));
         return Ok(());
     }
     settings.validate()?;
+    let settings = settings.expand_patterns(Schemas::All).await?;
+    if settings.sources.is_empty() {
+        print_line(format_args!("no schema matches the pattern; create the schema first"));
+    }
+    // One outbox that cannot be migrated must not keep the others on their old schema.
+    let mut failures = Vec::new();
     for (name, source) in &settings.sources {
-        let failed = |why: &str| {
-            database::Error::Database(sea_orm::DbErr::Migration(format!("sources.{name}: {why}")))
-        };
-        let differences = migrate_source(&settings, name, source, options)
-            .await
-            .map_err(|error| failed(&telemetry::chain(&error)))?;
-        if !differences.is_empty() {
-            let why = format!("the table outbox cannot be adopted:\n  {}", differences.join("\n  "));
-            return Err(failed(&why).into());
+        match migrate_source(&settings, name, source, options).await {
+            Ok(differences) if differences.is_empty() => {}
+            Ok(differences) => {
+                failures.push((
+                    name,
+                    format!("the table outbox cannot be adopted:\n  {}", differences.join("\n  ")),
+                ));
+            }
+            Err(error) => failures.push((name, telemetry::chain(&error))),
         }
     }
-    Ok(())
+    let Some(((name, why), others)) = failures.split_first() else { return Ok(()) };
+    let others: String = others.iter().map(|(name, why)| format!("\nsources.{name}: {why}")).collect();
+    Err(Error::of_source(name, &format!("{why}{others}")))
 }
 
 /// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns the schema
@@ -170,7 +183,8 @@ pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
     source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
 }
 
-/// Waits until the outbox of every source has this version's schema.
+/// Waits until the outbox of every source has this version's schema. It does not wait for a pattern of schemas, because
+/// one broken tenant would then keep the publisher from starting for all.
 ///
 /// # Errors
 /// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.
@@ -179,7 +193,7 @@ pub async fn await_schema(settings: Settings) -> Result<(), Error> {
     // Any outbox name works here, because `missing_migrations` compares only migration names, which do not depend on
     // the outbox name.
     let migrations = outbox::migrations("any");
-    for source in settings.sources.values() {
+    for source in settings.sources.values().filter(|source| !source.is_pattern()) {
         let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());
         loop {
             let query =

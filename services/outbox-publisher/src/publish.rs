@@ -2,14 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use relay::{Mode, Observer, Published, Setup, Target, Wake};
+use relay::{Mode, Observer, Published, Setup, SharedOptions, Target, Wake};
 use runtime::{Health, Supervisor, serve_admin};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     error::Error,
     output::print_line,
-    settings::{AllSettings, Settings},
+    settings::{AllSettings, Settings, SourceSettings},
 };
 
 /// The name of the readiness check that passes once a Kafka broker has responded. It is separate from the readiness
@@ -47,37 +47,28 @@ pub async fn publish_all(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let AllSettings { base: settings, topic_partitions, format } = all;
+    let AllSettings { base: settings, topic_partitions, format, max_connections } = all;
     settings.validate()?;
+    let mut shared = SharedOptions::default();
+    (shared.format, shared.upkeep, shared.max_connections) =
+        (format, settings.upkeep.clone(), max_connections);
+    shared.validate()?;
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
     let relays = shutdown.child_token();
     let mode = if options.exit_when_drained { Mode::UntilDrained } else { Mode::Forever };
     let target = Target { kafka: settings.kafka.clone(), declared: topic_partitions };
     let observer = options.print_records.then(|| Arc::new(print_record) as Observer);
-    let mut running = Vec::new();
-    for (name, source) in &settings.sources {
-        let source = source.relay_source(name);
-        if mode == Mode::Forever {
-            let maintenance = relay::upkeep(
-                source.clone(),
-                settings.relay.clone(),
-                settings.upkeep.clone(),
-                relays.clone(),
-            );
-            tasks.spawn("upkeep", maintenance);
-        }
-        let setup = Setup {
-            source,
-            target: target.clone(),
-            options: settings.relay.clone(),
-            mode,
-            health: health.clone(),
-            observer: observer.clone(),
-            wake: Wake::default(),
-        };
-        running.push(relay::run_with_format(setup, format, relays.clone()));
-    }
+    let setup = |(name, source): (&String, &SourceSettings)| Setup {
+        source: source.relay_source(name),
+        target: target.clone(),
+        options: settings.relay.clone(),
+        mode,
+        health: health.clone(),
+        observer: observer.clone(),
+        wake: Wake::default(),
+    };
+    let running = relay::run_all(settings.sources.iter().map(setup).collect(), shared, relays.clone());
     if mode == Mode::Forever {
         health.not_ready(BROKER_CHECK, "not checked yet");
         let timeout = Duration::from_millis(settings.relay.connect_timeout_ms);
@@ -86,8 +77,7 @@ pub async fn publish_all(
     let admin = relays.clone();
     tasks.spawn("admin", serve_admin(settings.admin.address, health, admin.clone()));
     tasks.spawn("relays", async move {
-        let reports = futures::future::try_join_all(running).await?;
-        let published: usize = reports.iter().map(|report| report.published).sum();
+        let published = running.await?.published;
         tracing::info!(published, "relays stopped");
         // All relays have stopped, so stop the admin server too.
         admin.cancel();

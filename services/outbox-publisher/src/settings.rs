@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
+use database::ConnectionString;
 use messaging::KafkaOptions;
-use relay::{Delivery, RecordFormat, Source, WantedMode};
+use outbox::shared::{Schemas, matching_schemas};
+use relay::{Delivery, RecordFormat, SharedOptions, Source, WantedMode};
 use runtime::AdminOptions;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
@@ -52,6 +54,17 @@ impl Settings {
         }
     }
 
+    /// Replaces each source that names a pattern of schemas with one source for each schema that matches now.
+    pub(crate) async fn expand_patterns(mut self, which: Schemas) -> Result<Self, Error> {
+        let mut sources = BTreeMap::new();
+        for (name, source) in &self.sources {
+            let expanded = source.expand(name, which).await;
+            sources.extend(expanded.map_err(|error| Error::of_source(name, &telemetry::chain(&error)))?);
+        }
+        self.sources = sources;
+        Ok(self)
+    }
+
     /// Returns the options for a Postgres session that connects to the `direct_url` of `source`, which bypasses any
     /// pooler.
     pub(crate) fn direct_session(&self, source: &SourceSettings) -> outbox::SessionOptions {
@@ -77,18 +90,21 @@ pub struct AllSettings {
     pub topic_partitions: BTreeMap<String, usize>,
     /// The headers to write, as `relay.cloudevents` selects them.
     pub format: RecordFormat,
+    /// The maximum number of connections to one database, from `relay.max_connections`.
+    pub max_connections: usize,
 }
 
 impl From<Settings> for AllSettings {
     fn from(base: Settings) -> Self {
         let topic_partitions =
             events::topic::ALL.map(|topic| (topic.to_owned(), base.kafka.partitions)).into();
-        Self { base, topic_partitions, format: RecordFormat::Brew }
+        let SharedOptions { format, max_connections, .. } = SharedOptions::default();
+        Self { base, topic_partitions, format, max_connections }
     }
 }
 
-/// The settings of one outbox.
-#[derive(Debug, Deserialize)]
+/// The settings of one outbox, or of the outboxes in a pattern of schemas.
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SourceSettings {
     /// The URL of the outbox's database.
@@ -110,6 +126,32 @@ pub struct SourceSettings {
 }
 
 impl SourceSettings {
+    /// Whether the URL names a pattern of schemas, such as `?schema=tenant_*`.
+    pub(crate) fn is_pattern(&self) -> bool {
+        ConnectionString::schema_pattern(self.url.expose_secret()).is_some()
+    }
+
+    /// Lists the outboxes of this source, which is called `name`. For a pattern, these are named `NAME/SCHEMA`.
+    pub(crate) async fn expand(
+        &self,
+        name: &str,
+        which: Schemas,
+    ) -> Result<Vec<(String, Self)>, outbox::Error> {
+        let Some(pattern) = ConnectionString::schema_pattern(self.url.expose_secret()) else {
+            return Ok(vec![(name.to_owned(), self.clone())]);
+        };
+        let Source { url, direct_url, .. } = self.relay_source(name);
+        let schemas =
+            matching_schemas(&outbox::connect_to_primary(&direct_url).await?, &pattern, which).await?;
+        let outbox = |schema: String| {
+            let in_schema = |url| ConnectionString::with_schema(url, &schema).ok().map(SecretString::from);
+            let source = Self { url: in_schema(&url)?, direct_url: in_schema(&direct_url)?, ..self.clone() };
+            Some((format!("{name}/{schema}"), source))
+        };
+        let invalid = outbox::Error::Invalid { field: "the database URL", rule: "accept a schema" };
+        schemas.into_iter().map(outbox).collect::<Option<_>>().ok_or(invalid)
+    }
+
     /// Converts these settings to the relay's description of the source `name`.
     pub(crate) fn relay_source(&self, name: &str) -> Source {
         let defaults = Source::new(name, self.url.expose_secret());
@@ -142,7 +184,7 @@ pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
     let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());
     let Some(url) = std::env::var("DATABASE_URL").ok().filter(|_| !has_url) else { return Ok(configured) };
 
-    url.parse::<database::ConnectionString>().map_err(|why| invalid("DATABASE_URL", why))?;
+    url.parse::<ConnectionString>().map_err(|why| invalid("DATABASE_URL", why))?;
     let source = (format!("BREW__SOURCES__{DEFAULT_SOURCE}__URL"), url);
     let mut single = read(file, std::env::vars().chain([source]))?;
     if let Ok(brokers) = std::env::var("KAFKA_BROKERS")
@@ -162,7 +204,12 @@ fn read(
     let mut take = |section: &str, key| values[section].as_object_mut()?.remove(key);
     let (list, cloudevents) =
         (take("kafka", "topic_partitions").unwrap_or_default(), take("relay", "cloudevents"));
+    let max_connections = take("relay", "max_connections").and_then(|value| value.as_u64());
     let mut all = AllSettings::from(serde_path_to_error::deserialize::<_, Settings>(values)?);
+    all.max_connections = max_connections
+        .and_then(|count| usize::try_from(count).ok())
+        .filter(|count| *count >= 5)
+        .ok_or_else(|| invalid("relay.max_connections", "must be at least 5"))?;
     if cloudevents == Some(true.into()) {
         all.format = RecordFormat::CloudEvents;
     }
@@ -189,5 +236,9 @@ mod tests {
     fn default_toml_has_the_same_values_as_the_relay_crates_default_options() {
         assert_eq!(super::load(None).unwrap().upkeep, relay::UpkeepOptions::default());
         assert_eq!(super::load(None).unwrap().relay, relay::Options::default());
+        assert_eq!(
+            super::load_all(None).unwrap().max_connections,
+            relay::SharedOptions::default().max_connections
+        );
     }
 }

@@ -15,6 +15,10 @@ use crate::{error::Error, output::print_line, settings::Settings};
 pub async fn setup_cdc(settings: Settings, check: bool, remove: bool) -> Result<(), Error> {
     settings.validate()?;
     for (name, source) in &settings.sources {
+        if source.is_pattern() {
+            print_line(format_args!("{name}: skipped, because a pattern of schemas is always polled"));
+            continue;
+        }
         let options = settings.direct_session(source);
         setup(name, &options, check, remove).await.map_err(|error| Error::Cdc(name.clone(), error))?;
     }

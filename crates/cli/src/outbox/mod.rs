@@ -16,7 +16,7 @@ use cli_common::selftest;
 use operations::{Database, Databases};
 use tokio_postgres::Client;
 
-use crate::target::Target;
+use crate::target::{Target, own_databases};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -166,18 +166,23 @@ impl OutboxSelector {
     }
 
     async fn one(&self) -> anyhow::Result<Database> {
-        match self.url() {
-            Some(url) => Database::at(url).context("--url"),
-            None => Ok(self.target.databases().await?.select(self.of.as_deref(), "--of")?),
+        let option = if self.url().is_some() { "?schema= in --url" } else { "--of" };
+        Ok(self.known().await?.select(self.of.as_deref(), option)?)
+    }
+
+    /// Returns the outbox that `--of` selects, or else those of `--url`, or else every known outbox.
+    pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
+        match self.of {
+            Some(_) => Ok(Databases::Own(vec![self.one().await?])),
+            None => self.known().await,
         }
     }
 
-    /// Returns the outbox that `--of` or `--url` selects, or every known outbox if neither option is given.
-    pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
-        if self.of.is_none() && self.url().is_none() {
-            return self.target.databases().await;
+    async fn known(&self) -> anyhow::Result<Databases> {
+        match self.url() {
+            Some(url) => own_databases([Database::at(url).context("--url")?]).await,
+            None => self.target.databases().await,
         }
-        Ok(Databases::Own(vec![self.one().await?]))
     }
 
     /// Returns the outboxes that `brewctl outbox status` shows. Unlike [`Self::all`], it uses `BREW_OUTBOX_URL` only if

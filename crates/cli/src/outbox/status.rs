@@ -2,8 +2,13 @@
 
 use std::{process::ExitCode, time::Duration};
 
+use anyhow::ensure;
 use cli_common::output::{align_numbers, line, note, printable, table};
-use operations::status::{OutboxStatus, status};
+use futures::{StreamExt, stream};
+use operations::{
+    Database,
+    status::{OutboxStatus, status},
+};
 use outbox::bridge;
 use serde_json::json;
 
@@ -12,17 +17,31 @@ use super::OutboxSelector;
 /// Above this many pending rows, the reported number is an estimate unless `--count` is given.
 const MAX_EXACT_PENDING: i64 = 10_000;
 
+/// With more outboxes than this, the tables leave out those that have no pending or parked rows and are not paused.
+const MAX_LISTED: usize = 20;
+const CONCURRENT_READS: usize = 4;
+
+/// Prints the status of every outbox that can be read. Fails afterwards if one cannot.
 pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> anyhow::Result<ExitCode> {
-    let (mut all, mut bridges) = (Vec::new(), Vec::new());
-    for database in selector.all_for_status().await?.all() {
-        let mut client = database.open().await?;
-        if outbox::is_inbox_only(&client).await? {
-            note(format_args!("{} has an inbox, but no outbox", database.name));
-            continue;
+    let databases = selector.all_for_status().await?;
+    let reads = stream::iter(databases.all()).map(|database| read(database, count));
+    let (mut found, mut failures) = (Vec::new(), Vec::new());
+    for result in reads.buffered(CONCURRENT_READS).collect::<Vec<_>>().await {
+        match result {
+            Ok(outbox) => found.extend(outbox),
+            Err(error) => failures.push(format!("{error:#}")),
         }
-        all.push(status(&mut client, &database.name, count).await?);
-        bridges.push(bridge::bridges(&client).await?);
     }
+    ensure!(failures.is_empty() || !found.is_empty(), failures.join("\n"));
+    let outboxes = found.len();
+    if !json && !count && outboxes > MAX_LISTED {
+        found.retain(|(OutboxStatus { gauges, .. }, bridges)| {
+            gauges.pending + gauges.parked > 0
+                || gauges.paused
+                || bridges.iter().any(|one| one.problem.is_some())
+        });
+    }
+    let (all, bridges): (Vec<_>, Vec<_>) = found.into_iter().unzip();
     if json {
         line(serde_json::to_string_pretty(&all.iter().zip(&bridges).map(as_json).collect::<Vec<_>>())?);
     } else {
@@ -30,7 +49,25 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
         show_replicas(&all);
         show_bridges(&all, &bridges);
     }
+    if all.len() < outboxes {
+        let idle = outboxes - all.len();
+        line(format_args!("{idle} of {outboxes} outboxes are up to date and not shown; --json lists all"));
+    }
+    ensure!(failures.is_empty(), failures.join("\n"));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns `None` for a database that has only an inbox.
+async fn read(
+    database: &Database,
+    count: bool,
+) -> anyhow::Result<Option<(OutboxStatus, Vec<bridge::Status>)>> {
+    let mut client = database.open().await?;
+    if outbox::is_inbox_only(&client).await? {
+        note(format_args!("{} has an inbox, but no outbox", database.name));
+        return Ok(None);
+    }
+    Ok(Some((status(&mut client, &database.name, count).await?, bridge::bridges(&client).await?)))
 }
 
 fn as_json((outbox, bridges): (&OutboxStatus, &Vec<bridge::Status>)) -> serde_json::Value {
@@ -66,7 +103,7 @@ fn show(all: &[OutboxStatus], count: bool) {
             "-".to_owned()
         };
         let mut row = vec![
-            format!("{service}{}", if gauges.paused { ", paused" } else { "" }),
+            format!("{}{}", printable(service), if gauges.paused { ", paused" } else { "" }),
             pending,
             gauges.first_pending.map_or("-".to_owned(), |id| id.to_string()),
             oldest,
@@ -86,7 +123,10 @@ fn show_replicas(all: &[OutboxStatus]) {
     table.set_header(["outbox", "polling replica", "share of recent rows"]);
     for OutboxStatus { service, replicas, .. } in all {
         for replica in replicas {
-            table.add_row([service, &replica.name, &format!("{:.0} %", replica.share * 100.0)]);
+            table.add_row(
+                [service, &replica.name, &format!("{:.0} %", replica.share * 100.0)]
+                    .map(|cell| printable(cell)),
+            );
         }
     }
     if !table.is_empty() {

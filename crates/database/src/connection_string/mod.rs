@@ -113,6 +113,39 @@ impl ConnectionString {
         self
     }
 
+    /// Removes the `schema` parameter.
+    #[must_use]
+    pub fn without_schema(mut self) -> Self {
+        self.0.remove("schema");
+        self
+    }
+
+    /// Returns the `schema` parameter of the connection string `text` if it is a pattern, which means that it has a `*`.
+    #[must_use]
+    pub fn schema_pattern(text: &str) -> Option<String> {
+        text.parse::<Self>().ok()?.0.remove("schema").filter(|schema| schema.contains('*'))
+    }
+
+    /// Returns the connection string `text` with its `schema` parameter set to `schema`.
+    ///
+    /// # Errors
+    /// Returns an error if `text` cannot be parsed.
+    pub fn with_schema(text: &str, schema: &str) -> Result<String, ConnectionStringError> {
+        let (text, mut wanted) = (text.trim(), text.parse::<Self>()?);
+        wanted.add("schema", schema.to_owned())?;
+        // A repeated parameter overrides the earlier one. Use whichever form of it suits the syntax of `text`.
+        let encoded = percent_encoding::utf8_percent_encode(schema, percent_encoding::NON_ALPHANUMERIC);
+        let forms = [
+            format!("{text}?schema={encoded}"),
+            format!("{text}&schema={encoded}"),
+            format!("{text} schema={}", quoted(schema)),
+        ];
+        forms
+            .into_iter()
+            .find(|form| form.parse().as_ref() == Ok(&wanted))
+            .ok_or(Malformed("accept a schema"))
+    }
+
     /// Whether the string has `pgbouncer=true`, which means that clients must not use prepared statements.
     #[must_use]
     pub fn names_pooler(&self) -> bool {
@@ -248,9 +281,7 @@ impl ConnectionString {
     }
 
     fn config_from_parameters(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {
-        let pair = |name: &&str| {
-            Some(format!("{name}='{}' ", self.get(name)?.replace('\\', "\\\\").replace('\'', "\\'")))
-        };
+        let pair = |name: &&str| Some(format!("{name}={} ", quoted(self.get(name)?)));
         let keywords: String = COMMON.iter().chain(&TOKIO_POSTGRES_ONLY).filter_map(pair).collect();
         keywords
             .parse()
@@ -275,8 +306,15 @@ impl ConnectionString {
     }
 }
 
+/// Quotes a value for the `keyword=value` syntax.
+fn quoted(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+}
+
+/// Postgres splits the start-up options at any white space that is not escaped.
 fn startup_option(name: &str, value: &str) -> String {
-    format!("-c {name}={}", value.replace('\\', "\\\\").replace(' ', "\\ "))
+    let escape = |c: char| (c == '\\' || c.is_whitespace()).then_some('\\').into_iter().chain([c]);
+    format!("-c {name}={}", value.chars().flat_map(escape).collect::<String>())
 }
 
 #[cfg(test)]
@@ -337,6 +375,15 @@ mod tests {
             for text in [format!("postgres://u:{encoded}@h/d"), format!("host=h password='{quoted}' user=u")] {
                 let config = text.parse::<ConnectionString>().unwrap().tokio_postgres().unwrap();
                 prop_assert_eq!(config.get_password(), Some(password.as_bytes()));
+            }
+        }
+
+        #[test]
+        fn with_schema_sets_any_schema_name_in_url_and_keyword_syntax(schema in "[^\\x00]{1,20}") {
+            prop_assume!(!schema.contains("%00"));
+            for text in ["postgres://u:p@h/d", "postgres://u:p@h/d?schema=t_*", "host=h dbname=d schema=t_*"] {
+                let parsed: ConnectionString = ConnectionString::with_schema(text, &schema).unwrap().parse().unwrap();
+                prop_assert_eq!((parsed.get("schema"), parsed.get("dbname")), (Some(schema.as_str()), Some("d")));
             }
         }
 

@@ -46,9 +46,12 @@ pub struct Gauges {
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
+    // Keep the session's lock timeout, which a connection that is shared among outboxes needs.
+    let lock_timeout: String = client.query_typed_one("show lock_timeout", &[]).await?.try_get(0)?;
     let tx = database::session::begin(client).await?;
     // Apply the planner settings, because Postgres would otherwise read the whole table with a parallel scan.
     tx.batch_execute(include_str!("../../sql/plan_settings.sql")).await?;
+    tx.batch_execute(&format!("set local lock_timeout = '{lock_timeout}'")).await?;
     let row = tx.query_one(include_str!("../../sql/gauges.sql"), &[]).await?;
     tx.commit().await?;
     Ok(Gauges {

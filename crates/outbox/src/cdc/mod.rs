@@ -24,6 +24,6 @@ pub use decode::Change;
 pub use decode::decode_pair;
 pub use leader::{Leader, StartedStream, StreamStart, StreamStatus};
 pub use marks::{Mark, Marks};
-pub use mode::{Mode, effective_mode, is_streaming, mode, set_mode};
+pub use mode::{Mode, effective_mode, is_polling, is_streaming, mode, set_mode};
 pub use setup::{CdcSetup, PUBLICATION, check_stream, remove_stream, setup_stream};
 pub use slot::SlotState;

@@ -3,7 +3,7 @@
 use database::Decider;
 use tokio_postgres::Client;
 
-use super::{CdcSetup, check_stream, slot};
+use super::{CdcSetup, PUBLICATION, check_stream, slot};
 use crate::{Error, admin::audit};
 
 /// How an outbox is published.
@@ -42,6 +42,24 @@ pub async fn mode(client: &Client) -> Result<Mode, Error> {
 pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
     let sql = "select exists (select from outbox_shard where streamed)";
     Ok(client.query_one(sql, &[]).await?.try_get(0)?)
+}
+
+/// Whether polling is requested and no shard is assigned to the replication stream. If so, this also drops any unused
+/// slot, which may remain if a switch to CDC was reverted before replication started.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn is_polling(client: &Client) -> Result<bool, Error> {
+    let is_polling = mode(client).await? == Mode::Polling && !is_streaming(client).await?;
+    // The slot belongs to the database, so leave it to the outbox that the publication is for.
+    let is_for_another = "
+        select from pg_publication p
+         where pubname = $1
+           and not exists (select from pg_publication_rel where prpubid = p.oid and prrelid = 'outbox'::regclass)";
+    if is_polling && client.query_opt(is_for_another, &[&PUBLICATION]).await?.is_none() {
+        slot::drop_if_permitted(client, slot::IfActive::Keep).await?;
+    }
+    Ok(is_polling)
 }
 
 /// Returns the mode in which the session's login role can publish the outbox. That is normally the requested

@@ -19,7 +19,7 @@ use futures::future::{try_join3, try_join4};
 use time::OffsetDateTime;
 use tokio_postgres::Client;
 
-use crate::{Error, Session};
+use crate::{Error, Session, session::ScanState};
 use blocks::Blocks;
 use content::Reader;
 pub(crate) use fairness::Fairness;
@@ -85,12 +85,16 @@ impl Session {
     ) -> Result<Claim<'_>, Error> {
         self.roll_back_claim().await?;
         self.check_open_writers().await?;
+        // A shared connection has a lock timeout. Take the table lock that marking needs now, so that the timeout
+        // expires before any record is sent.
+        let table_lock = if self.is_shared { "; lock table outbox in row exclusive mode" } else { "" };
+        let begin = format!("{}{table_lock}", self.begin_sql);
         let (locked, state) = loop {
             self.in_claim = true;
             let Self { client, statements, streamed, .. } = &*self;
             // tokio-postgres pipelines these four queries, so they take one round trip and run in this order.
             let ((), ids, locked, state) = try_join4(
-                self.begin(),
+                client.batch_execute(&begin),
                 self.observe_ids(),
                 statements.lock_shards.rows(client, &[&candidates, streamed, &start, &max_shards]),
                 statements.claim_state.row(client, &[]),
@@ -129,8 +133,8 @@ impl Claim<'_> {
         if self.shards.is_empty() || max_rows <= 0 {
             return Ok(());
         }
-        let Session { client, statements, watermarks, fairness, rows_that_fit, idle_timeout, .. } =
-            &mut *self.session;
+        let Session { client, statements, scan, idle_timeout, .. } = &mut *self.session;
+        let ScanState { watermarks, fairness, rows_that_fit } = &mut **scan;
         let max_rows = max_rows.min(*rows_that_fit);
         let ordinary: Vec<i16> =
             self.shards.iter().copied().filter(|shard| !self.requeued_shards.contains(shard)).collect();
@@ -246,7 +250,7 @@ impl Claim<'_> {
         // again.
         if marked == self.rows.len() as u64 {
             for Scan { shards, through } in self.scans {
-                self.session.watermarks.advance(shards, through);
+                self.session.scan.watermarks.advance(shards, through);
             }
         }
         Ok(marked)

@@ -15,6 +15,10 @@
 //! 2. A later read sees every row up to the horizon. The watermark moves to just below the first of these rows that is
 //!    still pending, and never beyond the horizon.
 //!
+//! The same proof applies to the sequence's last value, which may belong to a transaction that is still open or has
+//! rolled back. Once that value is proved and a later poll finds no pending row, the outbox is **quiet**: no row can
+//! appear until the sequence moves.
+//!
 //! Before every poll and claim, `observe_ids.sql` checks what the proof assumes: that the sequence ascends and that
 //! `outbox.id` still has its default. The proof does not cover rows whose writer supplies its own id.
 //! [`crate::requeue_late_rows`] finds those rows.
@@ -24,7 +28,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{Error as DbError, Row};
 
 use super::RowKey;
-use crate::SHARDS;
+use crate::{SHARDS, shared::Sequence};
 
 /// How long an open transaction may keep the watermarks from advancing before the session runs `oldest_writer.sql`.
 /// That query is more expensive, but it ignores transactions that have not written to the outbox.
@@ -36,6 +40,7 @@ pub(crate) struct Observation {
     pub(crate) generation: i64,
     stored_watermark: i64,
     newest: Option<RowKey>,
+    sequence: Sequence,
     oldest_xid: i64,
     next_xid: i64,
     newest_id_reused: bool,
@@ -50,6 +55,7 @@ impl Observation {
             generation: row.try_get("generation")?,
             stored_watermark: row.try_get("stored_watermark")?,
             newest: newest.map(|(id, created_at)| RowKey { id, created_at }),
+            sequence: Sequence { oid: row.try_get("sequence_oid")?, last_value: row.try_get("last_value")? },
             oldest_xid: row.try_get("oldest_xid")?,
             next_xid: row.try_get("next_xid")?,
             newest_id_reused: row.try_get::<_, Option<bool>>("newest_id_reused")? == Some(true),
@@ -59,12 +65,17 @@ impl Observation {
     }
 }
 
-/// The id of a committed row. Once all transactions before `next_xid` have ended, no new row can appear at or below
-/// this id, so it becomes the new `horizon` of [`Watermarks`].
-struct Candidate {
-    id: i64,
+/// A value that is being proved: the id of a committed row, or a reading of the sequence. Once all transactions before
+/// `next_xid` have ended, no new row can appear at or below it.
+struct Candidate<T> {
+    value: T,
     next_xid: i64,
-    checked_at: Instant,
+}
+
+impl<T> Candidate<T> {
+    fn take_if_proved(candidate: &mut Option<Self>, oldest_xid: i64) -> Option<T> {
+        candidate.take_if(|candidate| oldest_xid >= candidate.next_xid).map(|proved| proved.value)
+    }
 }
 
 /// One session's watermarks for all shards, and the state that it needs to advance them safely.
@@ -74,7 +85,13 @@ pub(crate) struct Watermarks {
     pub(crate) newest: Option<RowKey>,
     by_shard: [i64; SHARDS as usize],
     horizon: i64,
-    candidate: Option<Candidate>,
+    horizon_candidate: Option<Candidate<i64>>,
+    proved_sequence: Option<Sequence>,
+    sequence_candidate: Option<Candidate<Sequence>>,
+    /// When a candidate was last proved, or last checked against the open writers. `None` without a candidate.
+    waiting_since: Option<Instant>,
+    /// The proved reading of the sequence, if the last query was a poll that found no pending row.
+    pub(crate) quiet_at: Option<Sequence>,
     ids_ascend: bool,
 }
 
@@ -85,7 +102,11 @@ impl Default for Watermarks {
             newest: None,
             by_shard: [0; SHARDS as usize],
             horizon: 0,
-            candidate: None,
+            horizon_candidate: None,
+            proved_sequence: None,
+            sequence_candidate: None,
+            waiting_since: None,
+            quiet_at: None,
             ids_ascend: true,
         }
     }
@@ -127,30 +148,31 @@ impl Watermarks {
         }
         self.ids_ascend = seen.ids_ascend;
 
-        self.promote_candidate(seen.oldest_xid);
+        self.quiet_at = None;
+        self.promote_candidates(seen.oldest_xid);
+        let next_xid = seen.next_xid;
         if let Some(newest) = seen.newest.filter(|newest| seen.ids_ascend && newest.id > self.horizon) {
-            self.candidate.get_or_insert(Candidate {
-                id: newest.id,
-                next_xid: seen.next_xid,
-                checked_at: Instant::now(),
-            });
-            self.promote_candidate(seen.oldest_xid);
+            self.horizon_candidate.get_or_insert(Candidate { value: newest.id, next_xid });
         }
+        if !seen.ids_ascend {
+            // A writer may have cached ids, so it can insert rows without moving the sequence.
+            (self.proved_sequence, self.sequence_candidate) = (None, None);
+        } else if self.proved_sequence != Some(seen.sequence) {
+            self.proved_sequence = None;
+            self.sequence_candidate.get_or_insert(Candidate { value: seen.sequence, next_xid });
+        }
+        self.promote_candidates(seen.oldest_xid);
     }
 
     /// Whether an open transaction that might still commit a lower row id has kept the watermarks from advancing for
     /// longer than [`WRITER_CHECK_INTERVAL`].
     pub(crate) fn is_held_up(&self) -> bool {
-        self.candidate
-            .as_ref()
-            .is_some_and(|candidate| candidate.checked_at.elapsed() > WRITER_CHECK_INTERVAL)
+        self.waiting_since.is_some_and(|since| since.elapsed() > WRITER_CHECK_INTERVAL)
     }
 
     pub(crate) fn writers_ended_before(&mut self, oldest_xid: i64) {
-        self.promote_candidate(oldest_xid);
-        if let Some(candidate) = &mut self.candidate {
-            candidate.checked_at = Instant::now();
-        }
+        self.waiting_since = None;
+        self.promote_candidates(oldest_xid);
     }
 
     /// Raises the watermarks of `shards` to `through`, but not beyond `horizon`, because a row with a higher id may
@@ -165,6 +187,7 @@ impl Watermarks {
     pub(crate) fn polled(&mut self, oldest_id: Option<i64>, oldest_shard: Option<i16>) {
         let through = oldest_id.map_or(i64::MAX, |id| id - 1);
         self.advance(0..SHARDS, through);
+        self.quiet_at = self.proved_sequence.filter(|_| oldest_id.is_none());
         // Lower the watermark of the row's shard if necessary. A pending row can appear below the watermark if its
         // writer supplied the id.
         if let Some(watermark) = oldest_shard.and_then(|shard| self.by_shard.get_mut(shard as usize)) {
@@ -172,10 +195,15 @@ impl Watermarks {
         }
     }
 
-    fn promote_candidate(&mut self, oldest_xid: i64) {
-        if let Some(proved) = self.candidate.take_if(|candidate| oldest_xid >= candidate.next_xid) {
-            self.horizon = proved.id;
+    fn promote_candidates(&mut self, oldest_xid: i64) {
+        if let Some(id) = Candidate::take_if_proved(&mut self.horizon_candidate, oldest_xid) {
+            (self.horizon, self.waiting_since) = (id, None);
         }
+        if let Some(sequence) = Candidate::take_if_proved(&mut self.sequence_candidate, oldest_xid) {
+            (self.proved_sequence, self.waiting_since) = (Some(sequence), None);
+        }
+        let is_waiting = self.horizon_candidate.is_some() || self.sequence_candidate.is_some();
+        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or_else(Instant::now));
     }
 
     fn raise(&mut self, shards: impl IntoIterator<Item = i16>, id: i64) {
@@ -217,6 +245,21 @@ mod tests {
         assert_eq!((watermarks.of(&[1]), watermarks.of(&[1, 3])), (100, 40));
         watermarks.polled(Some(61), Some(1));
         assert_eq!(watermarks.of(&[1]), 60);
+    }
+
+    #[test]
+    fn outbox_is_quiet_only_after_every_transaction_that_drew_an_id_has_ended() {
+        let (mut watermarks, sequence) = (Watermarks::default(), Sequence { oid: 1, last_value: Some(101) });
+        for (oldest_xid, pending, expected) in
+            [(9, None, None), (10, Some(101), None), (10, None, Some(sequence))]
+        {
+            watermarks.observe(&Observation { sequence, ..seen(100, oldest_xid, 10) });
+            watermarks.polled(pending, None);
+            assert_eq!(watermarks.quiet_at, expected);
+        }
+        watermarks.observe(&Observation { sequence, ids_ascend: false, ..seen(100, 10, 10) });
+        watermarks.polled(None, None);
+        assert_eq!(watermarks.quiet_at, None);
     }
 
     #[test]

@@ -144,6 +144,10 @@ async fn ensure_index(
     let sql = "select indisvalid from pg_index where indexrelid = to_regclass($1)";
     let is_valid: Option<bool> =
         client.query_opt(sql, &[&name]).await?.map(|row| row.try_get(0)).transpose()?;
+    if is_valid == Some(true) {
+        return Ok(());
+    }
+    let previous_timeout: String = client.query_one("show lock_timeout", &[]).await?.try_get(0)?;
     let create = async {
         if is_valid == Some(false) {
             // Drop the invalid index that an interrupted run has left behind.
@@ -155,7 +159,7 @@ async fn ensure_index(
         configure_session(client, "set lock_timeout = '5min'").await?;
         client.batch_execute(&format!("create index concurrently {name} on {table} {definition}")).await
     };
-    let result = if is_valid == Some(true) { Ok(()) } else { create.await };
-    configure_session(client, "set lock_timeout = 0").await?;
+    let result = create.await;
+    configure_session(client, &format!("set lock_timeout = '{previous_timeout}'")).await?;
     result
 }

@@ -12,6 +12,7 @@ mod marks;
 mod plan;
 mod primary;
 mod progress;
+mod quiet;
 mod schema;
 mod sequence;
 mod slot;

@@ -139,6 +139,8 @@ impl Polling {
 }
 
 impl Strategy for Polling {
+    const BORROWS: bool = true;
+
     async fn wait_until_needed(&mut self) -> bool {
         match (&mut self.role, self.state) {
             (_, State::Backlog) | (Role::Lead { .. }, State::Active) => {}
@@ -156,7 +158,10 @@ impl Strategy for Polling {
         // loses its shard locks sooner. A Kafka send that takes longer than that does not trigger the timeout, because
         // the worker sends heartbeats to Postgres while it waits for Kafka.
         options.idle_in_transaction_timeout /= 3;
-        Session::connect(&options).await
+        match setup.database.is_shared {
+            true => Session::connect_shared(&options).await,
+            false => Session::connect(&options).await,
+        }
     }
 
     async fn choose(&mut self, session: &mut Session, truncated: bool) -> Result<Choice, outbox::Error> {
@@ -218,6 +223,11 @@ impl Strategy for Polling {
         let published = result.as_ref().map_or(0, |turn| turn.published());
         self.replica.count_published(published);
         self.streak = if published > 0 { self.streak.saturating_add(1) } else { 0 };
+    }
+
+    fn may_sleep(&self) -> bool {
+        // A helper waits for the lead's call instead.
+        matches!(self.role, Role::Lead { .. })
     }
 
     async fn leave(&mut self, session: &mut Session) -> Result<(), outbox::Error> {

@@ -28,7 +28,7 @@ pub(super) struct KafkaLink {
     /// next batch connects a new producer.
     producer: Option<Producer>,
     /// Kafka partitions that refused writes. They are kept here so that a replacement producer avoids them too.
-    avoided: Avoided,
+    avoided: Option<Avoided>,
     topics_refreshed_at: Instant,
     max_rows: usize,
     deadline_ms: u64,
@@ -43,7 +43,7 @@ impl KafkaLink {
         Self {
             options: options.clone(),
             producer: None,
-            avoided: Avoided::default(),
+            avoided: None,
             topics_refreshed_at: Instant::now(),
             max_rows: options.batch_size,
             deadline_ms: options.send_deadline_ms,
@@ -65,11 +65,12 @@ impl KafkaLink {
             Some(producer) => producer,
             None => {
                 self.topics_refreshed_at = Instant::now();
-                let mut producer = connect.await?;
-                producer.avoid(std::mem::take(&mut self.avoided));
-                producer
+                connect.await?
             }
         };
+        if let Some(avoided) = self.avoided.take() {
+            producer.avoid(avoided);
+        }
         if let Err(error) = target.check(|topic| producer.partitions(topic)) {
             producer.retire().await;
             return Err(error.into());
@@ -81,6 +82,11 @@ impl KafkaLink {
 
     pub(super) fn put_back(&mut self, producer: Producer) {
         self.producer = Some(producer);
+    }
+
+    /// Takes the connected producer, if there is one, so that another worker can use it.
+    pub(super) fn release_producer(&mut self) -> Option<Producer> {
+        self.producer.take()
     }
 
     pub(super) fn max_rows(&self) -> usize {
@@ -153,7 +159,7 @@ impl KafkaLink {
             .await;
             return self.put_back(producer);
         };
-        self.avoided = producer.avoided();
+        self.avoided = Some(producer.avoided());
         producer.retire().await;
         match failure {
             ProducerFailure::Deadline => {

@@ -1,8 +1,8 @@
 //! The publish loop: lock shards, fetch, produce, mark, commit.
 //!
-//! A **worker** has one Postgres `Session` and one Kafka producer, and handles one batch at a time. Its [`Strategy`]
-//! chooses which shards to try. Event order does not depend on that choice. A shard's lock is held from the fetch to
-//! the commit, so the shard's next batch cannot start before the previous claim has ended.
+//! A **worker** handles one batch at a time, with a Postgres `Session` and a Kafka producer that no other worker uses
+//! meanwhile. Its [`Strategy`] chooses which shards to try. Event order does not depend on that choice. A shard's lock
+//! is held from the fetch to the commit, so the shard's next batch cannot start before the previous claim has ended.
 //!
 //! `outbox/src/claim/mod.rs` defines shards, claims, watermarks and blocked aggregates.
 
@@ -13,7 +13,10 @@ mod strategy;
 use std::time::{Duration, SystemTime};
 
 use messaging::{Producer, ProducerFailure};
-use outbox::{SHARDS, Session, Settlement};
+use outbox::{
+    SHARDS, Session, Settlement,
+    shared::{ScanState, Sequence},
+};
 use runtime::fault::{CrashPoint, crash_if_armed};
 use tokio::{
     task::JoinSet,
@@ -21,7 +24,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Mode, Report, RunSetup, Turn, TurnError, metrics::BatchMetrics, tracker::Tracker};
+use crate::{
+    Error, Mode, Report, RunSetup, Turn, TurnError,
+    metrics::BatchMetrics,
+    shared::{Connections, Lease},
+    tracker::Tracker,
+};
 use link::KafkaLink;
 pub(crate) use link::refresh_unknown_topics;
 use rejections::{DeferredRejections, Rejections};
@@ -29,6 +37,10 @@ pub(crate) use strategy::{Batch, Choice, Strategy};
 
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
 const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
+/// A worker goes to sleep once its poll interval has grown to this. Until then, more rows are likely to follow.
+const SLEEP_AFTER: Duration = Duration::from_millis(50);
+/// A sleeping worker polls at this interval, or less often if the slow round is longer. The poll finds requeued rows.
+const SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait after finding that other workers are publishing the pending rows ([`Turn::Elsewhere`]). It is short,
 /// because rows that were committed after those workers fetched their batches still need a claim.
@@ -42,6 +54,10 @@ pub(crate) struct Worker<S> {
     /// The `Session` is taken out of this field during an iteration, so that a database error or a cancellation drops
     /// it and closes its connection.
     session: Option<Session>,
+    /// Set while `session` is borrowed from the pool.
+    lease: Option<Lease>,
+    /// The watermarks and other state of the last borrowed `Session`, kept for the next one.
+    scan_state: Option<Box<ScanState>>,
     kafka: KafkaLink,
     deferred: DeferredRejections,
     metrics: BatchMetrics,
@@ -58,6 +74,8 @@ impl<S: Strategy> Worker<S> {
         Self {
             strategy,
             session: None,
+            lease: None,
+            scan_state: None,
             kafka: KafkaLink::new(&setup.options),
             deferred: DeferredRejections::default(),
             metrics: BatchMetrics::new(&setup),
@@ -206,7 +224,19 @@ impl<S: Strategy> Worker<S> {
                 Ok(Turn::Standby) => STANDBY_WAIT,
                 Err(error) => tracker.failed(error, S::EXCLUSIVE),
             };
-            if !wait.is_zero() {
+            let quiet_at = match result {
+                Ok(Turn::Idle) if poll_interval >= poll_max.min(SLEEP_AFTER) => self.quiet_at().await,
+                _ => None,
+            };
+            self.give_back(result.as_ref().is_ok_and(|turn| turn.published() > 0)).await;
+            if let Some(sequence) = quiet_at {
+                tokio::select! {
+                    () = setup.database.watcher.until_moved(sequence) => poll_interval = poll_min,
+                    () = sleep(setup.round_wait(SLEEP_INTERVAL.max(poll_max))) => {}
+                    Ok(()) = wake_ups.changed() => woken_at = Some(Instant::now()),
+                    () = stop.cancelled() => {}
+                }
+            } else if !wait.is_zero() {
                 let waits_for_rows = matches!(result, Ok(Turn::Idle | Turn::Held | Turn::Elsewhere));
                 tokio::select! {
                     () = sleep(wait) => {}
@@ -228,6 +258,7 @@ impl<S: Strategy> Worker<S> {
         let connected = async {
             let mut session = match self.session.take() {
                 Some(session) => session,
+                None if S::BORROWS => self.borrow().await?,
                 None => {
                     if S::EXCLUSIVE {
                         self.kafka.close().await;
@@ -249,6 +280,49 @@ impl<S: Strategy> Worker<S> {
         timeout(limit, connected).await.unwrap_or(Err(outbox::Error::Silent(limit).into()))
     }
 
+    /// Borrows a `Session` from the pool, together with its producer if it has one.
+    async fn borrow(&mut self) -> Result<Session, outbox::Error> {
+        self.lease = None;
+        let scan_state = self.scan_state.take();
+        let connect = Box::pin(async {
+            Ok(Connections { session: self.strategy.connect_session(&self.setup).await?, producer: None })
+        });
+        let (Connections { mut session, producer }, lease) =
+            self.setup.database.workers.borrow(self.setup.schema.as_deref(), connect).await?;
+        self.lease = Some(lease);
+        if let Some(state) = scan_state {
+            session.replace_scan_state(state);
+        }
+        if let Some(producer) = producer {
+            self.kafka.put_back(producer);
+        }
+        Ok(session)
+    }
+
+    /// Returns the borrowed `Session` and the producer to the pool. Closes them instead if the `Session` has failed.
+    async fn give_back(&mut self, has_published: bool) {
+        let Some(mut lease) = self.lease.take() else { return };
+        let Some(mut session) = self.session.take() else { return self.kafka.close().await };
+        self.scan_state = session.replace_scan_state(Box::default());
+        if self.scan_state.is_none() {
+            return self.kafka.close().await;
+        }
+        if has_published {
+            lease.reserve();
+        }
+        let connections = Connections { session, producer: self.kafka.release_producer() };
+        self.setup.database.workers.give_back(connections, lease);
+    }
+
+    /// Returns a reading of the id sequence if this worker may sleep until the sequence moves.
+    async fn quiet_at(&self) -> Option<Sequence> {
+        let session = self.session.as_ref().filter(|_| self.strategy.may_sleep())?;
+        let sequence = session.quiet_at()?;
+        let has_retries =
+            timeout(self.setup.options.connect_timeout(), session.has_scheduled_retries()).await;
+        matches!(has_retries, Ok(Ok(false))).then_some(sequence)
+    }
+
     /// Whether a rejected row has a retry scheduled. Returns false if the database cannot be reached.
     pub(crate) async fn has_scheduled_retries(&self) -> bool {
         let Some(session) = &self.session else { return false };
@@ -256,11 +330,13 @@ impl<S: Strategy> Worker<S> {
     }
 
     pub(crate) async fn close(mut self) {
-        if let Some(session) = &mut self.session
-            && let Ok(Err(error)) = timeout(LEAVE_TIMEOUT, self.strategy.leave(session)).await
-        {
-            tracing::debug!(error = telemetry::chain(&error), "failed to leave the list of replicas");
+        if self.session.is_some() || self.scan_state.is_some() {
+            let leave = self.with_session(async |worker, session| Ok(worker.strategy.leave(session).await?));
+            if let Ok(Err(error)) = timeout(LEAVE_TIMEOUT, leave).await {
+                tracing::debug!(error = telemetry::chain(&error), "failed to leave the list of replicas");
+            }
         }
+        self.give_back(false).await;
         self.kafka.close().await;
     }
 }

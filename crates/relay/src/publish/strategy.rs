@@ -45,6 +45,9 @@ pub(crate) trait Strategy {
     /// replica can take over.
     const EXCLUSIVE: bool = false;
 
+    /// Whether the worker borrows its `Session` and its producer from the database's pool, for one iteration at a time.
+    const BORROWS: bool = false;
+
     /// Waits until this worker is needed for another iteration. Returns false to stop this worker.
     async fn wait_until_needed(&mut self) -> bool {
         true
@@ -78,6 +81,11 @@ pub(crate) trait Strategy {
     }
 
     fn finished(&mut self, _result: &Result<Turn, TurnError>) {}
+
+    /// Whether this worker may sleep while the outbox is quiet.
+    fn may_sleep(&self) -> bool {
+        false
+    }
 
     /// Called once, when the worker stops.
     async fn leave(&mut self, _session: &mut Session) -> Result<(), outbox::Error> {

@@ -75,3 +75,32 @@ async fn postgres_notify_wakes_the_relay_even_after_its_listen_connection_was_te
     }
     shutdown.cancel();
 }
+
+/// If a database has several outboxes, a notification wakes only the watcher, which must then wake the right outbox.
+#[tokio::test]
+async fn watcher_wakes_a_sleeping_outbox_whose_sequence_has_moved() {
+    let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
+    let topic = testkit::topic(&kafka, None).await;
+    outbox::install(&database.client().await, &outbox::migrations("other"), Some("other")).await.unwrap();
+    let setups = ["", "?schema=other"].map(|schema| {
+        let options = Options { poll_min_ms: 2, ..slow_polling() };
+        let mut setup = relay_setup(&format!("{}{schema}", database.url), &kafka, options, Mode::Forever);
+        setup.source.listen = true;
+        setup
+    });
+    let shutdown = CancellationToken::new();
+    tokio::spawn(relay::run_all(setups.into(), relay::SharedOptions::default(), shutdown.clone()));
+    let asleep = "select count(*) from outbox_replicas
+                   where not exists (select from pg_stat_activity
+                                      where datname = current_database() and query = 'commit'
+                                        and state_change > now() - interval '1 second')
+                     and seen_at < now() - interval '1 second'";
+    until("the polls to stop", async || (database.number(asleep).await == 1).then_some(())).await;
+    insert(&database, &topic).await;
+    until("the row to be published", async || {
+        database.execute("notify brew_outbox").await;
+        (database.number("select count(published_at) from outbox").await == 1).then_some(())
+    })
+    .await;
+    shutdown.cancel();
+}

@@ -123,6 +123,7 @@ pub enum BridgeError {
 /// Returns an error if the settings, the table or the mapping are unsuitable, or if a statement fails.
 pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), BridgeError> {
     settings.validate()?;
+    let settings = settings.expand_patterns(outbox::shared::Schemas::All).await?;
     let (name, source) = select_source(&settings, options.source.as_deref())?;
     let connector = match &options.debezium {
         Some(file) => Some(Connector::read(file).await?),

@@ -69,7 +69,8 @@ async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<()
             report.warning("rows are pending, and no publisher is connected", "start outbox-publisher");
             return Ok(());
         }
-        if Instant::now() > deadline {
+        if report.has_waited || Instant::now() > deadline {
+            report.has_waited = true;
             let fix = format!("read the publisher's /readyz and log, and run: brewctl outbox explain {id}");
             report.problem(format_args!("a publisher is connected, but row {id} stays pending"), fix);
             return Ok(());

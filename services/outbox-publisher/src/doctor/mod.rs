@@ -8,9 +8,11 @@ mod query;
 mod report;
 mod tables;
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
-use crate::settings;
+use outbox::shared::Schemas;
+
+use crate::settings::{self, Settings, SourceSettings};
 use report::Report;
 
 /// Checks the settings from `file` and the environment, and then the Postgres and Kafka servers that the settings name.
@@ -31,7 +33,10 @@ pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize
             let mut topics = topics.iter().chain(declared).cloned().collect();
             for (name, source) in &settings.sources {
                 report.subject = format!("sources.{name}");
-                postgres::check(settings, source, &mut topics, &mut report).await;
+                match source.is_pattern() {
+                    true => check_tenants(settings, name, source, &mut topics, &mut report).await,
+                    false => postgres::check(settings, source, &mut topics, &mut report).await,
+                }
             }
             report.subject = "kafka".to_owned();
             kafka::check(&all, &topics, &mut report).await;
@@ -39,4 +44,30 @@ pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize
     }
     report.print(json);
     report.problem_count()
+}
+
+/// Checks each outbox of a pattern of schemas. Reports only their warnings and problems, and one summary.
+async fn check_tenants(
+    settings: &Settings,
+    name: &str,
+    source: &SourceSettings,
+    topics: &mut BTreeSet<String>,
+    report: &mut Report,
+) {
+    let tenants = match source.expand(name, Schemas::WithOutbox).await {
+        Ok(tenants) => tenants,
+        Err(error) => return report.problem(telemetry::chain(&error), postgres::CONNECTION_FIX),
+    };
+    let mut healthy = 0;
+    for (name, tenant) in &tenants {
+        let before = report.problem_count();
+        (report.subject, report.is_brief) = (format!("sources.{name}"), true);
+        postgres::check(settings, tenant, topics, report).await;
+        healthy += usize::from(report.problem_count() == before);
+    }
+    (report.subject, report.is_brief) = (format!("sources.{name}"), false);
+    match tenants.len() {
+        0 => report.warning("no schema that matches the pattern has an outbox", "outbox-publisher migrate"),
+        all => report.ok(format_args!("{healthy} of {all} outboxes have no problem")),
+    }
 }

@@ -14,6 +14,9 @@ use crate::{
     settings::{Settings, SourceSettings},
 };
 
+pub(super) const CONNECTION_FIX: &str = "check the database URL, its login and pg_hba.conf. The server must be a \
+    primary that runs Postgres 14 or later, with default_transaction_read_only off";
+
 const OUTBOX_SCHEMA: &str = "
     select nspname::text from pg_namespace n join pg_class c on relnamespace = n.oid where c.oid = 'outbox'::regclass";
 
@@ -60,9 +63,7 @@ pub(super) async fn check(
     };
     let limit = settings.direct_session(source).keepalive;
     if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
-        let fix = "check the database URL, its login and pg_hba.conf. The server must be a primary that runs \
-                   Postgres 14 or later, with default_transaction_read_only off";
-        report.problem(telemetry::chain(&error), fix);
+        report.problem(telemetry::chain(&error), CONNECTION_FIX);
     }
 }
 
@@ -131,7 +132,7 @@ async fn check_cdc(
         WantedMode::AsSet => texts(client, "select mode from outbox_control").await? == ["cdc"],
         mode => mode == WantedMode::Cdc,
     };
-    if !wanted && !outbox::is_direct(client).await? {
+    if !wanted && (report.is_brief || !outbox::is_direct(client).await?) {
         return Ok(());
     }
     let ready = async {

@@ -27,13 +27,20 @@ pub(super) struct Report {
     /// The label for the check results that are recorded next. It names what is being checked, such as `kafka` or
     /// `sources.orders`.
     pub(super) subject: String,
+    /// While this is set, checks that pass are not recorded.
+    pub(super) is_brief: bool,
+    /// Whether `doctor` has waited in vain for a row to be published. It does that only once, however many outboxes
+    /// are stuck.
+    pub(super) has_waited: bool,
     findings: Vec<Finding>,
 }
 
 impl Report {
     /// Records a check that passed.
     pub(super) fn ok(&mut self, found: impl Display) {
-        self.push(Level::Ok, found, None);
+        if !self.is_brief {
+            self.push(Level::Ok, found, None);
+        }
     }
 
     /// Records a warning and its fix. A warning does not make `doctor` fail, so use it only for a condition that does

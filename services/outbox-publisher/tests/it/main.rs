@@ -24,4 +24,5 @@ mod partition_maintenance;
 mod repair;
 mod restarts;
 mod support;
+mod tenants;
 mod topics;

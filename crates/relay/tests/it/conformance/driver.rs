@@ -1,12 +1,15 @@
 //! The relay configurations that the conformance scenarios run against.
 
 use messaging::KafkaOptions;
-use relay::{Delivery, Mode, Wake};
+use relay::{Delivery, Mode, SharedOptions, Source, Wake};
 use testkit::{TestDatabase, relay_options, relay_setup};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::incorrect::{self, Mistake};
+
+/// The number of outboxes of [`Driver::Tenants`]. It exceeds the number of all its connections.
+pub(crate) const TENANTS: usize = 6;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Driver {
@@ -18,6 +21,8 @@ pub(crate) enum Driver {
     Cdc,
     /// A relay in the writer's process, which gets an in-process wake-up after each commit.
     InProcess,
+    /// A publisher of [`TENANTS`] outboxes, which take turns on one connection and one producer.
+    Tenants,
     /// A deliberately incorrect relay, which must fail a scenario.
     Incorrect(Mistake),
 }
@@ -37,6 +42,14 @@ impl Driver {
             Self::Polling | Self::Cdc => {}
             Self::ExactlyOnce => setup.source.delivery = Delivery::ExactlyOnce,
             Self::InProcess => setup.wake = wake.clone(),
+            Self::Tenants => {
+                setup.source = Source::new("tenants", &format!("{}?schema=tenant_*", database.url));
+                let mut shared = SharedOptions::default();
+                shared.max_connections = 5;
+                return tokio::spawn(async move {
+                    relay::run_all(vec![setup], shared, shutdown).await.unwrap();
+                });
+            }
             Self::Incorrect(mistake) => {
                 let database = TestDatabase { url: database.url.clone() };
                 return tokio::spawn(incorrect::run(mistake, database, kafka.clone(), shutdown));

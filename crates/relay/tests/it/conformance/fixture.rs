@@ -6,7 +6,7 @@ use testkit::{TestDatabase, history};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::Driver;
+use super::driver::{Driver, TENANTS};
 
 pub(crate) const PENDING: &str = "select count(*) from outbox where published_at is null";
 
@@ -34,7 +34,10 @@ impl Fixture {
         if matches!(driver, Driver::ExactlyOnce) {
             testkit::progress_topic(&kafka, &source).await;
         }
-        let database = testkit::database(outbox::migrations(&source)).await;
+        let database = match driver {
+            Driver::Tenants => database_with_tenants(&source).await,
+            _ => testkit::database(outbox::migrations(&source)).await,
+        };
         // Start with ids that are too large for an `f64` to represent exactly, to detect any conversion to a float.
         let large = "alter sequence outbox_id_seq restart with 9007199254740993";
         database.client().await.batch_execute(large).await.unwrap();
@@ -113,4 +116,19 @@ impl Fixture {
             }
         }
     }
+}
+
+/// Creates a database with [`TENANTS`] outboxes, of which the scenarios use the first. Each of the others has a row for
+/// a missing topic, so it never sleeps and keeps competing for the connection.
+async fn database_with_tenants(source: &str) -> TestDatabase {
+    let database = testkit::database(Vec::new()).await;
+    let client = database.client().await;
+    for schema in (0..TENANTS).map(|n| format!("tenant_{n}")) {
+        outbox::install(&client, &outbox::migrations(source), Some(&schema)).await.unwrap();
+        if schema != "tenant_0" {
+            database.execute(&format!("select {schema}.outbox_append('a', 'missing.{source}', '1')")).await;
+        }
+    }
+    database.execute(&format!("alter database {} set search_path = tenant_0", database.name())).await;
+    database
 }

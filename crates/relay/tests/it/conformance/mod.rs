@@ -44,6 +44,11 @@ async fn cdc_relay_passes_all_conformance_scenarios() {
 }
 
 #[tokio::test]
+async fn relay_with_fewer_connections_than_outboxes_passes_all_conformance_scenarios() {
+    conforms(Driver::Tenants).await;
+}
+
+#[tokio::test]
 async fn in_process_relay_passes_all_conformance_scenarios() {
     conforms(Driver::InProcess).await;
 }

@@ -1,0 +1,9 @@
+-- Lists the schemas whose names match the LIKE pattern $1. Unless $2 is true, a schema must also have a part of an
+-- outbox. Tools that drop unknown tables leave the functions, so a damaged outbox is still listed, and reported.
+select nspname::text
+  from pg_namespace n
+ where nspname like $1 and nspname !~ '^pg_' and nspname <> 'information_schema'
+   and ($2 or n.oid in (select relnamespace from pg_class where relname = 'outbox_shard'
+                         union all
+                        select pronamespace from pg_proc where proname = 'outbox_set_source'))
+ order by nspname

@@ -1,0 +1,35 @@
+//! The SQL with which a relay serves many outboxes of one database over few connections. Each outbox has its own
+//! schema. These items are public only for the relay and the operator tools.
+
+mod schemas;
+mod sequences;
+
+use tokio_postgres::Client;
+
+use crate::{Error, SessionOptions, connection::configure_session};
+pub use crate::{cdc::is_polling, session::ScanState};
+pub use schemas::{Schemas, matching_schemas};
+pub use sequences::{Sequence, moved_sequences};
+
+/// How long a shared connection waits for a lock. Without a limit, a few locked outboxes could occupy all connections.
+pub(crate) const LOCK_TIMEOUT_SQL: &str = "lock_timeout = '1s'";
+
+/// Opens a connection that several outboxes will use in turn.
+///
+/// # Errors
+/// Returns the same errors as [`connect`](crate::connect).
+pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
+    let client = crate::connect(options).await?;
+    configure_session(&client, &format!("set {LOCK_TIMEOUT_SQL}")).await?;
+    Ok(client)
+}
+
+/// Points a shared connection at the outbox in `schema`. Postgres then plans the prepared statements again, for that
+/// outbox's tables. The connection must be [direct](crate::is_direct), and must not be in a transaction.
+///
+/// # Errors
+/// Returns an error if the statement fails. The connection must then be dropped.
+pub async fn use_schema(client: &Client, schema: &str) -> Result<(), Error> {
+    let schema = schema.replace('"', "\"\"");
+    Ok(client.batch_execute(&format!("set search_path = \"{schema}\"; set {LOCK_TIMEOUT_SQL}")).await?)
+}

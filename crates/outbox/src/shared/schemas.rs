@@ -1,0 +1,26 @@
+//! Finds the schemas that a pattern such as `?schema=tenant_*` names.
+
+use tokio_postgres::{Client, types::Type};
+
+use crate::Error;
+
+/// Which of the schemas that match a pattern to list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Schemas {
+    /// Every schema that matches.
+    All,
+    /// Only the schemas in which an outbox was installed, even if it has since been damaged.
+    WithOutbox,
+}
+
+/// Lists the schemas that match `pattern`, in which `*` stands for any text. System schemas never match.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn matching_schemas(client: &Client, pattern: &str, which: Schemas) -> Result<Vec<String>, Error> {
+    let like = pattern.replace('\\', r"\\").replace('%', r"\%").replace('_', r"\_").replace('*', "%");
+    let sql = include_str!("../../sql/matching_schemas.sql");
+    let rows =
+        client.query_typed(sql, &[(&like, Type::TEXT), (&(which == Schemas::All), Type::BOOL)]).await?;
+    Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+}

@@ -1,0 +1,54 @@
+//! Detects new rows in many outboxes at once, by reading their id sequences.
+
+use futures::future::try_join_all;
+use tokio_postgres::{Client, Error as DbError, types::Type};
+
+use crate::Error;
+
+/// The number of sequences that one statement reads. It locks each of them, and the server's lock table is limited.
+const PER_STATEMENT: usize = 100;
+
+/// A reading of an outbox's id sequence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Sequence {
+    pub(crate) oid: u32,
+    /// The last id that a writer has drawn, or `None` if the sequence is unused.
+    pub(crate) last_value: Option<i64>,
+}
+
+/// Returns for each of `sequences` whether it has changed since that reading. A sequence that cannot be read counts as
+/// changed, for example if it was dropped or is locked.
+///
+/// # Errors
+/// Returns an error if the connection fails.
+pub async fn moved_sequences(client: &Client, sequences: &[Sequence]) -> Result<Vec<bool>, Error> {
+    let read_group = async |group: &[Sequence]| match read(client, group).await {
+        // One unreadable sequence fails the statement. Read them singly, so that the others do not count as changed.
+        Err(error) if error.code().is_some() => {
+            let singly = group.iter().map(|sequence| has_moved(client, *sequence));
+            try_join_all(singly).await
+        }
+        moved => moved,
+    };
+    let mut moved = Vec::with_capacity(sequences.len());
+    for group in sequences.chunks(PER_STATEMENT) {
+        moved.extend(read_group(group).await?);
+    }
+    Ok(moved)
+}
+
+async fn has_moved(client: &Client, sequence: Sequence) -> Result<bool, DbError> {
+    match read(client, &[sequence]).await {
+        Err(error) if error.code().is_some() => Ok(true),
+        moved => Ok(moved? == [true]),
+    }
+}
+
+async fn read(client: &Client, sequences: &[Sequence]) -> Result<Vec<bool>, DbError> {
+    let (oids, values): (Vec<u32>, Vec<Option<i64>>) =
+        sequences.iter().map(|sequence| (sequence.oid, sequence.last_value)).unzip();
+    let sql = include_str!("../../sql/moved_sequences.sql");
+    let rows = client.query_typed(sql, &[(&oids, Type::OID_ARRAY), (&values, Type::INT8_ARRAY)]).await?;
+    let positions: Vec<i64> = rows.iter().map(|row| row.try_get("position")).collect::<Result<_, _>>()?;
+    Ok((1..).take(sequences.len()).map(|position| positions.contains(&position)).collect())
+}

@@ -1,0 +1,157 @@
+//! The relay's entry points. They group the outboxes by database, and start the tasks that each group shares.
+
+use std::{sync::Arc, time::Duration};
+
+use database::ConnectionString;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Delivery, Error, Mode, RecordFormat, Report, RunSetup, Setup, Source, UpkeepOptions, Wake, WantedMode,
+    driver,
+    notify_listener::listen,
+    options::check_rules,
+    shared::{Database, OTHER_CONNECTIONS, tenants},
+};
+
+/// The settings that apply to all outboxes of [`run_all`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct SharedOptions {
+    /// The headers to write.
+    pub format: RecordFormat,
+    /// Partition maintenance.
+    pub upkeep: UpkeepOptions,
+    /// The maximum number of connections to one database. Four of them are reserved for other work than publishing.
+    /// CDC and exactly-once delivery open their own connections, which do not count.
+    pub max_connections: usize,
+}
+
+impl Default for SharedOptions {
+    fn default() -> Self {
+        Self { format: RecordFormat::Brew, upkeep: UpkeepOptions::default(), max_connections: 20 }
+    }
+}
+
+impl SharedOptions {
+    /// Checks the ranges of the settings.
+    ///
+    /// # Errors
+    /// Returns an error that names the invalid key.
+    pub fn validate(&self) -> Result<(), Error> {
+        check_rules(&[(self.max_connections > OTHER_CONNECTIONS, "max_connections must be at least 5")])?;
+        self.upkeep.validate()
+    }
+}
+
+/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. A batch
+/// in progress is finished first. Failures are logged and retried, with a backoff that grows from 50 ms to 5 s.
+///
+/// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
+///
+/// # Errors
+/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
+pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
+    run_with_format(setup, RecordFormat::Brew, shutdown).await
+}
+
+/// Publishes an outbox as [`run`] does, with the headers that `format` selects.
+///
+/// # Errors
+/// Returns the same errors as [`run`].
+pub async fn run_with_format(
+    setup: Setup,
+    format: RecordFormat,
+    shutdown: CancellationToken,
+) -> Result<Report, Error> {
+    let upkeep = UpkeepOptions { enabled: false, ..UpkeepOptions::default() };
+    run_all(vec![setup], SharedOptions { format, upkeep, ..SharedOptions::default() }, shutdown).await
+}
+
+/// Publishes several outboxes as [`run`] does, and maintains their partitions. Outboxes whose URLs differ only in
+/// `?schema=` share their connections. A URL with a pattern, such as `?schema=tenant_*`, stands for the outboxes in all
+/// matching schemas, including those that are created later.
+///
+/// # Errors
+/// Returns the same errors as [`run`].
+pub async fn run_all(
+    setups: Vec<Setup>,
+    shared: SharedOptions,
+    shutdown: CancellationToken,
+) -> Result<Report, Error> {
+    shared.validate()?;
+    let mut databases: Vec<Vec<Setup>> = Vec::new();
+    for setup in setups {
+        validate(&setup)?;
+        match databases.iter_mut().find(|group| can_share(&group[0], &setup)) {
+            Some(group) => group.push(setup),
+            None => databases.push(vec![setup]),
+        }
+    }
+    let running = databases.into_iter().map(|group| run_database(group, &shared, &shutdown));
+    let mut total = Report::default();
+    futures::future::try_join_all(running).await?.into_iter().for_each(|report| total.add(report));
+    Ok(total)
+}
+
+fn validate(Setup { source, options, .. }: &Setup) -> Result<(), Error> {
+    options.validate()?;
+    let is_polled = source.delivery == Delivery::AtLeastOnce && source.mode != WantedMode::Cdc;
+    let rule = format!("{}: a pattern of schemas requires at-least-once polling", source.name);
+    check_rules(&[(is_polled || ConnectionString::schema_pattern(&source.url).is_none(), &rule)])
+}
+
+/// Whether two outboxes can use the same Postgres connections and Kafka producers.
+fn can_share(one: &Setup, other: &Setup) -> bool {
+    let servers = |Source { url, direct_url, prepared, .. }: &Source| {
+        let parse = |url: &str| Some(url.parse::<ConnectionString>().ok()?.without_schema());
+        Some((parse(url)?, parse(direct_url)?, *prepared, url == direct_url))
+    };
+    servers(&one.source).is_some_and(|found| Some(found) == servers(&other.source))
+        && [one, other].iter().all(|setup| setup.source.delivery == Delivery::AtLeastOnce)
+        && one.options == other.options
+        && one.target.kafka == other.target.kafka
+}
+
+/// Publishes the outboxes of one database. `group` must not be empty.
+async fn run_database(
+    group: Vec<Setup>,
+    shared: &SharedOptions,
+    shutdown: &CancellationToken,
+) -> Result<Report, Error> {
+    let Setup { source, options, mode, wake, .. } = group[0].clone();
+    let is_shared = group.len() > 1 || ConnectionString::schema_pattern(&source.url).is_some();
+    let database =
+        Arc::new(Database::new(&source.name, is_shared, shared.max_connections - OTHER_CONNECTIONS));
+    let listens = group.iter().any(|setup| setup.source.listen);
+    // A notification does not name its outbox. If there are several, it therefore wakes only the watcher.
+    let wake = if is_shared { Wake::default() } else { wake };
+
+    let mut relays = JoinSet::new();
+    for setup in group {
+        let setup = RunSetup::new(setup, shared, Arc::clone(&database));
+        if let Some(pattern) = ConnectionString::schema_pattern(&setup.source.url) {
+            relays.spawn(tenants::run(setup, pattern, shutdown.clone()));
+        } else {
+            database.count_outboxes(1);
+            setup.health.not_ready(setup.health_part(), "not connected yet");
+            relays.spawn(driver::run_outbox(setup, shutdown.clone()));
+        }
+    }
+    let published = async {
+        let mut total = Report::default();
+        while let Some(report) = relays.join_next().await {
+            total.add(report??);
+        }
+        Ok(total)
+    };
+    let (session, interval) = (options.session(&source), Duration::from_millis(options.poll_max_ms));
+    let report = tokio::select! {
+        report = published => report,
+        never = database.watcher.run(&source.name, &session, interval, &wake) => match never {},
+        never = listen(&source.name, options.direct_session(&source), &wake),
+            if listens && mode == Mode::Forever => match never {},
+    };
+    database.close().await;
+    report
+}

@@ -1,0 +1,112 @@
+//! What the outboxes of one database share, so that cost follows the work and not the number of outboxes.
+//!
+//! * An outbox is **asleep** once a poll has found nothing pending, and has proved that no id up to the sequence's last
+//!   value can still commit. A sleeping outbox holds no connection, and sends no queries.
+//! * The [`watcher`] reads the sequences of all sleeping outboxes in one query, and wakes those that have moved.
+//! * A polling worker borrows a connection and a Kafka producer from a [`pool`], for one iteration at a time.
+//! * The **slow round** covers the work that does not move a sequence: requeued rows, a new publish mode, the gauges
+//!   and the scan for late rows. Each outbox has its own moment in the round, which spreads that work evenly.
+//!
+//! None of this affects the order of events, which rests on the shard locks alone. A missed wake-up delays an event
+//! until the slow round, and cannot lose it. [`tenants`] follows the outboxes of a pattern of schemas.
+
+mod pool;
+pub(crate) mod tenants;
+mod watcher;
+
+use std::{
+    sync::atomic::{AtomicI32, Ordering::Relaxed},
+    time::Duration,
+};
+
+use messaging::Producer;
+use outbox::Session;
+use tokio::time::Instant;
+use tokio_postgres::Client;
+
+pub(crate) use pool::{Lease, Pool, schema_of};
+use watcher::Watcher;
+
+/// The connections of a database that do not publish: the watcher's, `LISTEN`, checks and maintenance.
+pub(crate) const OTHER_CONNECTIONS: usize = 4;
+
+/// The slow round grows by this much with each outbox, which keeps its cost constant, up to [`LONGEST_ROUND`].
+const ROUND_PER_OUTBOX: Duration = Duration::from_millis(250);
+const LONGEST_ROUND: Duration = Duration::from_secs(60);
+
+/// What a polling worker borrows.
+pub(crate) struct Connections {
+    pub(crate) session: Session,
+    /// `None` until a worker has had rows to send on this session.
+    pub(crate) producer: Option<Producer>,
+}
+
+/// The shared state of the outboxes whose URLs differ only in their schema.
+pub(crate) struct Database {
+    /// The name of the first source in this database, for logs and Kafka's client id.
+    pub(crate) name: String,
+    /// Whether there can be more than one outbox.
+    pub(crate) is_shared: bool,
+    pub(crate) watcher: Watcher,
+    pub(crate) workers: Pool<Connections>,
+    /// One connection for quick queries, such as the gauges.
+    pub(crate) checks: Pool<Client>,
+    /// One connection for work that can take minutes, such as partition maintenance.
+    pub(crate) maintenance: Pool<Client>,
+    outboxes: AtomicI32,
+    started: Instant,
+}
+
+impl Database {
+    pub(crate) fn new(name: &str, is_shared: bool, worker_connections: usize) -> Self {
+        Self {
+            name: name.to_owned(),
+            is_shared,
+            watcher: Watcher::default(),
+            workers: Pool::new(worker_connections, is_shared),
+            checks: Pool::new(1, is_shared),
+            maintenance: if is_shared { Pool::new(1, true) } else { Pool::without_reuse() },
+            outboxes: AtomicI32::new(0),
+            started: Instant::now(),
+        }
+    }
+
+    /// Adds `change` to the number of outboxes, which determines the length of the slow round.
+    pub(crate) fn count_outboxes(&self, change: i32) {
+        self.outboxes.fetch_add(change, Relaxed);
+    }
+
+    /// The time until the slow round next reaches `moment`, a fraction of the round. Returns `interval` if the whole
+    /// round is shorter than that, as it is with few outboxes.
+    pub(crate) fn round_wait(&self, moment: f64, interval: Duration) -> Duration {
+        let others = u32::try_from(self.outboxes.load(Relaxed) - 1).unwrap_or(0);
+        let round = (ROUND_PER_OUTBOX * others).min(LONGEST_ROUND);
+        if round <= interval {
+            return interval;
+        }
+        round.mul_f64(1.0 - (self.started.elapsed().div_duration_f64(round) + moment).fract())
+    }
+
+    /// Closes the idle Kafka producers.
+    pub(crate) async fn close(&self) {
+        let producers = self.workers.drain().into_iter().filter_map(|idle| idle.producer);
+        futures::future::join_all(producers.map(Producer::retire)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_round_grows_with_the_number_of_outboxes_up_to_a_minute() {
+        let (database, second) = (Database::new("shop", true, 1), Duration::from_secs(1));
+        let wait_s = |moment| database.round_wait(moment, second).as_secs_f64().round();
+        database.count_outboxes(1);
+        assert_eq!(wait_s(0.5), 1.0);
+        database.count_outboxes(80);
+        assert_eq!((wait_s(0.25), wait_s(0.5)), (15.0, 10.0));
+        database.count_outboxes(5000);
+        assert_eq!(wait_s(0.5), 30.0);
+    }
+}

@@ -1,0 +1,173 @@
+//! A bounded pool of Postgres connections, which moves a connection from one outbox to another by changing its search
+//! path. Borrowers are served in the order of their arrival, so a busy outbox cannot starve the others.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use outbox::{Error, SessionOptions, shared};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
+use tokio_postgres::Client;
+
+use super::Connections;
+
+/// An unused connection is closed after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection that has published rows is reserved for its outbox for this time, unless the pool is exhausted. Moving
+/// it to another outbox and back would make Postgres plan every statement twice.
+const RESERVED_FOR: Duration = Duration::from_secs(1);
+
+/// A pooled value that contains a Postgres connection.
+pub(crate) trait Pooled {
+    fn client(&self) -> &Client;
+}
+
+impl Pooled for Client {
+    fn client(&self) -> &Client {
+        self
+    }
+}
+
+impl Pooled for Connections {
+    fn client(&self) -> &Client {
+        self.session.client()
+    }
+}
+
+pub(crate) struct Pool<T> {
+    is_shared: bool,
+    idle_timeout: Duration,
+    permits: Arc<Semaphore>,
+    /// The most recently returned connection is last.
+    idle: Mutex<Vec<Idle<T>>>,
+}
+
+struct Idle<T> {
+    connection: T,
+    state: State,
+    since: Instant,
+}
+
+struct State {
+    /// The schema on the connection's search path, or `None` for the login's default search path.
+    schema: Option<String>,
+    /// False behind a pooler, where the search path must not be changed.
+    is_direct: bool,
+    published_at: Option<Instant>,
+}
+
+/// The right to use one of the pool's connections. Drop it, together with the connection, after an error.
+pub(crate) struct Lease {
+    state: State,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Lease {
+    /// Records that the connection has just published rows.
+    pub(crate) fn reserve(&mut self) {
+        self.state.published_at = Some(Instant::now());
+    }
+}
+
+impl<T: Pooled> Pool<T> {
+    pub(crate) fn new(size: usize, is_shared: bool) -> Self {
+        let permits = Arc::new(Semaphore::new(size.min(Semaphore::MAX_PERMITS)));
+        Self { is_shared, idle_timeout: IDLE_TIMEOUT, permits, idle: Mutex::default() }
+    }
+
+    /// Creates a pool of one connection that is closed after each use, for rare work on a single outbox.
+    pub(crate) fn without_reuse() -> Self {
+        Self { idle_timeout: Duration::ZERO, ..Self::new(1, false) }
+    }
+
+    /// Waits for a free connection, and points it at `schema`. Awaits `connect` only if no idle connection is suitable.
+    pub(crate) async fn borrow(
+        &self,
+        schema: Option<&str>,
+        connect: impl Future<Output = Result<T, Error>>,
+    ) -> Result<(T, Lease), Error> {
+        // Acquiring fails only if the semaphore is closed, which never happens.
+        let permit = Arc::clone(&self.permits).acquire_owned().await.ok();
+        let (connection, is_direct) = match (self.take_idle(schema), schema) {
+            (Some(Idle { connection, state, .. }), _) if state.schema.as_deref() == schema => {
+                return Ok((connection, Lease { state, _permit: permit }));
+            }
+            (Some(Idle { connection, state, .. }), Some(schema)) if state.is_direct => {
+                shared::use_schema(connection.client(), schema).await?;
+                (connection, true)
+            }
+            (unsuitable, _) => {
+                drop(unsuitable);
+                let connection = connect.await?;
+                let is_direct = self.is_shared && outbox::is_direct(connection.client()).await?;
+                (connection, is_direct)
+            }
+        };
+        let state = State { schema: schema.map(str::to_owned), is_direct, published_at: None };
+        Ok((connection, Lease { state, _permit: permit }))
+    }
+
+    /// Returns a connection to the pool. It must not be in a transaction. Also closes the connections that have been
+    /// unused for too long.
+    pub(crate) fn give_back(&self, connection: T, lease: Lease) {
+        let mut idle = self.idle();
+        idle.push(Idle { connection, state: lease.state, since: Instant::now() });
+        idle.retain(|one| one.since.elapsed() < self.idle_timeout);
+    }
+
+    /// Removes and returns all idle connections.
+    pub(crate) fn drain(&self) -> Vec<T> {
+        self.idle().drain(..).map(|one| one.connection).collect()
+    }
+
+    /// Takes an idle connection, preferring one that is already at `schema`, and then one that is not reserved. Takes a
+    /// reserved one only if the pool may not open another. The caller must hold a permit.
+    fn take_idle(&self, schema: Option<&str>) -> Option<Idle<T>> {
+        let mut idle = self.idle();
+        idle.retain(|one| !one.connection.client().is_closed());
+        let is_free = |one: &Idle<T>| one.state.published_at.is_none_or(|at| at.elapsed() > RESERVED_FOR);
+        let is_exhausted = idle.len() > self.permits.available_permits();
+        let own = idle.iter().rposition(|one| one.state.schema.as_deref() == schema);
+        let position = own.or_else(|| idle.iter().rposition(is_free)).or(is_exhausted.then_some(0))?;
+        Some(idle.remove(position))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Idle<T>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pool<Client> {
+    /// Borrows a connection to the outbox that `options` name.
+    pub(crate) async fn client(&self, options: &SessionOptions) -> Result<BorrowedClient<'_>, Error> {
+        let connect = async {
+            if self.is_shared { shared::connect(options).await } else { outbox::connect(options).await }
+        };
+        let (client, lease) = self.borrow(schema_of(&options.url).as_deref(), connect).await?;
+        Ok(BorrowedClient { client, lease, pool: self })
+    }
+}
+
+/// A borrowed connection. It is closed unless [`Self::give_back`] is called, so an error or a cancellation cannot leave
+/// a transaction or a lock behind for the next borrower.
+pub(crate) struct BorrowedClient<'p> {
+    pub(crate) client: Client,
+    lease: Lease,
+    pool: &'p Pool<Client>,
+}
+
+impl BorrowedClient<'_> {
+    pub(crate) fn give_back(self) {
+        self.pool.give_back(self.client, self.lease);
+    }
+}
+
+/// The schema that `url` puts on the search path. `?schema=public` leaves the default search path unchanged.
+pub(crate) fn schema_of(url: &str) -> Option<String> {
+    let url: database::ConnectionString = url.parse().ok()?;
+    url.get("schema").filter(|schema| *schema != "public").map(str::to_owned)
+}

@@ -1,0 +1,107 @@
+//! Publishes every outbox whose schema matches a pattern, such as `?schema=tenant_*`. Such an outbox is a **tenant**.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    time::Duration,
+};
+
+use database::{ConnectionString, ConnectionStringError};
+use outbox::shared::{Schemas, matching_schemas};
+use tokio::{task::JoinSet, time::MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Error, Mode, Report, RunSetup, Source, driver, gauges};
+
+/// How often the schemas are listed.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Starts a relay for each new tenant and stops the relay of each removed one, until `shutdown`. In
+/// [`Mode::UntilDrained`], this lists the tenants once, and returns when they are drained.
+pub(crate) async fn run(
+    setup: RunSetup,
+    pattern: String,
+    shutdown: CancellationToken,
+) -> Result<Report, Error> {
+    let (source, part) = (&setup.source.name, format!("schemas of {}", setup.source.name));
+    let (mut relays, mut total, mut was_empty) = (JoinSet::new(), Report::default(), false);
+    // A removed tenant stays in this map until its relay has stopped, so that a schema never has two relays.
+    let mut tenants = BTreeMap::<String, CancellationToken>::new();
+    let mut ticks = tokio::time::interval(DISCOVERY_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    setup.health.not_ready(&part, "not listed yet");
+    while let Some(listed) = shutdown.run_until_cancelled(next_list(&mut ticks, &setup, &pattern)).await {
+        while let Some(ended) = relays.try_join_next() {
+            let (schema, report): (String, Result<Report, Error>) = ended?;
+            tenants.remove(&schema);
+            total.add(report?);
+        }
+        let schemas = match listed {
+            Ok(schemas) => schemas,
+            Err(error) => {
+                let error = telemetry::chain(&error);
+                tracing::warn!(source, error, "failed to list the schemas; retrying");
+                setup.health.not_ready(&part, error);
+                continue;
+            }
+        };
+        for (_, stop) in tenants.iter().filter(|(schema, _)| !schemas.contains(*schema)) {
+            stop.cancel();
+        }
+        if schemas.is_empty() && !was_empty {
+            tracing::warn!(source, pattern, "no schema that matches the pattern has an outbox");
+        }
+        was_empty = schemas.is_empty();
+        setup.health.ready(&part);
+        for schema in schemas {
+            let Entry::Vacant(entry) = tenants.entry(schema.clone()) else { continue };
+            match tenant(&setup, &schema) {
+                Ok(tenant) => {
+                    tenant.database.count_outboxes(1);
+                    tenant.health.not_ready(tenant.health_part(), "not connected yet");
+                    let stop = entry.insert(shutdown.child_token()).clone();
+                    relays.spawn(async move { (schema, publish(tenant, stop).await) });
+                }
+                Err(error) => setup.health.not_ready(&part, format!("{schema:?}: {error}")),
+            }
+        }
+        if setup.mode == Mode::UntilDrained {
+            break;
+        }
+    }
+    while let Some(ended) = relays.join_next().await {
+        total.add(ended?.1?);
+    }
+    Ok(total)
+}
+
+async fn next_list(
+    ticks: &mut tokio::time::Interval,
+    setup: &RunSetup,
+    pattern: &str,
+) -> Result<BTreeSet<String>, outbox::Error> {
+    ticks.tick().await;
+    let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
+    let schemas = matching_schemas(&borrowed.client, pattern, Schemas::WithOutbox).await?;
+    borrowed.give_back();
+    Ok(schemas.into_iter().collect())
+}
+
+fn tenant(setup: &RunSetup, schema: &str) -> Result<RunSetup, ConnectionStringError> {
+    let Source { name, url, direct_url, .. } = &setup.source;
+    Ok(setup.for_tenant(Source {
+        name: format!("{name}/{schema}"),
+        url: ConnectionString::with_schema(url, schema)?,
+        direct_url: ConnectionString::with_schema(direct_url, schema)?,
+        ..setup.source.clone()
+    }))
+}
+
+/// Publishes one tenant until `stop`, and then withdraws its readiness checks and gauges.
+async fn publish(tenant: RunSetup, stop: CancellationToken) -> Result<Report, Error> {
+    tracing::debug!(source = tenant.source.name, "found an outbox");
+    let report = driver::run_outbox(tenant.clone(), stop).await;
+    tenant.database.count_outboxes(-1);
+    tenant.health.forget(&tenant.health_part());
+    gauges::clear(&tenant);
+    report
+}

@@ -1,0 +1,91 @@
+//! Wakes a sleeping outbox when a writer draws an id from its sequence.
+
+use std::{
+    convert::Infallible,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use outbox::{
+    Error, SessionOptions, Wake,
+    shared::{Sequence, moved_sequences},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+use tokio_postgres::Client;
+
+/// The wait after a failed query.
+const RETRY_WAIT: Duration = Duration::from_secs(1);
+/// After a query, the watcher ignores notifications for this multiple of the query's duration. This limits its load
+/// while many writers send `NOTIFY`.
+const REST_FACTOR: u32 = 4;
+
+/// A sleeping outbox, which wakes when the sender is dropped.
+type Sleeper = (Sequence, oneshot::Sender<Infallible>);
+
+#[derive(Default)]
+pub(crate) struct Watcher {
+    sleepers: Mutex<Vec<Sleeper>>,
+}
+
+impl Watcher {
+    /// Waits until the sequence differs from the reading `sequence`, or until it cannot be read.
+    pub(crate) async fn until_moved(&self, sequence: Sequence) {
+        let (sender, woken) = oneshot::channel();
+        self.sleepers().push((sequence, sender));
+        let Err(_dropped) = woken.await;
+    }
+
+    /// Reads the sequences of the sleeping outboxes every `interval`, and after each `wake`.
+    pub(crate) async fn run(
+        &self,
+        source: &str,
+        options: &SessionOptions,
+        interval: Duration,
+        wake: &Wake,
+    ) -> Infallible {
+        let (mut client, mut wake_ups) = (None, wake.subscribe());
+        loop {
+            let started = Instant::now();
+            if let Err(error) = self.wake_moved(&mut client, options).await {
+                let error = telemetry::chain(&error);
+                tracing::warn!(source, error, "failed to read the sequences of idle outboxes; polling them");
+                sleep(RETRY_WAIT).await;
+            }
+            let rested = started + (started.elapsed() * REST_FACTOR).min(interval);
+            let notified = async {
+                let _never_closed = wake_ups.changed().await;
+                tokio::time::sleep_until(rested).await;
+            };
+            let _either = timeout(interval, notified).await;
+        }
+    }
+
+    /// Wakes the outboxes whose sequences have moved. After an error, it has woken all of them.
+    async fn wake_moved(&self, kept: &mut Option<Client>, options: &SessionOptions) -> Result<(), Error> {
+        let mut sleepers = std::mem::take(&mut *self.sleepers());
+        sleepers.retain(|(_, sender)| !sender.is_closed());
+        if sleepers.is_empty() {
+            return Ok(());
+        }
+        let client = match kept.take().filter(|client| !client.is_closed()) {
+            Some(client) => client,
+            None => outbox::connect(options).await?,
+        };
+        let sequences: Vec<Sequence> = sleepers.iter().map(|(sequence, _)| *sequence).collect();
+        let limit = options.connect_timeout;
+        let moved = timeout(limit, moved_sequences(&client, &sequences))
+            .await
+            .map_err(|_| Error::Silent(limit))??;
+        *kept = Some(client);
+        let still_idle = sleepers.into_iter().zip(moved).filter(|(_, moved)| !moved);
+        self.sleepers().extend(still_idle.map(|(sleeper, _)| sleeper));
+        Ok(())
+    }
+
+    fn sleepers(&self) -> MutexGuard<'_, Vec<Sleeper>> {
+        self.sleepers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

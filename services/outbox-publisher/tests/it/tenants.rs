@@ -1,0 +1,168 @@
+//! One source names a pattern of schemas, and each schema has its own outbox.
+
+use testkit::{Service, TestDatabase, free_address, http_get, until};
+
+use crate::{
+    common::{PROGRAM, terminate},
+    support::run,
+};
+
+struct Tenants {
+    database: TestDatabase,
+    url: String,
+    topic: String,
+    admin: String,
+}
+
+impl Tenants {
+    /// Creates the schemas `t_1` to `t_COUNT` with their outboxes.
+    async fn new(count: usize) -> Self {
+        let database = testkit::database(Vec::new()).await;
+        let (url, topic) =
+            (format!("{}?schema=t_*", database.url), testkit::topic(&testkit::kafka(), None).await);
+        database.execute(&(1..=count).map(|n| format!("create schema t_{n};")).collect::<String>()).await;
+        run(&url, "migrate").await.unwrap();
+        Self { database, url, topic, admin: free_address() }
+    }
+
+    /// Starts a publisher that has one connection for publishing.
+    async fn publisher(&self) -> Service {
+        let settings = [
+            ("DATABASE_URL", self.url.as_str()),
+            ("KAFKA_BROKERS", &testkit::kafka().brokers),
+            ("BREW__ADMIN__ADDRESS", &self.admin),
+            ("BREW__RELAY__MAX_CONNECTIONS", "5"),
+        ];
+        let publisher = Service::start(PROGRAM, &[], &settings);
+        self.until_page_has("/readyz", "200 OK").await;
+        publisher
+    }
+
+    async fn until_page_has(&self, path: &str, text: &str) {
+        until(text, async || http_get(&self.admin, path).await.filter(|page| page.contains(text))).await;
+    }
+
+    fn append_sql(&self, schema: &str) -> String {
+        format!("select {schema}.outbox_append('a', '{}', '{{}}')", self.topic)
+    }
+
+    async fn until_published(&self, schema: &str) {
+        let pending = format!("select count(*) from {schema}.outbox where published_at is null");
+        until(&pending, async || (self.database.number(&pending).await == 0).then_some(())).await;
+    }
+
+    async fn publish_one(&self, schema: &str) {
+        self.database.execute(&self.append_sql(schema)).await;
+        self.until_published(schema).await;
+    }
+}
+
+#[tokio::test]
+async fn publisher_follows_tenants_that_are_added_and_removed() {
+    let tenants = Tenants::new(1).await;
+    let publisher = tenants.publisher().await;
+    tenants.publish_one("t_1").await;
+
+    // `tx2` matches the pattern only if `_` is taken for a wildcard.
+    let odd = "\"t_\"\"Ö'\\\t-c role=x&\"";
+    tenants.database.execute(&format!("create schema {odd}; create schema tx2")).await;
+    run(&tenants.url, "migrate").await.unwrap();
+    assert_eq!(tenants.database.number("select count(*) from pg_class where relname = 'outbox'").await, 2);
+    tenants.publish_one(odd).await;
+    tenants.until_page_has("/metrics", "brew_relay_published_total{source=\"default/t_1\"} 1").await;
+
+    tenants.database.execute("drop table t_1.outbox_shard").await;
+    tenants.until_page_has("/readyz", "of default/t_1").await;
+    tenants.database.execute("drop schema t_1 cascade").await;
+    tenants.until_page_has("/readyz", "200 OK").await;
+
+    tenants.database.execute("create schema t_1").await;
+    run(&tenants.url, "migrate").await.unwrap();
+    tenants.publish_one("t_1").await;
+    terminate(publisher).await;
+    let records = testkit::read(&tenants.topic).await;
+    let sources: Vec<_> = records.iter().map(|record| record.header("outbox-source").unwrap()).collect();
+    assert_eq!((sources.len(), sources[0], sources[2]), (3, "default-t-1", "default-t-1"));
+}
+
+#[tokio::test]
+async fn locked_broken_and_busy_outboxes_do_not_stop_the_others_or_exceed_the_connection_limit() {
+    let tenants = Tenants::new(8).await;
+    let publisher = tenants.publisher().await;
+    tenants.database.execute(&format!("{}; drop table t_1.outbox_bound", tenants.append_sql("t_1"))).await;
+    let (locker, indexer) = (tenants.database.client().await, tenants.database.client().await);
+    let lock =
+        format!("begin; select t_2.outbox_append('b', '{}', '1'); lock table t_2.outbox", tenants.topic);
+    locker.batch_execute(&lock).await.unwrap();
+    // This lock, which CREATE INDEX also takes, lets a publisher read the row but not mark it.
+    tenants
+        .database
+        .execute(&format!(
+            "update t_3.outbox_control set paused_at = now(), paused_by = 'test'; {}",
+            tenants.append_sql("t_3")
+        ))
+        .await;
+    indexer.batch_execute("begin; lock table t_3.outbox in share mode").await.unwrap();
+    tenants.database.execute("update t_3.outbox_control set paused_at = null, paused_by = null").await;
+    for schema in ["t_2", "t_3"] {
+        tenants.until_page_has("/readyz", &format!("relay of default/{schema}")).await;
+    }
+    tenants.database.execute(&format!("{} from generate_series(1, 5000)", tenants.append_sql("t_4"))).await;
+
+    for schema in (4..=8).rev().map(|n| format!("t_{n}")) {
+        tenants.publish_one(&schema).await;
+    }
+    let report = run(&format!("{}?schema=t_1*", tenants.database.url), "doctor").await.unwrap_err();
+    assert!(report.contains("sources.default/t_1: these are missing: table outbox_bound"), "{report}");
+    for holder in [locker, indexer] {
+        holder.batch_execute("commit").await.unwrap();
+    }
+    run(&tenants.url, "migrate").await.unwrap();
+    for schema in ["t_1", "t_2", "t_3"] {
+        tenants.until_published(schema).await;
+    }
+    tenants.until_page_has("/readyz", "200 OK").await;
+    let sessions = "select count(*) from pg_stat_activity
+                     where datname = current_database() and application_name = 'brew-relay'";
+    assert!(tenants.database.number(sessions).await <= 5);
+    let report = run(&tenants.url, "doctor").await.unwrap();
+    assert!(report.contains("8 of 8 outboxes have no problem") && !report.contains("t_4"), "{report}");
+    terminate(publisher).await;
+    assert_eq!(testkit::read(&tenants.topic).await.len(), 5008, "no record was sent twice");
+}
+
+#[tokio::test]
+async fn event_that_commits_late_in_a_sleeping_outbox_is_published() {
+    let tenants = Tenants::new(2).await;
+    let publisher = tenants.publisher().await;
+    let watching = "select count(*) from pg_stat_activity
+                     where datname = current_database() and query like '%pg_sequence_last_value(s.id)%'
+                       and application_name = 'brew-relay'";
+    until("the outboxes to sleep", async || (tenants.database.number(watching).await == 1).then_some(()))
+        .await;
+    let late = tenants.database.client().await;
+    let insert = format!(
+        "insert into t_1.outbox (aggregate_id, topic, payload) values ('late', '{}', '1')",
+        tenants.topic
+    );
+    late.batch_execute(&format!("begin; {insert}")).await.unwrap();
+    tenants.publish_one("t_1").await;
+    tenants.publish_one("t_2").await;
+    late.batch_execute("commit").await.unwrap();
+    tenants.until_published("t_1").await;
+    terminate(publisher).await;
+    assert_eq!(testkit::read(&tenants.topic).await.len(), 3);
+}
+
+#[tokio::test]
+async fn one_off_commands_accept_a_pattern_or_say_why_they_cannot() {
+    let tenants = Tenants::new(2).await;
+    tenants.database.execute(&format!("{}; {}", tenants.append_sql("t_1"), tenants.append_sql("t_2"))).await;
+    for command in ["await-schema", "--exit-when-drained"] {
+        run(&tenants.url, command).await.unwrap();
+    }
+    assert_eq!(testkit::read(&tenants.topic).await.len(), 2);
+    assert!(run(&tenants.url, "migrate --sql").await.unwrap_err().contains("needs one schema"));
+    let nothing = format!("{}?schema=none_*", tenants.database.url);
+    assert!(run(&nothing, "migrate").await.unwrap().contains("no schema matches"));
+}
