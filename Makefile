@@ -114,11 +114,14 @@ verify: ## Check that the databases, the topics and the payment ledger are consi
 load: ## Place RATE orders per second for DURATION, then verify (release build; run `make up` first)
 	@$(RELEASE) && $(TARGET)/release/brew load --shop --pgbench --rate $(RATE) --duration $(DURATION)
 
-bench: ## Measure throughput, latency and resource use (release build; docs/outbox/performance.md)
-	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH)
-
-bench-bridge: $(DEBEZIUM)/ready ## Measure what a bridge and Debezium cost a writer (release build; needs pgbench)
-	@DEBEZIUM_JARS=$(abspath $(DEBEZIUM)) $(MAKE) bench BENCH="--only bridge $(BENCH)"
+# The peers are left out on a machine without Go or Maven.
+GO_POLLER := $(if $(shell command -v go),$(TARGET)/poller)
+BENCH_JARS := $(if $(shell command -v mvn),$(DEBEZIUM))
+$(TARGET)/poller: $(wildcard dev/bench/poller/*)
+	@go build -C dev/bench/poller -o $(abspath $@) .
+bench: $(GO_POLLER) $(addsuffix /ready,$(BENCH_JARS)) ## Measure Brew and its peers (release build; docs/outbox/performance.md)
+	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH) \
+	    $(addprefix --go-poller=,$(GO_POLLER)) $(addprefix --debezium-jars=,$(BENCH_JARS))
 
 ##@ Docker Compose
 

@@ -40,6 +40,8 @@ async fn bench_reports_throughput_latency_and_wal_size_for_a_small_workload() {
     assert_eq!(measured["replicas"]["check"]["events"], 600);
     assert!(number(&measured["replicas"]["figures"]["four_replicas"]) > 0.0);
     assert!(number(&measured["inbox"]["rust"]) > 0.0 && number(&measured["inbox"]["sql"]) > 0.0);
+    let tenants = &measured["tenants"];
+    assert!(number(&tenants["check"]["events"]) > 0.0 && number(&tenants["figures"][2]["connections"]) > 0.0);
     let order = &measured["place_order"];
     // Do not compare the WAL sizes with and without the outbox, because other tests write to the same WAL concurrently.
     assert!(number(&order["with"]["wal_bytes"]) > 100.0 && number(&order["without"]["wal_bytes"]) > 100.0);

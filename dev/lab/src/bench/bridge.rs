@@ -1,20 +1,20 @@
 //! Measures what a bridge costs an application's writers, beside Debezium on the same table. Also measures how long
 //! writers wait while a table with a large backlog is bridged.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{path::Path, time::Duration};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use messaging::Ends;
 use serde::Serialize;
-use tokio::{process::Command, time::Instant};
+use tokio::time::Instant;
 use tokio_postgres::Client;
 
 use super::{
-    Args,
+    Args, debezium,
     environment::{Environment, Part, TIMEOUT},
     services::{migrate, start_publisher},
 };
-use crate::{load::pgbench, local::free_port, output::note};
+use crate::{load::pgbench, output::note};
 
 const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -61,8 +61,7 @@ struct Bench<'e> {
     outbox_url: String,
 }
 
-pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<BridgeCost> {
-    let jars = std::env::var("DEBEZIUM_JARS").context("DEBEZIUM_JARS is not set; use `make bench-bridge`")?;
+pub(crate) async fn measure(env: &Environment, args: &Args, jars: &Path) -> anyhow::Result<BridgeCost> {
     let (client, topic) = (env.create_database(Part::Bridge).await?, env.create_topic(Part::Bridge).await?);
     client.batch_execute(TABLES).await?;
     let mut outbox_url = reqwest::Url::parse(&env.url(Part::Bridge)?)?;
@@ -76,7 +75,7 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Br
         note(format_args!("  round {round} of {}", args.repeats));
         let unbridged = bench.write(args.latency).await?;
         let (bridged, bridged_and_published) = bench.with_bridge(args.latency).await?;
-        let debezium = bench.with_debezium(&jars, args.latency).await?;
+        let debezium = bench.with_debezium(jars, args.latency).await?;
         rounds.push(WriterRates { unbridged, bridged, bridged_and_published, debezium });
     }
     let backlog_rows = 5 * args.events;
@@ -90,32 +89,9 @@ impl Bench<'_> {
     }
 
     async fn write_files(&self, topic: &str) -> anyhow::Result<()> {
-        let url: database::ConnectionString = self.env.url(Part::Bridge)?.parse()?;
-        let [host, port, user, password, name] =
-            ["host", "port", "user", "password", "dbname"].map(|name| url.get(name).unwrap_or_default());
-        let converters = "key.converter=org.apache.kafka.connect.storage.StringConverter
-                          value.converter=org.apache.kafka.connect.storage.StringConverter";
-        let connector = format!(
-            "name=bench\nconnector.class=io.debezium.connector.postgresql.PostgresConnector\ntopic.prefix=bench
-             database.hostname={host}\ndatabase.port={port}\ndatabase.user={user}\ndatabase.password={password}
-             database.dbname={name}\nplugin.name=pgoutput\nslot.name={name}\nsnapshot.mode=no_data
-             table.include.list=public.events\n{converters}
-             transforms=outbox\ntransforms.outbox.type=io.debezium.transforms.outbox.EventRouter
-             transforms.outbox.route.topic.replacement=${{routedByValue}}"
-        );
-        let worker = format!(
-            "bootstrap.servers={}\nlisteners=http://127.0.0.1:{}\noffset.storage.file.filename={}
-             plugin.discovery=only_scan\n{converters}",
-            self.env.kafka()?.brokers,
-            free_port()?,
-            self.file("offsets"),
-        );
-        for (name, content) in
-            [("connector", connector), ("worker", worker), ("script", TRANSACTION.replace("TOPIC", topic))]
-        {
-            tokio::fs::write(self.file(name), content).await?;
-        }
-        Ok(())
+        debezium::configure(self.env, Part::Bridge, self.folder, "table.include.list=public.events", "")
+            .await?;
+        Ok(tokio::fs::write(self.file("script"), TRANSACTION.replace("TOPIC", topic)).await?)
     }
 
     /// Empties the writers' table, runs them for `duration`, and returns their transactions per second.
@@ -169,31 +145,13 @@ impl Bench<'_> {
         Ok((alone, published))
     }
 
-    async fn with_debezium(&self, jars: &str, duration: Duration) -> anyhow::Result<f64> {
-        self.client
-            .batch_execute("select pg_create_logical_replication_slot(current_database(), 'pgoutput')")
-            .await?;
-        tokio::fs::write(self.file("offsets"), "").await?;
-        let mut connect = Command::new("java")
-            .args(["-Xmx1G", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", &format!("{jars}/*")])
-            .args([
-                "org.apache.kafka.connect.cli.ConnectStandalone",
-                &self.file("worker"),
-                &self.file("connector"),
-            ])
-            .stdout(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .context("failed to run java")?;
+    async fn with_debezium(&self, jars: &Path, duration: Duration) -> anyhow::Result<f64> {
+        let connect = debezium::start(&self.client, jars, self.folder).await?;
         // Warm up for twice as long as the measurement, so that the JVM has compiled the connector's code.
         self.write_and_deliver(2 * duration).await?;
         let rate = self.write_and_deliver(duration).await?;
         connect.kill().await?;
-        let drop_slot = "
-            select pg_terminate_backend(active_pid, 10000)
-              from pg_replication_slots where slot_name = current_database();
-            select pg_drop_replication_slot(current_database())";
-        self.client.batch_execute(drop_slot).await?;
+        debezium::drop_slot(&self.client).await?;
         Ok(rate)
     }
 

@@ -24,6 +24,15 @@ impl Check {
         self.lost == 0 && self.duplicates == 0 && self.out_of_order == 0 && self.other.is_empty()
     }
 
+    /// Adds the counts and violations of another check.
+    pub(crate) fn add(&mut self, other: Self) {
+        self.events += other.events;
+        self.lost += other.lost;
+        self.duplicates += other.duplicates;
+        self.out_of_order += other.out_of_order;
+        self.other.extend(other.other);
+    }
+
     /// Records a violation unless `count` is zero.
     pub(crate) fn expect_zero(&mut self, count: u64, description: &str) {
         if count > 0 {

@@ -11,12 +11,13 @@ use nix::{
 use serde::Serialize;
 use tokio_postgres::Client;
 
-use crate::{output::note, service_process::ServiceProcess};
+use crate::{output::note, resources::peak_resident_mb, service_process::ServiceProcess};
 
 use super::{
     Args,
     correctness::{Check, TopicChecker},
     environment::{Environment, Part, READ_TIMEOUT, TIMEOUT},
+    latency::{self, Latency},
     meter::{Measurement, Meter, wait_for_quiet, wal_position},
     seed::fill,
     services::{create_outbox, start_publisher},
@@ -77,11 +78,22 @@ impl<'e> Drain<'e> {
         settings: &[(&str, String)],
         warmup: u64,
     ) -> anyhow::Result<Self> {
-        let client = create_outbox(env, part).await?;
+        let settings = [&mode_settings(part), settings].concat();
+        let start = async |_: &_| start_publisher(env, part, &settings);
+        Self::with_relay(env, part, create_outbox(env, part).await?, start, warmup).await
+    }
+
+    /// Starts any relay with `start`, and lets it publish `warmup` events from the outbox that `client` is connected to.
+    pub(crate) async fn with_relay(
+        env: &'e Environment,
+        part: Part,
+        client: Client,
+        start: impl AsyncFnOnce(&Client) -> anyhow::Result<ServiceProcess>,
+        warmup: u64,
+    ) -> anyhow::Result<Self> {
         let topic = env.create_topic(part).await?;
         let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
-        let settings = [&mode_settings(part), settings].concat();
-        let mut publisher = start_publisher(env, part, &settings)?;
+        let mut publisher = start(&client).await?;
         warm_up(env, part, &ends, warmup, &mut publisher, &client).await?;
         let drain = Self { env, part, publisher, client, topic, ends, written: warmup, rounds: Vec::new() };
         drain.suspend().await?;
@@ -102,7 +114,7 @@ impl<'e> Drain<'e> {
 
     /// Signals the walsender of a CDC publisher. Does nothing unless the benchmark started Postgres as a local process.
     async fn signal_walsender(&self, signal: Signal) -> anyhow::Result<()> {
-        if self.part != Part::Cdc || self.env.state.postgres_pid().is_none() {
+        if !matches!(self.part, Part::Cdc | Part::Debezium) || self.env.state.postgres_pid().is_none() {
             return Ok(());
         }
         let sql = "select active_pid from pg_replication_slots where database = current_database()";
@@ -141,10 +153,26 @@ impl<'e> Drain<'e> {
         Ok(count_pending(&self.client).await? == 0)
     }
 
+    /// Measures the latency of the same relay, which the rounds have warmed up.
+    pub(crate) async fn measure_latency(&mut self, args: &Args) -> anyhow::Result<Latency> {
+        self.resume().await?;
+        vacuum_and_checkpoint(&self.client).await?;
+        let latency =
+            latency::under_load(self.env, args, self.part, &self.topic, &mut self.publisher).await?;
+        self.written += latency.span.events;
+        wait_until_marked(&self.client, STALL_TIMEOUT).await?;
+        Ok(latency)
+    }
+
     /// Stops the publisher and checks that its topic contains every event exactly once.
     pub(crate) async fn close(self) -> anyhow::Result<(Check, Drained)> {
         self.resume().await?;
-        let resident_mb = self.publisher.stop_with_peak_mb().await?;
+        let resident_mb = peak_resident_mb(self.publisher.pid()?)?;
+        if self.part.is_peer() {
+            self.publisher.kill().await?
+        } else {
+            self.publisher.stop().await?
+        }
         let check = check_topic(self.env, &self.topic, self.written, &self.client).await?;
         Ok((check, Drained { rounds: self.rounds, resident_mb }))
     }
@@ -281,8 +309,10 @@ pub(crate) async fn wait_until_marked(client: &Client, limit: Duration) -> anyho
     Ok(())
 }
 
+/// Counts the unmarked rows. Returns 0 for Debezium's outbox, because Debezium marks no rows.
 async fn count_pending(client: &Client) -> anyhow::Result<i64> {
-    let sql = "select count(*) from outbox where published_at is null";
+    let sql = "select count(*) from outbox
+                where published_at is null and not exists (select from pg_publication where pubname = 'dbz_publication')";
     Ok(client.query_one(sql, &[]).await?.try_get(0)?)
 }
 

@@ -10,6 +10,7 @@ use messaging::{
     KafkaOptions,
     admin::{self, TopicSpec},
 };
+use nix::sys::signal::Signal;
 use operations::database_url;
 use serde::Serialize;
 use tokio_postgres::Client;
@@ -47,9 +48,27 @@ pub(crate) enum Part {
     Untraced,
     Traced,
     TracedTenth,
+    Append,
+    Tenants,
+    BesidePeers,
+    GoPoller,
+    Debezium,
+    ReplicaWalBrew,
+    ReplicaWalPoller,
+    ReplicaWalAppend,
 }
 
 impl Part {
+    /// Whether another relay than Brew's publishes this scenario, from a plain six-column outbox.
+    pub(crate) fn is_peer(self) -> bool {
+        matches!(self, Self::GoPoller | Self::Debezium | Self::ReplicaWalPoller)
+    }
+
+    /// Whether this scenario compares relays, so that its events have no event type and no headers.
+    pub(crate) fn is_comparison(self) -> bool {
+        self.is_peer() || matches!(self, Self::BesidePeers | Self::ReplicaWalBrew)
+    }
+
     /// Returns the scenario's name in snake case, such as `exactly_once`.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
@@ -119,6 +138,22 @@ impl Environment {
             admin::delete(&self.kafka()?, &topics, TIMEOUT).await?;
         }
         local::discard(&self.profile).await
+    }
+
+    /// Restarts Postgres with its default `wal_level`, which is `replica`. Returns false, and does nothing, unless this
+    /// run started Postgres as a local process.
+    pub(crate) async fn use_replica_wal_level(&mut self) -> anyhow::Result<bool> {
+        let Some(server) = self.state.postgres_process() else { return Ok(false) };
+        let admin = operations::connect(self.state.postgres_url()?).await?;
+        admin.batch_execute("select pg_drop_replication_slot(slot_name) from pg_replication_slots").await?;
+        admin.batch_execute("alter system set wal_level = replica").await?;
+        admin.batch_execute("checkpoint").await?;
+        server.stop(Signal::SIGINT).await?;
+        self.state = local::up(&self.profile).await?;
+        let admin = operations::connect(self.state.postgres_url()?).await?;
+        let level: String = admin.query_one("show wal_level", &[]).await?.try_get(0)?;
+        anyhow::ensure!(level == "replica", "Postgres restarted with wal_level {level}");
+        Ok(true)
     }
 
     fn name(&self, part: Part, separator: char) -> String {

@@ -15,7 +15,10 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use messaging::{Ends, Received, follow};
 use outbox::{NewEvent, Wake};
-use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
+use sea_orm::{
+    ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr,
+    Statement, TransactionTrait,
+};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +31,7 @@ use super::{
     seed::{EVENT_TYPE, payload, traceparent},
     services::{create_outbox, start_publisher},
 };
+use crate::{resources::peak_resident_mb, service_process::ServiceProcess};
 
 /// The number of transactions that the writer starts per second. Each appends one event.
 pub(crate) const RATE: u64 = 1000;
@@ -92,51 +96,59 @@ struct Written {
 
 type Seen = Arc<Mutex<BTreeMap<i64, Instant>>>;
 
-/// Writes [`RATE`] events per second, and measures how long each takes to become readable in Kafka. The writer wakes
-/// the publisher with `NOTIFY` only if `part` is [`Part::Notified`].
+/// Starts a publisher and measures its latency with [`under_load`].
 pub(crate) async fn measure(env: &Environment, args: &Args, part: Part) -> anyhow::Result<Checked<Latency>> {
-    let notify = part == Part::Notified;
     let client = create_outbox(env, part).await?;
     let topic = env.create_topic(part).await?;
     let mut publisher = start_publisher(env, part, &[])?;
     let ends = Ends::of(&env.kafka()?, &topic, TIMEOUT).await?;
     let before = WARMUP_EVENTS.min(args.events);
     warm_up(env, part, &ends, before, &mut publisher, &client).await?;
-    let (seen, stop) = (Seen::default(), CancellationToken::new());
-    let reader = follow(&env.kafka()?, &topic, TIMEOUT, record_first_reads(&seen), stop.clone()).await?;
+    let latency = under_load(env, args, part, &topic, &mut publisher).await?;
+    publisher.stop().await?;
+    Ok(Checked::new(check_topic(env, &topic, before + latency.span.events, &client).await?, latency))
+}
+
+/// Writes [`RATE`] events per second, and measures how long each takes to become readable in Kafka. The writer wakes
+/// the relay with `NOTIFY` only if `part` is [`Part::Notified`].
+pub(crate) async fn under_load(
+    env: &Environment,
+    args: &Args,
+    part: Part,
+    topic: &str,
+    relay: &mut ServiceProcess,
+) -> anyhow::Result<Latency> {
+    let (client, seen, stop) = (env.connect(part).await?, Seen::default(), CancellationToken::new());
+    let reader = follow(&env.kafka()?, topic, TIMEOUT, record_first_reads(&seen), stop.clone()).await?;
     wait_for_quiet(env, args.quiet_wait).await?;
 
     let warmup = WARMUP.min(args.latency);
     let events = (RATE as f64 * (warmup + args.latency).as_secs_f64()) as u64;
     let db = connect(&env.url(part)?).await?;
-    let meter = Meter::start(env, Some(publisher.pid()?), &client).await?;
+    let meter = Meter::start(env, Some(relay.pid()?), &client).await?;
     let began = Instant::now();
-    let written = write(&db, &topic, events, notify).await?;
+    let written = write(&db, topic, events, part).await?;
     let span = meter.stop(events, began.elapsed().as_secs_f64(), &client).await?;
     db.close().await?;
     let deadline = Instant::now() + GRACE;
     while locked(&seen).len() < written.len() && Instant::now() < deadline {
-        publisher.ensure_running()?;
+        relay.ensure_running()?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     stop.cancel();
     reader.await??;
-    let resident_mb = publisher.stop_with_peak_mb().await?;
 
-    let check = check_topic(env, &topic, before + events, &client).await?;
-    let seen = std::mem::take(&mut *locked(&seen));
-    let times = histograms(&written, &seen, warmup)?;
-    let latency = Latency {
-        notify,
+    let times = histograms(&written, &locked(&seen), warmup)?;
+    Ok(Latency {
+        notify: part == Part::Notified,
         per_second: RATE,
         commit_to_readable: Quantiles::of(&times.readable),
         scheduled_to_readable: Quantiles::of(&times.scheduled),
         writer_late: Quantiles::of(&times.late),
         span,
-        resident_mb,
+        resident_mb: peak_resident_mb(relay.pid()?)?,
         curve: curve(&times.readable),
-    };
-    Ok(Checked::new(check, latency))
+    })
 }
 
 fn locked(seen: &Seen) -> std::sync::MutexGuard<'_, BTreeMap<i64, Instant>> {
@@ -173,16 +185,25 @@ async fn write(
     db: &DatabaseConnection,
     topic: &str,
     events: u64,
-    notify: bool,
+    part: Part,
 ) -> anyhow::Result<Vec<Written>> {
     let (wake, done) = (Wake::default(), CancellationToken::new());
-    let notifier = notify.then(|| tokio::spawn(outbox::notify(db.clone(), wake.clone(), done.clone())));
+    let notifier = (part == Part::Notified)
+        .then(|| tokio::spawn(outbox::notify(db.clone(), wake.clone(), done.clone())));
     let bar = ProgressBar::new(events);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} transactions, {eta} left")?);
     let start = Instant::now() + Duration::from_millis(200);
     let writers = (0..CONNECTIONS).map(|writer| {
         let numbers = (writer..events).step_by(CONNECTIONS as usize);
-        tokio::spawn(write_events(db.clone(), topic.to_owned(), start, numbers, wake.clone(), bar.clone()))
+        tokio::spawn(write_events(
+            db.clone(),
+            part,
+            topic.to_owned(),
+            start,
+            numbers,
+            wake.clone(),
+            bar.clone(),
+        ))
     });
     let mut written = Vec::new();
     for writes in try_join_all(writers).await? {
@@ -198,6 +219,7 @@ async fn write(
 
 async fn write_events(
     db: DatabaseConnection,
+    part: Part,
     topic: String,
     start: Instant,
     numbers: impl Iterator<Item = u64>,
@@ -219,14 +241,26 @@ async fn write_events(
         tokio::time::sleep_until(due.into()).await;
         let began = Instant::now();
         let tx = db.begin().await?;
-        let ids = outbox::append_already_locked(&tx, vec![event]).await?;
+        let ids = match part.is_comparison() {
+            true => insert_plain(&tx, event).await?,
+            false => outbox::append_already_locked(&tx, vec![event]).await?.iter().map(|id| id.0).collect(),
+        };
         tx.commit().await?;
         let committed = Instant::now();
         wake.wake();
-        written.extend(ids.iter().map(|id| Written { id: id.0, due, began, committed }));
+        written.extend(ids.into_iter().map(|id| Written { id, due, began, committed }));
         bar.inc(1);
     }
     Ok(written)
+}
+
+/// Inserts only the event's aggregate id, topic and payload, and returns the new row's id.
+async fn insert_plain(tx: &DatabaseTransaction, event: NewEvent) -> Result<Vec<i64>, DbErr> {
+    let sql =
+        "insert into outbox (aggregate_id, topic, payload) values ($1, $2, $3::text::jsonb) returning id";
+    let values = [event.aggregate_id.into(), event.topic.into(), event.payload.to_string().into()];
+    let rows = tx.query_all_raw(Statement::from_sql_and_values(DbBackend::Postgres, sql, values)).await?;
+    rows.iter().map(|row| row.try_get("", "id")).collect()
 }
 
 /// Latencies in microseconds of the transactions that were scheduled after the warm-up.

@@ -1,18 +1,21 @@
 //! `brewctl bench`: measures the outbox, the relay and a consumer, together with baselines for Postgres and Kafka
 //! alone. docs/outbox/performance.md describes the method and its limits.
 
+mod append;
 mod backlog;
 mod baselines;
 mod bridge;
 mod collector;
 mod consumer;
 mod correctness;
+mod debezium;
 mod drain;
 mod environment;
 mod inbox;
 mod latency;
 mod meter;
 mod order_rule;
+mod peers;
 mod place_order;
 mod plot;
 mod replicas;
@@ -20,9 +23,14 @@ mod report;
 mod seed;
 mod services;
 mod shop;
+mod tenants;
 mod traced;
 
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
 use anyhow::Context;
 use clap::ValueEnum;
@@ -60,15 +68,29 @@ enum Measure {
     Shop,
     /// Throughput of the SQL inbox and of the Rust inbox.
     Inbox,
-    /// Cost of a bridge and of Debezium to a writer. Runs only if it is selected, and needs Debezium's jars.
+    /// Cost of a bridge and of Debezium to a writer. Needs --debezium-jars.
     Bridge,
+    /// Brew beside a minimal Go poller and Debezium. Needs --go-poller and --debezium-jars.
+    Peers,
+    /// Cost of Brew's table and of outbox_append to a writer. Needs pgbench.
+    Append,
+    /// Cost of idle outboxes, and of a few active ones among hundreds.
+    Tenants,
+    /// The pollers and the append again, with wal_level=replica. Needs --go-poller, and a Postgres that this run starts.
+    ReplicaWal,
 }
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Run only this benchmark. Can be repeated. By default, all except `bridge` run.
+    /// Run only this benchmark. Can be repeated. By default, all run whose tools are available.
     #[arg(long)]
     only: Vec<Measure>,
+    /// The folder with Debezium's and Kafka Connect's jars. `make bench` downloads them.
+    #[arg(long, env = "DEBEZIUM_JARS")]
+    debezium_jars: Option<PathBuf>,
+    /// The program built from dev/bench/poller. `make bench` builds it.
+    #[arg(long, env = "GO_POLLER")]
+    go_poller: Option<PathBuf>,
     /// Number of events in each throughput round.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1000..=5_000_000))]
     events: u64,
@@ -76,7 +98,7 @@ pub struct Args {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     repeats: u32,
     /// Duration of each latency run (with and without NOTIFY), after a warm-up of at most 3 s. Also the
-    /// duration of each run of the writers in `bridge`.
+    /// duration of each run in `bridge` and `tenants`.
     #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
     latency: Duration,
     /// Duration of each run of the whole shop. The overload run takes six times as long.
@@ -106,8 +128,8 @@ pub struct Args {
 /// benchmark fails its correctness check, and omits the results of that benchmark.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
-    let env = Environment::start().await?;
-    let measured = interrupt.run_until_signal(measure(&env, &args)).await;
+    let mut env = Environment::start().await?;
+    let measured = interrupt.run_until_signal(measure(&mut env, &args)).await;
     note("cleaning up ...");
     env.clean_up().await?;
     let figures = measured?;
@@ -129,12 +151,29 @@ impl Args {
     fn wants(&self, measure: Measure) -> bool {
         self.only.is_empty() || self.only.contains(&measure)
     }
+
+    /// Returns `tool` if the benchmark `measure` is wanted. Without the tool, the benchmark is skipped, unless `--only`
+    /// has selected it.
+    fn tool_for<'t>(
+        &self,
+        measure: Measure,
+        tool: Option<&'t Path>,
+        name: &str,
+    ) -> anyhow::Result<Option<&'t Path>> {
+        if self.wants(measure) && tool.is_none() {
+            anyhow::ensure!(self.only.is_empty(), "{name} is needed; use `make bench`");
+            note(format_args!("skipping a benchmark that needs {name}"));
+        }
+        Ok(tool.filter(|_| self.wants(measure)))
+    }
 }
 
-async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Results> {
+async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> {
     if cfg!(debug_assertions) {
         note("this is a debug build, so its results are not meaningful; `make bench` uses a release build");
     }
+    let (jars, poller) = (args.debezium_jars.as_deref(), args.go_poller.as_deref());
+    let pgbench = crate::local::runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
     let mut figures = Results { setting: env.describe().await?, ..Results::default() };
     note("warming up the broker ...");
     let produce = Produce::open(env, WARMUP.min(args.events)).await?;
@@ -178,13 +217,40 @@ async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Results> {
         note("inbox ...");
         figures.inbox = Some(inbox::measure(env, args).await?);
     }
-    if args.only.contains(&Measure::Bridge) {
+    if let Some(jars) = args.tool_for(Measure::Bridge, jars, "--debezium-jars")? {
         note("bridge ...");
-        figures.bridge = Some(bridge::measure(env, args).await?);
+        figures.bridge = Some(bridge::measure(env, args, jars).await?);
+    }
+    if let Some(poller) = args.tool_for(Measure::Peers, poller, "--go-poller")? {
+        note("Brew and the Go poller ...");
+        figures.peers = peers::pollers(env, args, poller, [Part::BesidePeers, Part::GoPoller]).await?;
+    }
+    if let Some(jars) = args.tool_for(Measure::Peers, jars, "--debezium-jars")? {
+        note("Debezium ...");
+        figures.peers.push(peers::debezium(env, args, jars).await?);
+    }
+    if args.tool_for(Measure::Append, pgbench, "pgbench")?.is_some() {
+        note("append ...");
+        figures.append = Some(append::measure(env, args, Part::Append).await?);
+    }
+    if args.wants(Measure::Tenants) {
+        note("tenants ...");
+        figures.tenants = Some(tenants::measure(env, args).await?);
     }
     if let Some(events) = args.backlog {
         note("backlog ...");
         figures.backlog = Some(backlog::measure(env, args, events).await?);
+    }
+    // This comes last, because the other benchmarks need logical decoding.
+    if let Some(poller) = args.tool_for(Measure::ReplicaWal, poller, "--go-poller")?
+        && env.use_replica_wal_level().await?
+    {
+        note("wal_level=replica ...");
+        let parts = [Part::ReplicaWalBrew, Part::ReplicaWalPoller];
+        figures.replica_wal_peers = peers::pollers(env, args, poller, parts).await?;
+        if pgbench.is_some() {
+            figures.replica_wal_append = Some(append::measure(env, args, Part::ReplicaWalAppend).await?);
+        }
     }
     Ok(figures)
 }

@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::output::{align_numbers, line, table, verdict};
 
 use super::{
+    append::AppendCost,
     backlog::BacklogDrain,
     bridge::{BridgeCost, WriterRates},
     consumer::Consumed,
@@ -18,12 +19,28 @@ use super::{
     inbox::InboxRates,
     latency::{Latency, Quantiles},
     meter::Measurement,
+    peers::Contender,
     place_order::{Cost, Variant},
     replicas::ScaleOut,
     shop::ShopRuns,
+    tenants::TenantRun,
     traced::Traced,
 };
 
+/// The columns of a [`row`].
+const RATE_COLUMNS: [&str; 11] = [
+    "",
+    "events/s",
+    "vs fetch\nand mark",
+    "client\nCPU s/M",
+    "Postgres\nCPU s/M",
+    "Kafka\nCPU s/M",
+    "total\nCPU s/M",
+    "WAL\nB/event",
+    "WAL less\nFPI",
+    "peak\nMB",
+    "other\ncores",
+];
 const NONE: &str = "-";
 const NOT_MEASURED: &str = "n/a";
 
@@ -51,6 +68,11 @@ pub(crate) struct Results {
     pub(crate) shop: Option<Checked<ShopRuns>>,
     pub(crate) inbox: Option<InboxRates>,
     pub(crate) bridge: Option<BridgeCost>,
+    pub(crate) peers: Vec<Contender>,
+    pub(crate) append: Option<AppendCost>,
+    pub(crate) tenants: Option<Checked<Vec<TenantRun>>>,
+    pub(crate) replica_wal_peers: Vec<Contender>,
+    pub(crate) replica_wal_append: Option<AppendCost>,
     pub(crate) backlog: Option<Checked<BacklogDrain>>,
 }
 
@@ -81,6 +103,9 @@ impl Results {
         checks.extend(self.consumer.iter().map(|consumer| ("consumer", &consumer.check)));
         checks.extend(self.replicas.iter().map(|replicas| ("replicas", &replicas.check)));
         checks.extend(self.shop.iter().map(|shop| ("shop", &shop.check)));
+        let peers = self.peers.iter().chain(&self.replica_wal_peers);
+        checks.extend(peers.map(|peer| (peer.name, &peer.drained.check)));
+        checks.extend(self.tenants.iter().map(|tenants| ("tenants", &tenants.check)));
         checks.extend(self.backlog.iter().map(|backlog| ("backlog", &backlog.check)));
         checks
     }
@@ -161,11 +186,81 @@ pub(crate) fn show(figures: &Results) {
             "bridging {backlog_rows} pending rows took {backlog_seconds:.0} s; longest write: {longest_write_ms:.0} ms"
         ));
     }
+    show_comparisons("", &figures.peers, figures.append.as_ref());
+    show_comparisons(", wal_level=replica", &figures.replica_wal_peers, figures.replica_wal_append.as_ref());
+    if let Some(runs) = figures.tenants.as_ref().and_then(|tenants| tenants.figures.as_ref()) {
+        line("\noutboxes in one database; an active outbox receives 100 events/s; CPU in % of a core");
+        line(tenants(runs));
+    }
     if let Some(drain) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
         let others = drain.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));
         line(format_args!("\nbacklog; cores used by other processes: {others}"));
         line(backlog(figures, drain));
     }
+}
+
+fn show_comparisons(setting: &str, contenders: &[Contender], append: Option<&AppendCost>) {
+    if !contenders.is_empty() {
+        line(format_args!("\nBrew beside other relays{setting}; latency at 1000 events/s"));
+        line(peers(contenders));
+    }
+    if let Some(AppendCost { plain_per_second, insert_share, append_share }) = append {
+        line(format_args!("\nwriters{setting}\nplain outbox: {plain_per_second:.0} transactions/s"));
+        let (insert, append) = (insert_share * 100.0, append_share * 100.0);
+        line(format_args!("INSERT into Brew's table: {insert:.0} %; outbox_append: {append:.0} %"));
+    }
+}
+
+fn peers(contenders: &[Contender]) -> Table {
+    let mut table = table();
+    table.set_header(
+        RATE_COLUMNS
+            .map(|name| name.replace("fetch\nand mark", "Brew"))
+            .into_iter()
+            .chain(["p50 ms", "p99 ms", "relay\ncores"].map(String::from)),
+    );
+    let brew = contenders.first().and_then(|first| Summary::of_drain(&first.drained));
+    for Contender { name, drained, latency } in contenders {
+        let (Some(summary), Some(latency)) = (Summary::of_drain(drained), latency) else { continue };
+        let (times, span) = (&latency.commit_to_readable, &latency.span);
+        let mut cells = row(name, &summary, brew.as_ref(), Some(latency.resident_mb));
+        cells.extend(
+            [times.p50_ms, times.p99_ms, span.client_cpu_s / span.seconds].map(|value| format!("{value:.2}")),
+        );
+        table.add_row(cells);
+    }
+    align_numbers(&mut table);
+    table
+}
+
+fn tenants(runs: &[TenantRun]) -> Table {
+    let mut table = table();
+    table.set_header([
+        "outboxes",
+        "active",
+        "publisher\nCPU",
+        "Postgres\nCPU",
+        "connections",
+        "peak MB",
+        "p50 ms",
+        "p99 ms",
+    ]);
+    let number = |value: Option<f64>| value.map_or(NONE.to_owned(), |value| format!("{value:.1}"));
+    for run in runs {
+        let times = run.commit_to_readable.as_ref();
+        table.add_row([
+            run.outboxes.to_string(),
+            run.active.to_string(),
+            number(Some(run.publisher_cores * 100.0)),
+            number(run.postgres_cores.map(|cores| cores * 100.0)),
+            run.connections.to_string(),
+            format!("{:.0}", run.resident_mb),
+            number(times.map(|times| times.p50_ms)),
+            number(times.map(|times| times.p99_ms)),
+        ]);
+    }
+    align_numbers(&mut table);
+    table
 }
 
 fn writer_rates(rounds: &[WriterRates]) -> Table {
@@ -197,19 +292,7 @@ fn correctness(figures: &Results) -> Table {
 
 fn rates(figures: &Results) -> Table {
     let mut table = table();
-    table.set_header([
-        "",
-        "events/s",
-        "vs fetch\nand mark",
-        "client\nCPU s/M",
-        "Postgres\nCPU s/M",
-        "Kafka\nCPU s/M",
-        "total\nCPU s/M",
-        "WAL\nB/event",
-        "WAL less\nFPI",
-        "peak\nMB",
-        "other\ncores",
-    ]);
+    table.set_header(RATE_COLUMNS);
     if let Some(rates) = &figures.rates {
         let baseline = Summary::of(&rates.fetch_and_mark);
         for (name, drained) in rates.modes() {
@@ -333,7 +416,7 @@ impl Summary {
     }
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }

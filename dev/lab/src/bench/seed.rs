@@ -1,7 +1,7 @@
 //! Generates benchmark events and inserts them in bulk.
 
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, types::ToSql};
 use uuid::Uuid;
 
 use super::environment::{Environment, Part};
@@ -21,6 +21,13 @@ const PIPELINED: usize = 4;
 const INSERT: &str = "
     insert into outbox (aggregate_id, topic, payload, event_type, headers)
     select e.aggregate_id, $3, e.payload::jsonb, $4, $5::text::jsonb
+      from unnest($1::text[], $2::text[]) with ordinality as e(aggregate_id, payload, position)
+     order by e.position";
+
+/// The same insert without the event type and the headers, for comparisons with other relays.
+const PLAIN_INSERT: &str = "
+    insert into outbox (aggregate_id, topic, payload)
+    select e.aggregate_id, $3, e.payload::jsonb
       from unnest($1::text[], $2::text[]) with ordinality as e(aggregate_id, payload, position)
      order by e.position";
 
@@ -83,7 +90,7 @@ async fn write(
     events: u64,
     rows: usize,
 ) -> anyhow::Result<()> {
-    let statement = &client.prepare(INSERT).await?;
+    let statement = &client.prepare(if part.is_comparison() { PLAIN_INSERT } else { INSERT }).await?;
     let interval = sampling_interval(part);
     let headers: &Vec<String> = &(0..interval)
         .map(|number| serde_json::json!({ "traceparent": traceparent(number == 0) }).to_string())
@@ -101,7 +108,8 @@ async fn write(
         .zip(stream::iter(headers.iter().cycle()))
         .map(|(chunk, headers)| async move {
             let (aggregates, payloads): (Vec<String>, Vec<String>) = chunk.into_iter().unzip();
-            client.execute(statement, &[&aggregates, &payloads, &topic, &EVENT_TYPE, headers]).await.map(drop)
+            let all: [&(dyn ToSql + Sync); 5] = [&aggregates, &payloads, &topic, &EVENT_TYPE, headers];
+            client.execute(statement, &all[..statement.params().len()]).await.map(drop)
         })
         .buffered(PIPELINED)
         .try_collect::<()>()

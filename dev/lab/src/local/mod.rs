@@ -25,7 +25,7 @@ use crate::{
 
 pub use cli_common::profile::{Profile, kafka_options};
 use process::Process;
-pub(crate) use process::free_port;
+pub(crate) use process::{free_port, runs};
 pub use state::State;
 
 #[derive(Subcommand)]

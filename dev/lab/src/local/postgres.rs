@@ -124,7 +124,12 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     command.arg("-D").arg(&data).args(["-p", &port.to_string()]).args(["-c", "listen_addresses=127.0.0.1"]);
     command.args(["-c", "unix_socket_directories=", "-c", "max_connections=300"]);
     // Allow 100 replication slots, because many tests run at once and each can use one.
-    command.args(["-c", "wal_level=logical", "-c", "max_replication_slots=100", "-c", "max_wal_senders=100"]);
+    command.args(["-c", "max_replication_slots=100", "-c", "max_wal_senders=100"]);
+    // The command line would override a `wal_level` that was chosen with ALTER SYSTEM.
+    if !std::fs::read_to_string(data.join("postgresql.auto.conf")).is_ok_and(|set| set.contains("wal_level"))
+    {
+        command.args(["-c", "wal_level=logical"]);
+    }
     if can_count_statements(&bin, &data, user.as_ref()) {
         command.args(["-c", PRELOAD]);
     }

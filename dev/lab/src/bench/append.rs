@@ -1,0 +1,68 @@
+//! Measures what Brew's table and `outbox_append` cost a writer, against a plain six-column outbox.
+
+use serde::Serialize;
+
+use super::{
+    Args,
+    environment::{Environment, Part},
+    peers::PLAIN_OUTBOX,
+    report::median,
+    services::create_outbox,
+};
+use crate::load::pgbench;
+
+const TABLES: &str = "
+    create table orders as select n as id, 0 as version from generate_series(1, 10000) n;
+    alter table orders add primary key (id);
+    create schema plain;
+    set local search_path = plain;";
+
+/// The ways to write an event of about 300 bytes. The first is the baseline.
+const WRITES: [&str; 3] = [
+    "insert into plain.outbox (aggregate_id, topic, payload) values",
+    "insert into outbox (aggregate_id, topic, payload) values",
+    "select outbox_append",
+];
+
+/// The rounds are many and short, because a machine's speed drifts by more than the differences to be measured.
+const ROUNDS_PER_REPEAT: u32 = 5;
+
+/// The median of the rounds' baseline rates, and the medians of their ratios.
+#[derive(Serialize)]
+pub(crate) struct AppendCost {
+    pub(crate) plain_per_second: f64,
+    pub(crate) insert_share: f64,
+    pub(crate) append_share: f64,
+}
+
+/// Runs four pgbench clients, whose transactions each update one row and write one event. `part` names the database.
+pub(super) async fn measure(env: &Environment, args: &Args, part: Part) -> anyhow::Result<AppendCost> {
+    let (client, folder) = (create_outbox(env, part).await?, tempfile::tempdir()?);
+    client.batch_execute(&format!("{TABLES} {PLAIN_OUTBOX}")).await?;
+    let database: String = client.query_one("select current_database()::text", &[]).await?.try_get(0)?;
+    client.batch_execute(&format!("alter database {database} set synchronous_commit = off")).await?;
+    let script = folder.path().join("script");
+    let mut rounds = Vec::new();
+    for _ in 0..ROUNDS_PER_REPEAT * args.repeats {
+        let mut rates = [0.0; WRITES.len()];
+        for (rate, write) in rates.iter_mut().zip(WRITES) {
+            let transaction = format!(
+                "\\set id random(1, 10000)
+                 begin;
+                 update orders set version = version + 1 where id = :id;
+                 {write} (:id, 'orders', jsonb_build_object('note', repeat('x', 288)));
+                 commit;"
+            );
+            tokio::fs::write(&script, transaction).await?;
+            let arguments = format!("-n -c 4 -M prepared -t {} -f {}", args.events / 100, script.display());
+            *rate = pgbench::rate(&env.url(part)?, &arguments).await?;
+        }
+        rounds.push(rates);
+    }
+    let of = |figure: fn(&[f64; 3]) -> f64| median(rounds.iter().map(figure).collect()).unwrap_or_default();
+    Ok(AppendCost {
+        plain_per_second: of(|[plain, ..]| *plain),
+        insert_share: of(|[plain, insert, _]| insert / plain),
+        append_share: of(|[plain, _, append]| append / plain),
+    })
+}

@@ -1,0 +1,69 @@
+//! Runs Debezium in a standalone Kafka Connect worker.
+
+use std::{path::Path, process::Stdio};
+
+use tokio::process::Command;
+use tokio_postgres::Client;
+
+use super::environment::{Environment, Part};
+use crate::{local::free_port, service_process::ServiceProcess};
+
+const CONVERTERS: &str = "key.converter=org.apache.kafka.connect.storage.StringConverter
+                          value.converter=org.apache.kafka.connect.storage.StringConverter";
+
+/// Writes the files `connector` and `worker` to `folder`, with `connector` and `worker` as additional properties. The
+/// connector reads the database of the benchmark scenario `part`.
+pub(super) async fn configure(
+    env: &Environment,
+    part: Part,
+    folder: &Path,
+    connector: &str,
+    worker: &str,
+) -> anyhow::Result<()> {
+    let url: database::ConnectionString = env.url(part)?.parse()?;
+    let [host, port, user, password, name] =
+        ["host", "port", "user", "password", "dbname"].map(|name| url.get(name).unwrap_or_default());
+    let connector = format!(
+        "name=bench\nconnector.class=io.debezium.connector.postgresql.PostgresConnector\ntopic.prefix=bench
+         database.hostname={host}\ndatabase.port={port}\ndatabase.user={user}\ndatabase.password={password}
+         database.dbname={name}\nplugin.name=pgoutput\nslot.name={name}\nsnapshot.mode=no_data\n{CONVERTERS}
+         transforms=outbox\ntransforms.outbox.type=io.debezium.transforms.outbox.EventRouter
+         transforms.outbox.route.topic.replacement=${{routedByValue}}\n{connector}"
+    );
+    let worker = format!(
+        "bootstrap.servers={}\nlisteners=http://127.0.0.1:{}\noffset.storage.file.filename={}
+         plugin.discovery=only_scan\n{CONVERTERS}\n{worker}",
+        env.kafka()?.brokers,
+        free_port()?,
+        folder.join("offsets").display(),
+    );
+    tokio::fs::write(folder.join("connector"), connector).await?;
+    Ok(tokio::fs::write(folder.join("worker"), worker).await?)
+}
+
+/// Creates the replication slot, so that no event is missed, and starts the worker that `folder` configures.
+pub(super) async fn start(client: &Client, jars: &Path, folder: &Path) -> anyhow::Result<ServiceProcess> {
+    client.batch_execute("select pg_create_logical_replication_slot(current_database(), 'pgoutput')").await?;
+    tokio::fs::write(folder.join("offsets"), "").await?;
+    // These are the heap limits and the garbage collector of Kafka Connect's start script.
+    let mut java = Command::new("java");
+    java.args([
+        "-Xms256M",
+        "-Xmx2G",
+        "-XX:+UseG1GC",
+        "-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
+        "-cp",
+    ])
+    .arg(jars.join("*"))
+    .arg("org.apache.kafka.connect.cli.ConnectStandalone")
+    .args([folder.join("worker"), folder.join("connector")]);
+    ServiceProcess::spawn("Kafka Connect", java.stdout(Stdio::null()).kill_on_drop(true))
+}
+
+/// Drops the replication slot that [`start`] created.
+pub(super) async fn drop_slot(client: &Client) -> anyhow::Result<()> {
+    let sql = "
+        select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = current_database();
+        select pg_drop_replication_slot(current_database())";
+    Ok(client.batch_execute(sql).await?)
+}

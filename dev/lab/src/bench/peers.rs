@@ -1,0 +1,99 @@
+//! Compares Brew with Debezium and with the minimal poller in `dev/bench/poller`. All three get the same events, which
+//! have only an aggregate id, a topic and a payload.
+
+use std::{path::Path, process::Stdio};
+
+use serde::Serialize;
+use tokio::process::Command;
+
+use super::{
+    Args, WARMUP,
+    correctness::Checked,
+    debezium,
+    drain::{Drain, Drained},
+    environment::{Environment, Part},
+    latency::Latency,
+};
+use crate::{output::note, service_process::ServiceProcess};
+
+/// The outbox that a team would write itself: six columns, and an index on the pending rows.
+pub(super) const PLAIN_OUTBOX: &str = "
+    create table outbox (id bigserial primary key, aggregate_id text not null, topic text not null,
+                         payload jsonb not null, created_at timestamptz not null default now(), published_at timestamptz);
+    create index on outbox (id) where published_at is null";
+
+/// Debezium's warm-up, as a multiple of the others'. Its CPU use keeps falling while the JVM compiles its code.
+const JVM_WARMUP_FACTOR: u64 = 16;
+
+/// Debezium's settings for the plain outbox. Its default poll interval of 500 ms would dominate its latency.
+const CONNECTOR: &str = "
+    table.include.list=public.outbox
+    poll.interval.ms=5
+    transforms.outbox.table.field.event.key=aggregate_id
+    transforms.outbox.table.fields.additional.placement=id:header:outbox-id,aggregate_id:header:aggregate-id
+    transforms.outbox.route.by.field=topic";
+const WORKER: &str = "
+    producer.acks=all
+    producer.enable.idempotence=true
+    producer.max.in.flight.requests.per.connection=5
+    producer.compression.type=lz4
+    producer.linger.ms=5
+    producer.batch.size=524288";
+
+/// The results of one relay.
+#[derive(Serialize)]
+pub(crate) struct Contender {
+    pub(crate) name: &'static str,
+    pub(crate) drained: Checked<Drained>,
+    /// `None` if the relay failed its correctness check.
+    pub(crate) latency: Option<Latency>,
+}
+
+/// Measures Brew and the poller in alternating rounds. `parts` names the scenario of each.
+pub(super) async fn pollers(
+    env: &Environment,
+    args: &Args,
+    program: &Path,
+    parts: [Part; 2],
+) -> anyhow::Result<Vec<Contender>> {
+    let warmup = WARMUP.min(args.events);
+    let mut brew = Drain::open(env, parts[0], &[], warmup).await?;
+    let client = env.create_database(parts[1]).await?;
+    client.batch_execute(PLAIN_OUTBOX).await?;
+    let start = || {
+        let mut command = Command::new(program);
+        command.env("DATABASE_URL", env.url(parts[1])?).env("KAFKA_BROKERS", env.kafka()?.brokers);
+        ServiceProcess::spawn("the Go poller", command.stdout(Stdio::null()).kill_on_drop(true))
+    };
+    let mut poller = Drain::with_relay(env, parts[1], client, async |_| start(), warmup).await?;
+    for _ in 0..args.repeats {
+        if !brew.round(args).await? || !poller.round(args).await? {
+            break;
+        }
+    }
+    Ok(vec![finish("Brew", brew, args).await?, finish("Go poller", poller, args).await?])
+}
+
+/// Measures Debezium alone. In alternating rounds, it would have to read the WAL of the other relays too.
+pub(super) async fn debezium(env: &Environment, args: &Args, jars: &Path) -> anyhow::Result<Contender> {
+    let (client, folder) = (env.create_database(Part::Debezium).await?, tempfile::tempdir()?);
+    let publication = "create publication dbz_publication for table outbox with (publish = 'insert')";
+    client.batch_execute(&format!("{PLAIN_OUTBOX}; drop index outbox_id_idx; {publication}")).await?;
+    debezium::configure(env, Part::Debezium, folder.path(), CONNECTOR, WORKER).await?;
+    let start = async |client: &_| debezium::start(client, jars, folder.path()).await;
+    let warmup = JVM_WARMUP_FACTOR * WARMUP.min(args.events);
+    let mut drain = Drain::with_relay(env, Part::Debezium, client, start, warmup).await?;
+    for _ in 0..args.repeats {
+        drain.round(args).await?;
+    }
+    let contender = finish("Debezium", drain, args).await?;
+    debezium::drop_slot(&env.connect(Part::Debezium).await?).await?;
+    Ok(contender)
+}
+
+async fn finish(name: &'static str, mut drain: Drain<'_>, args: &Args) -> anyhow::Result<Contender> {
+    note(format_args!("  latency of {name}"));
+    let latency = drain.measure_latency(args).await?;
+    let (check, drained) = drain.close().await?;
+    Ok(Contender { name, latency: check.passed().then_some(latency), drained: Checked::new(check, drained) })
+}
