@@ -124,14 +124,19 @@ impl<T: Pooled> Pool<T> {
         self.idle().drain(..).map(|one| one.connection).collect()
     }
 
-    /// Takes an idle connection, preferring one that is already at `schema`, and then one that is not reserved. Takes a
-    /// reserved one only if the pool may not open another. The caller must hold a permit.
+    /// Takes an idle connection, preferring one that has just served `schema`, and then one that is not reserved. Takes
+    /// a reserved one only if the pool may not open another. The caller must hold a permit.
     fn take_idle(&self, schema: Option<&str>) -> Option<Idle<T>> {
         let mut idle = self.idle();
         idle.retain(|one| !one.connection.client().is_closed());
         let is_free = |one: &Idle<T>| one.state.published_at.is_none_or(|at| at.elapsed() > RESERVED_FOR);
         let is_exhausted = idle.len() > self.permits.available_permits();
-        let own = idle.iter().rposition(|one| one.state.schema.as_deref() == schema);
+        // An outbox that has slept gets the most recent connection like any other, if that can be moved to its schema.
+        // Otherwise the slow round would keep one connection open for each outbox.
+        let must_stay = |one: &Idle<T>| schema.is_none() || !one.state.is_direct;
+        let own = idle.iter().rposition(|one| {
+            one.state.schema.as_deref() == schema && (one.since.elapsed() < RESERVED_FOR || must_stay(one))
+        });
         let position = own.or_else(|| idle.iter().rposition(is_free)).or(is_exhausted.then_some(0))?;
         Some(idle.remove(position))
     }

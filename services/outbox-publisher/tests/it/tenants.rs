@@ -7,6 +7,8 @@ use crate::{
     support::run,
 };
 
+const SESSIONS: &str = "select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew-relay'";
+
 struct Tenants {
     database: TestDatabase,
     url: String,
@@ -27,11 +29,15 @@ impl Tenants {
 
     /// Starts a publisher that has one connection for publishing.
     async fn publisher(&self) -> Service {
+        self.publisher_with_connections("5").await
+    }
+
+    async fn publisher_with_connections(&self, limit: &str) -> Service {
         let settings = [
             ("DATABASE_URL", self.url.as_str()),
             ("KAFKA_BROKERS", &testkit::kafka().brokers),
             ("BREW__ADMIN__ADDRESS", &self.admin),
-            ("BREW__RELAY__MAX_CONNECTIONS", "5"),
+            ("BREW__RELAY__MAX_CONNECTIONS", limit),
         ];
         let publisher = Service::start(PROGRAM, &[], &settings);
         self.until_page_has("/readyz", "200 OK").await;
@@ -122,9 +128,7 @@ async fn locked_broken_and_busy_outboxes_do_not_stop_the_others_or_exceed_the_co
         tenants.until_published(schema).await;
     }
     tenants.until_page_has("/readyz", "200 OK").await;
-    let sessions = "select count(*) from pg_stat_activity
-                     where datname = current_database() and application_name = 'brew-relay'";
-    assert!(tenants.database.number(sessions).await <= 5);
+    assert!(tenants.database.number(SESSIONS).await <= 5);
     let report = run(&tenants.url, "doctor").await.unwrap();
     assert!(report.contains("8 of 8 outboxes have no problem") && !report.contains("t_4"), "{report}");
     terminate(publisher).await;
@@ -165,4 +169,16 @@ async fn one_off_commands_accept_a_pattern_or_say_why_they_cannot() {
     assert!(run(&tenants.url, "migrate --sql").await.unwrap_err().contains("needs one schema"));
     let nothing = format!("{}?schema=none_*", tenants.database.url);
     assert!(run(&nothing, "migrate").await.unwrap().contains("no schema matches"));
+}
+
+#[tokio::test]
+async fn idle_outboxes_give_up_the_connections_that_they_published_on() {
+    let tenants = Tenants::new(16).await;
+    let append: Vec<String> = (1..=16).map(|n| tenants.append_sql(&format!("t_{n}"))).collect();
+    tenants.database.execute(&append.join(";")).await;
+    let publisher = tenants.publisher_with_connections("20").await;
+    tenants.until_published("t_16").await;
+    until("connections to close", async || (tenants.database.number(SESSIONS).await <= 10).then_some(()))
+        .await;
+    terminate(publisher).await;
 }
