@@ -83,7 +83,7 @@ impl<'e> Drain<'e> {
         Self::with_relay(env, part, create_outbox(env, part).await?, start, warmup).await
     }
 
-    /// Starts any relay with `start`, and lets it publish `warmup` events from the outbox that `client` is connected to.
+    /// Starts any relay with `start`, and lets it publish `warmup` events from the outbox that `client` uses.
     pub(crate) async fn with_relay(
         env: &'e Environment,
         part: Part,
@@ -312,7 +312,8 @@ pub(crate) async fn wait_until_marked(client: &Client, limit: Duration) -> anyho
 /// Counts the unmarked rows. Returns 0 for Debezium's outbox, because Debezium marks no rows.
 async fn count_pending(client: &Client) -> anyhow::Result<i64> {
     let sql = "select count(*) from outbox
-                where published_at is null and not exists (select from pg_publication where pubname = 'dbz_publication')";
+                where published_at is null
+                  and not exists (select from pg_publication where pubname = 'dbz_publication')";
     Ok(client.query_one(sql, &[]).await?.try_get(0)?)
 }
 

@@ -16,7 +16,10 @@ use serde::Serialize;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::local::{self, Profile, State, kafka_options};
+use crate::{
+    local::{self, Profile, State, kafka_options},
+    output::note,
+};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -123,12 +126,7 @@ impl Environment {
     /// topics that it created.
     pub(crate) async fn clean_up(self) -> anyhow::Result<()> {
         if self.state.postgres_pid().is_none() {
-            let admin = operations::connect(self.state.postgres_url()?).await?;
-            for &part in Part::value_variants() {
-                admin
-                    .batch_execute(&format!("drop database if exists {} with (force)", self.name(part, '_')))
-                    .await?;
-            }
+            self.drop_databases().await?;
         }
         if self.state.kafka_pid().is_none() {
             let mut topics: Vec<String> =
@@ -140,12 +138,30 @@ impl Environment {
         local::discard(&self.profile).await
     }
 
+    /// Announces the benchmark `name`, and drops the databases of the earlier ones. They would fill the disk, above all
+    /// with the WAL that a replication slot retains.
+    pub(crate) async fn begin(&self, name: &str) -> anyhow::Result<()> {
+        note(format_args!("{name} ..."));
+        self.drop_databases().await
+    }
+
+    async fn drop_databases(&self) -> anyhow::Result<()> {
+        let admin = operations::connect(self.state.postgres_url()?).await?;
+        for &part in Part::value_variants() {
+            admin
+                .batch_execute(&format!("drop database if exists {} with (force)", self.name(part, '_')))
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Restarts Postgres with its default `wal_level`, which is `replica`. Returns false, and does nothing, unless this
     /// run started Postgres as a local process.
     pub(crate) async fn use_replica_wal_level(&mut self) -> anyhow::Result<bool> {
         let Some(server) = self.state.postgres_process() else { return Ok(false) };
         let admin = operations::connect(self.state.postgres_url()?).await?;
-        admin.batch_execute("select pg_drop_replication_slot(slot_name) from pg_replication_slots").await?;
+        // Postgres would refuse to start with a logical replication slot.
+        self.drop_databases().await?;
         admin.batch_execute("alter system set wal_level = replica").await?;
         admin.batch_execute("checkpoint").await?;
         server.stop(Signal::SIGINT).await?;

@@ -76,7 +76,7 @@ enum Measure {
     Append,
     /// Cost of idle outboxes, and of a few active ones among hundreds.
     Tenants,
-    /// The pollers and the append again, with wal_level=replica. Needs --go-poller, and a Postgres that this run starts.
+    /// The pollers and the append again, with wal_level=replica. Needs --go-poller and the system's Postgres.
     ReplicaWal,
 }
 
@@ -184,61 +184,61 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         produce.close().await;
     }
     if args.wants(Measure::Tracing) {
-        note("tracing ...");
+        env.begin("tracing").await?;
         figures.traced = traced::measure(env, args).await?;
     }
     if args.wants(Measure::Latency) {
         // Run the latency benchmark once and discard the result. Without this warm-up, the first measured run is 50 %
         // slower, because the broker's JVM has not yet compiled the code that handles small requests.
-        note("latency warm-up ...");
+        env.begin("latency warm-up").await?;
         latency::measure(env, args, Part::Unmeasured).await?;
-        note("latency with NOTIFY ...");
+        env.begin("latency with NOTIFY").await?;
         figures.latency.push(latency::measure(env, args, Part::Notified).await?);
-        note("latency without NOTIFY ...");
+        env.begin("latency without NOTIFY").await?;
         figures.latency.push(latency::measure(env, args, Part::Unnotified).await?);
     }
     if args.wants(Measure::Consumer) {
-        note("consumer ...");
+        env.begin("consumer").await?;
         figures.consumer = Some(consumer::measure(env, args).await?);
     }
     if args.wants(Measure::PlaceOrder) {
-        note("PlaceOrder ...");
+        env.begin("PlaceOrder").await?;
         figures.place_order = Some(place_order::measure(env, args).await?);
     }
     if args.wants(Measure::Replicas) {
-        note("replicas ...");
+        env.begin("replicas").await?;
         figures.replicas = Some(replicas::measure(env, args).await?);
     }
     if args.wants(Measure::Shop) {
-        note("the whole shop ...");
+        env.begin("the whole shop").await?;
         figures.shop = shop::measure(env, args).await?;
     }
     if args.wants(Measure::Inbox) {
-        note("inbox ...");
+        env.begin("inbox").await?;
         figures.inbox = Some(inbox::measure(env, args).await?);
     }
     if let Some(jars) = args.tool_for(Measure::Bridge, jars, "--debezium-jars")? {
-        note("bridge ...");
+        env.begin("bridge").await?;
         figures.bridge = Some(bridge::measure(env, args, jars).await?);
     }
     if let Some(poller) = args.tool_for(Measure::Peers, poller, "--go-poller")? {
-        note("Brew and the Go poller ...");
+        env.begin("Brew and the Go poller").await?;
         figures.peers = peers::pollers(env, args, poller, [Part::BesidePeers, Part::GoPoller]).await?;
     }
     if let Some(jars) = args.tool_for(Measure::Peers, jars, "--debezium-jars")? {
-        note("Debezium ...");
+        env.begin("Debezium").await?;
         figures.peers.push(peers::debezium(env, args, jars).await?);
     }
     if args.tool_for(Measure::Append, pgbench, "pgbench")?.is_some() {
-        note("append ...");
+        env.begin("append").await?;
         figures.append = Some(append::measure(env, args, Part::Append).await?);
     }
     if args.wants(Measure::Tenants) {
-        note("tenants ...");
+        env.begin("tenants").await?;
         figures.tenants = Some(tenants::measure(env, args).await?);
     }
     if let Some(events) = args.backlog {
-        note("backlog ...");
+        env.begin("backlog").await?;
         figures.backlog = Some(backlog::measure(env, args, events).await?);
     }
     // This comes last, because the other benchmarks need logical decoding.

@@ -19,16 +19,19 @@ use crate::{output::note, service_process::ServiceProcess};
 /// The outbox that a team would write itself: six columns, and an index on the pending rows.
 pub(super) const PLAIN_OUTBOX: &str = "
     create table outbox (id bigserial primary key, aggregate_id text not null, topic text not null,
-                         payload jsonb not null, created_at timestamptz not null default now(), published_at timestamptz);
+                         payload jsonb not null, created_at timestamptz not null default now(),
+                         published_at timestamptz);
     create index on outbox (id) where published_at is null";
 
 /// Debezium's warm-up, as a multiple of the others'. Its CPU use keeps falling while the JVM compiles its code.
 const JVM_WARMUP_FACTOR: u64 = 16;
 
-/// Debezium's settings for the plain outbox. Its default poll interval of 500 ms would dominate its latency.
+/// Debezium's settings for the plain outbox. Its default poll interval of 500 ms would dominate its latency. It
+/// must ignore the logical decoding messages with which the benchmark flushes the WAL, because they have no topic.
 const CONNECTOR: &str = "
     table.include.list=public.outbox
     poll.interval.ms=5
+    message.prefix.exclude.list=.*
     transforms.outbox.table.field.event.key=aggregate_id
     transforms.outbox.table.fields.additional.placement=id:header:outbox-id,aggregate_id:header:aggregate-id
     transforms.outbox.route.by.field=topic";

@@ -1,7 +1,6 @@
 //! Measures what one publisher costs with many outboxes in one database, each in its own schema.
 
 use std::{
-    collections::HashMap,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -36,7 +35,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// The time from a publisher's start to the measurement. The publisher closes an unused connection after ten seconds.
 const SETTLE: Duration = Duration::from_secs(15);
 
-const CONNECTIONS: &str = "select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew-relay'";
+const CONNECTIONS: &str = "
+    select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew-relay'";
 
 #[derive(Serialize)]
 pub(crate) struct TenantRun {
@@ -141,14 +141,10 @@ fn compare(
     arrivals: &[(Received, Instant)],
     check: &mut Check,
 ) -> anyhow::Result<Histogram<u64>> {
-    let mut by_source = HashMap::<_, Vec<_>>::new();
-    for arrival in arrivals {
-        by_source.entry(arrival.0.header(header::OUTBOX_SOURCE)).or_default().push(arrival);
-    }
     let mut delays = Histogram::new(3)?;
     for (tenant, commits) in (1..).zip(commits) {
-        let (source, mut checker) = (format!("bench-t{tenant}"), TopicChecker::new(commits.len() as u64));
-        for (record, at) in by_source.get(&Some(source.as_str())).into_iter().flatten() {
+        let (prefix, mut checker) = (format!("t{tenant}-"), TopicChecker::new(commits.len() as u64));
+        for (record, at) in arrivals.iter().filter(|(record, _)| record.key.starts_with(prefix.as_bytes())) {
             checker.add(record);
             let id = record.header(header::OUTBOX_ID).and_then(|id| id.parse::<usize>().ok());
             if let Some(committed) = id.and_then(|id| commits.get(id.checked_sub(1)?)) {
