@@ -44,7 +44,8 @@ $$;
 
 do $$
 begin
-    execute format('alter function outbox_append(text, text, jsonb, text, jsonb) set search_path = %s, "$user", public, pg_temp',
+    execute format('alter function outbox_append(text, text, jsonb, text, jsonb) '
+                   'set search_path = %s, "$user", public, pg_temp',
                    (select relnamespace::regnamespace from pg_class where oid = 'outbox'::regclass));
 end
 $$;

@@ -120,7 +120,7 @@ impl ConnectionString {
         self
     }
 
-    /// Returns the `schema` parameter of the connection string `text` if it is a pattern, which means that it has a `*`.
+    /// Returns the `schema` parameter of the connection string `text` if it has a `*`, which makes it a pattern.
     #[must_use]
     pub fn schema_pattern(text: &str) -> Option<String> {
         text.parse::<Self>().ok()?.0.remove("schema").filter(|schema| schema.contains('*'))

@@ -26,7 +26,7 @@ pub(super) enum Applied {
     All {
         dead_letters: u64,
     },
-    /// The batch was abandoned, because the database has lost transactions. These are the offsets at which it is behind.
+    /// The batch was abandoned, because the database has lost transactions. It is behind at these offsets.
     Behind(Offsets),
     /// The batch was abandoned, because a rebalance has revoked one of its partitions.
     Revoked,
