@@ -7,7 +7,8 @@ use crate::{
     support::run,
 };
 
-const SESSIONS: &str = "select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew-relay'";
+const SESSIONS: &str = "
+    select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew-relay'";
 
 struct Tenants {
     database: TestDatabase,
