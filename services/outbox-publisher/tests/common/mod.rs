@@ -203,7 +203,10 @@ pub(crate) async fn crash_at(
     let (delivery, cdc) = (stage.delivery, stage.cdc);
     let case = format!("{point} after {passes_before}, {replicas} replica(s), {delivery}, cdc: {cdc}");
     let points = format!("{point}={passes_before}*off->return");
-    let victim = tokio::spawn(stage.publisher(&[("FAILPOINTS", &points)]).ended());
+    // A polling replica that stands by would never reach its fail point. With `max_shards` below 64, it does not stand
+    // by. The batch size already limits its claims to fewer shards than that.
+    let settings = [("FAILPOINTS", points.as_str()), ("BREW__RELAY__MAX_SHARDS", "63")];
+    let victim = tokio::spawn(stage.publisher(&settings).ended());
     if delivery == "exactly-once" || cdc {
         // Wait until the publisher that will crash holds a lane or the CDC leader lock. Otherwise the other publishers
         // could take all the work, and this publisher would never reach its fail point.
@@ -215,13 +218,13 @@ pub(crate) async fn crash_at(
     }
     let others: Vec<_> = (1..replicas).map(|_| stage.publisher(&[])).collect();
     let client = stage.database.client().await;
-    let mut pace = tokio::time::interval(std::time::Duration::from_millis(20));
-    while !victim.is_finished() {
+    let has_crashed = async || {
         if pending_rows(&client).await < 400 {
             stage.append(400, 50).await;
         }
-        pace.tick().await;
-    }
+        victim.is_finished().then_some(())
+    };
+    testkit::until(&format!("the crash at {case}"), has_crashed).await;
     assert_eq!(victim.await.unwrap().signal(), Some(Signal::SIGABRT as i32), "{case}");
     stage.drain().await;
     for other in others {
