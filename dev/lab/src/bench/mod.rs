@@ -174,6 +174,11 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
     }
     let (jars, poller) = (args.debezium_jars.as_deref(), args.go_poller.as_deref());
     let pgbench = crate::local::runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
+    let bridge_jars = args.tool_for(Measure::Bridge, jars, "--debezium-jars")?;
+    let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?;
+    let peer_poller = args.tool_for(Measure::Peers, poller, "--go-poller")?;
+    let replica_wal_poller = args.tool_for(Measure::ReplicaWal, poller, "--go-poller")?;
+    let append_pgbench = args.tool_for(Measure::Append, pgbench, "pgbench")?;
     let mut figures = Results { setting: env.describe().await?, ..Results::default() };
     note("warming up the broker ...");
     let produce = Produce::open(env, WARMUP.min(args.events)).await?;
@@ -217,19 +222,19 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         env.begin("inbox").await?;
         figures.inbox = Some(inbox::measure(env, args).await?);
     }
-    if let Some(jars) = args.tool_for(Measure::Bridge, jars, "--debezium-jars")? {
+    if let Some(jars) = bridge_jars {
         env.begin("bridge").await?;
         figures.bridge = Some(bridge::measure(env, args, jars).await?);
     }
-    if let Some(poller) = args.tool_for(Measure::Peers, poller, "--go-poller")? {
+    if let Some(poller) = peer_poller {
         env.begin("Brew and the Go poller").await?;
         figures.peers = peers::pollers(env, args, poller, [Part::BesidePeers, Part::GoPoller]).await?;
     }
-    if let Some(jars) = args.tool_for(Measure::Peers, jars, "--debezium-jars")? {
+    if let Some(jars) = peer_jars {
         env.begin("Debezium").await?;
         figures.peers.push(peers::debezium(env, args, jars).await?);
     }
-    if args.tool_for(Measure::Append, pgbench, "pgbench")?.is_some() {
+    if append_pgbench.is_some() {
         env.begin("append").await?;
         figures.append = Some(append::measure(env, args, Part::Append).await?);
     }
@@ -242,7 +247,7 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         figures.backlog = Some(backlog::measure(env, args, events).await?);
     }
     // This comes last, because the other benchmarks need logical decoding.
-    if let Some(poller) = args.tool_for(Measure::ReplicaWal, poller, "--go-poller")?
+    if let Some(poller) = replica_wal_poller
         && env.use_replica_wal_level().await?
     {
         note("wal_level=replica ...");
