@@ -133,8 +133,7 @@ async fn run_database(
         if let Some(pattern) = ConnectionString::schema_pattern(&setup.source.url) {
             relays.spawn(tenants::run(setup, pattern, shutdown.clone()));
         } else {
-            database.count_outboxes(1);
-            setup.health.not_ready(setup.health_part(), "not connected yet");
+            setup.register();
             relays.spawn(driver::run_outbox(setup, shutdown.clone()));
         }
     }

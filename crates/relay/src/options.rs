@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use database::{ConnectionString, ConnectionStringError};
 use messaging::KafkaOptions;
 use outbox::SessionOptions;
 use serde::Deserialize;
@@ -155,6 +156,20 @@ impl Source {
             delivery: Delivery::AtLeastOnce,
             mode: WantedMode::AsSet,
         }
+    }
+
+    /// Derives the source of one tenant, named `NAME/SCHEMA`, from a source whose URL has a pattern of schemas.
+    ///
+    /// # Errors
+    /// Returns an error if a URL cannot be parsed.
+    #[doc(hidden)]
+    pub fn tenant(&self, schema: &str) -> Result<Self, ConnectionStringError> {
+        Ok(Self {
+            name: format!("{}/{schema}", self.name),
+            url: ConnectionString::with_schema(&self.url, schema)?,
+            direct_url: ConnectionString::with_schema(&self.direct_url, schema)?,
+            ..self.clone()
+        })
     }
 }
 

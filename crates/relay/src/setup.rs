@@ -100,6 +100,12 @@ impl RunSetup {
         Self { schema: schema_of(&source.url), moment: fastrand::f64(), source, ..self.clone() }
     }
 
+    /// Counts this outbox in its database's slow round, and reports it as not ready until its relay has connected.
+    pub(crate) fn register(&self) {
+        self.database.count_outboxes(1);
+        self.health.not_ready(self.health_part(), "not connected yet");
+    }
+
     /// The wait before periodic work is repeated: `interval`, or longer if the database has many outboxes.
     pub(crate) fn round_wait(&self, interval: Duration) -> Duration {
         self.database.round_wait(self.moment, interval)

@@ -140,13 +140,12 @@ impl SourceSettings {
         let Some(pattern) = ConnectionString::schema_pattern(self.url.expose_secret()) else {
             return Ok(vec![(name.to_owned(), self.clone())]);
         };
-        let Source { url, direct_url, .. } = self.relay_source(name);
-        let schemas =
-            matching_schemas(&outbox::connect_to_primary(&direct_url).await?, &pattern, which).await?;
+        let source = self.relay_source(name);
+        let client = outbox::connect_to_primary(&source.direct_url).await?;
+        let schemas = matching_schemas(&client, &pattern, which).await?;
         let outbox = |schema: String| {
-            let in_schema = |url| ConnectionString::with_schema(url, &schema).ok().map(SecretString::from);
-            let source = Self { url: in_schema(&url)?, direct_url: in_schema(&direct_url)?, ..self.clone() };
-            Some((format!("{name}/{schema}"), source))
+            let Source { name, url, direct_url, .. } = source.tenant(&schema).ok()?;
+            Some((name, Self { url: url.into(), direct_url: direct_url.into(), ..self.clone() }))
         };
         let invalid = outbox::Error::Invalid { field: "the database URL", rule: "accept a schema" };
         schemas.into_iter().map(outbox).collect::<Option<_>>().ok_or(invalid)

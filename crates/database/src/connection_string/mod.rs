@@ -113,6 +113,12 @@ impl ConnectionString {
         self
     }
 
+    /// Returns the schema to put on the search path. `schema=public` leaves the default search path unchanged.
+    #[must_use]
+    pub fn search_path_schema(&self) -> Option<&str> {
+        self.get("schema").filter(|schema| *schema != "public")
+    }
+
     /// Removes the `schema` parameter.
     #[must_use]
     pub fn without_schema(mut self) -> Self {
@@ -292,7 +298,7 @@ impl ConnectionString {
     /// that schema followed by `further_schemas`. Nothing is appended for `schema=public`, so that such a string works
     /// through poolers, which reject start-up options.
     fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
-        let schema = self.get("schema").filter(|schema| *schema != "public");
+        let schema = self.search_path_schema();
         let path = schema.map(|schema| format!("\"{}\"{further_schemas}", schema.replace('"', "\"\"")));
         let options = self.get("options").map(str::to_owned).into_iter();
         options

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use database::ConnectionString;
 use outbox::{Error, SessionOptions, shared};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -171,8 +172,7 @@ impl BorrowedClient<'_> {
     }
 }
 
-/// The schema that `url` puts on the search path. `?schema=public` leaves the default search path unchanged.
+/// The schema that `url` puts on the search path.
 pub(crate) fn schema_of(url: &str) -> Option<String> {
-    let url: database::ConnectionString = url.parse().ok()?;
-    url.get("schema").filter(|schema| *schema != "public").map(str::to_owned)
+    url.parse::<ConnectionString>().ok()?.search_path_schema().map(str::to_owned)
 }

@@ -5,12 +5,11 @@ use std::{
     time::Duration,
 };
 
-use database::{ConnectionString, ConnectionStringError};
 use outbox::shared::{Schemas, matching_schemas};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Mode, Report, RunSetup, Source, driver, gauges};
+use crate::{Error, Mode, Report, RunSetup, driver, gauges};
 
 /// How often the schemas are listed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,10 +53,10 @@ pub(crate) async fn run(
         setup.health.ready(&part);
         for schema in schemas {
             let Entry::Vacant(entry) = tenants.entry(schema.clone()) else { continue };
-            match tenant(&setup, &schema) {
-                Ok(tenant) => {
-                    tenant.database.count_outboxes(1);
-                    tenant.health.not_ready(tenant.health_part(), "not connected yet");
+            match setup.source.tenant(&schema) {
+                Ok(source) => {
+                    let tenant = setup.for_tenant(source);
+                    tenant.register();
                     let stop = entry.insert(shutdown.child_token()).clone();
                     relays.spawn(async move { (schema, publish(tenant, stop).await) });
                 }
@@ -84,16 +83,6 @@ async fn next_list(
     let schemas = matching_schemas(&borrowed.client, pattern, Schemas::WithOutbox).await?;
     borrowed.give_back();
     Ok(schemas.into_iter().collect())
-}
-
-fn tenant(setup: &RunSetup, schema: &str) -> Result<RunSetup, ConnectionStringError> {
-    let Source { name, url, direct_url, .. } = &setup.source;
-    Ok(setup.for_tenant(Source {
-        name: format!("{name}/{schema}"),
-        url: ConnectionString::with_schema(url, schema)?,
-        direct_url: ConnectionString::with_schema(direct_url, schema)?,
-        ..setup.source.clone()
-    }))
 }
 
 /// Publishes one tenant until `stop`, and then withdraws its readiness checks and gauges.
