@@ -12,6 +12,7 @@ use operations::{
     Database, Databases,
     shop::{DATABASES, SERVICES},
 };
+use outbox::shared::{Schemas, matching_schemas};
 use secrecy::SecretString;
 use serde::Deserialize;
 
@@ -60,6 +61,17 @@ pub(crate) async fn own_databases(
     Ok(Databases::Own(all))
 }
 
+/// Fails if an outbox is in a schema that the URL does not name, unless the shop is on the same server.
+async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Result<()> {
+    let has_shop = "select exists (select from pg_database where datname = 'order_service')";
+    if let [schema, ..] = matching_schemas(client, "*", Schemas::WithOutbox).await?.as_slice()
+        && !client.query_typed_one(has_shop, &[]).await?.try_get::<_, bool>(0)?
+    {
+        anyhow::bail!("there is no outbox in the search path; add ?schema={schema} to DATABASE_URL");
+    }
+    Ok(())
+}
+
 impl Target {
     /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists, or
     /// `DATABASE_URL` if it lists none. Without `--config`, returns the database at `DATABASE_URL` if it has Brew's
@@ -94,10 +106,11 @@ impl Target {
                 Ok(client) if client.query_typed_one(is_own, &[]).await?.try_get(0)? => {
                     return Ok(Databases::Own(vec![Database::at(&url)?]));
                 }
+                Ok(client) => refuse_missing_schema(&client).await?,
                 Err(error) if Addresses::find(&self.profile)?.is_none() => {
                     return Err(error).context("cannot connect to DATABASE_URL");
                 }
-                _ => {}
+                Err(_) => {}
             }
         }
         let servers = shop_servers(&self.profile)?;

@@ -104,3 +104,14 @@ async fn outbox_status_of_many_tenants_lists_only_those_that_need_attention() {
     database.execute("drop table t20.outbox_bound").await;
     assert!(brew(&status, &[]).await.unwrap_err().contains("/t20"));
 }
+
+#[tokio::test]
+async fn brewctl_names_the_schema_of_the_outbox_if_database_url_lacks_it() {
+    // The shared server may hold another test's shop, which the command would use instead.
+    let Some(server) = testkit::Server::if_any().await else { return };
+    let database = server.database(Vec::new()).await;
+    let client = outbox::connect_to_primary(&format!("{}?schema=box", database.url)).await.unwrap();
+    outbox::install(&client, &outbox::migrations("loans"), Some("box")).await.unwrap();
+    let error = brew("outbox status", &[("DATABASE_URL", &database.url)]).await.unwrap_err();
+    assert!(error.contains("add ?schema=box to DATABASE_URL"), "{error}");
+}

@@ -78,6 +78,7 @@ async fn verify_prints_a_republish_command_for_exactly_the_lost_and_altered_even
     assert_eq!(outbox.verify("").await, (Some(1), json!([109, 4, 0, 0])));
     assert_eq!(outbox.verify(" --until 1h").await, (Some(0), json!([0, 0, 0, 0])));
     assert_eq!(outbox.verify(" --topic other").await, (Some(0), json!([0, 0, 0, 0])));
+    assert!(outbox.brew("outbox verify --topic other").await.1.contains("nothing was checked"));
 
     let (_, report) = outbox.brew("outbox verify --since 1h").await;
     let command = report.lines().find_map(|line| line.trim().strip_prefix("brewctl ")).expect(&report);

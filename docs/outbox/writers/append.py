@@ -8,7 +8,7 @@ from psycopg.types.json import Jsonb
 
 # Leaving the block commits, an exception rolls back.
 with psycopg.connect(os.environ["DATABASE_URL"]) as connection:
-    # Here goes the change that the event tells of, on the same connection: both are committed, or neither.
+    # Make your business change here, on the same connection. It is committed together with the event.
     connection.execute(
         "select outbox_append(%s, %s, %s)",
         (sys.argv[1], "brew.ratings.v1", Jsonb({"type": "coffee.rated", "stars": 5})),

@@ -3,7 +3,7 @@
 set -eu
 psql "$DATABASE_URL" --no-psqlrc --quiet --output /dev/null -v ON_ERROR_STOP=1 -v aggregate="$1" <<'SQL'
 begin;
--- Here goes the change that the event tells of: both are committed, or neither.
+-- Make your business change here. It is committed together with the event.
 select outbox_append(:'aggregate', 'brew.ratings.v1', jsonb_build_object('type', 'coffee.rated', 'stars', 5));
 commit;
 SQL

@@ -149,6 +149,7 @@ async fn migrate_source(
         print_line(format_args!("{name}: would apply {} migration(s)", missing.len()));
     } else {
         outbox::install(&client, &migrations, schema(source).as_deref()).await?;
+        print_line(format_args!("{name}: the schema is up to date"));
     }
     Ok(Vec::new())
 }

@@ -109,6 +109,9 @@ fn show(report: &Report, republish: Option<String>) {
             "  skip-head, republishing a lost event, and writers that do not lock their aggregate cause these",
         );
     }
+    if report.verified + report.missing + report.not_checked == 0 {
+        line("\nNo published row matches, so nothing was checked.");
+    }
     if report.missing.max(report.inversions) > LISTED as u64 {
         line("\nUse --json to list up to 10,000 rows.");
     }

@@ -19,7 +19,7 @@ func main() {
 	event := map[string]any{"type": "coffee.rated", "stars": 5}
 	// Commits if the function returns nil, else rolls back.
 	err = pgx.BeginFunc(ctx, connection, func(tx pgx.Tx) error {
-		// Here goes the change that the event tells of, in the same transaction: both are committed, or neither.
+		// Make your business change here, in the same transaction. It is committed together with the event.
 		_, err := tx.Exec(ctx, "select outbox_append($1, $2, $3)", os.Args[1], "brew.ratings.v1", event)
 		return err
 	})

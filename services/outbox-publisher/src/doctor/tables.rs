@@ -1,6 +1,9 @@
 //! The checks that `doctor` runs on an outbox's tables, and on the database login's access to those tables.
 
-use outbox::Error;
+use outbox::{
+    Error,
+    shared::{Schemas, matching_schemas},
+};
 use tokio_postgres::Client;
 
 use super::{query::texts, report::Report};
@@ -59,7 +62,9 @@ pub(super) async fn are_usable(client: &Client, report: &mut Report) -> Result<b
         report.problem(format_args!("the table outbox lacks the columns {}", columns.join(", ")), fix);
     } else if let missing @ [first, ..] = outbox::missing_objects(client).await?.as_slice() {
         match first.as_str() {
-            "table outbox" => report.problem("there is no outbox in the search path", MIGRATE),
+            "table outbox" => {
+                report.problem("there is no outbox in the search path", no_outbox_fix(client).await?)
+            }
             _ => report.problem(format_args!("these are missing: {}", missing.join(", ")), MIGRATE),
         }
     } else if !has_grants(client, report).await? {
@@ -98,4 +103,14 @@ pub(super) async fn sees_every_row(client: &Client, report: &mut Report) -> Resu
         report.problem(found, fixes.join(" "));
     }
     Ok(tables.is_empty())
+}
+
+/// Mentions an outbox in another schema, because `migrate` would install a second one beside it.
+async fn no_outbox_fix(client: &Client) -> Result<String, Error> {
+    let own = texts(client, "select unnest(current_schemas(false))::text").await?;
+    let all = matching_schemas(client, "*", Schemas::WithOutbox).await?;
+    Ok(match all.iter().find(|schema| !own.contains(schema)) {
+        Some(schema) => format!("put ?schema={schema} in the URL, or for another outbox, run {MIGRATE}"),
+        None => MIGRATE.to_owned(),
+    })
 }

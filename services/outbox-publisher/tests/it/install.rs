@@ -23,6 +23,15 @@ async fn migrate_into_a_separate_schema_leaves_the_applications_own_tables_uncha
 }
 
 #[tokio::test]
+async fn doctor_names_the_schema_of_the_outbox_if_the_url_lacks_it() {
+    let database = testkit::database(Vec::new()).await;
+    let migrated = run(&format!("{}?schema=box", database.url), "migrate").await.unwrap();
+    assert!(migrated.contains("default: the schema is up to date"), "{migrated}");
+    let report = run(&database.url, "doctor").await.unwrap_err();
+    assert!(report.contains("put ?schema=box in the URL"), "{report}");
+}
+
+#[tokio::test]
 async fn migrate_with_the_sql_flag_prints_an_idempotent_script_that_applies_every_migration() {
     let all = outbox::migrations("shop");
     for (applied, history) in [(0, "outbox_migrations"), (13, "seaql_migrations")] {
