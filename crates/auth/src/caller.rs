@@ -42,7 +42,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Creates a caller with operator rights, for someone who was authenticated without a token.
+    /// Creates a caller with operator rights, for someone who was admitted without a JWT.
     pub fn operator(subject: &str) -> Self {
         Self { subject: subject.to_owned(), is_operator: true }
     }
@@ -68,9 +68,9 @@ impl Caller {
         self.is_operator || self.subject == customer
     }
 
-    /// Returns the customer that a request applies to, given the customer that the request names. An operator may name
-    /// anyone. A customer may name only themselves. If a customer leaves `requested` empty, it defaults to the token's
-    /// subject.
+    /// Decides which customer a request applies to. `requested` is the customer named in the request. An operator may
+    /// name anyone. A customer may name only themselves. If a customer leaves `requested` empty, it defaults to the
+    /// token's subject.
     pub fn customer(&self, requested: String) -> Result<String, Denied> {
         if self.acts_for(&requested) {
             Ok(requested)

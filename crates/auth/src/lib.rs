@@ -48,7 +48,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Creates a guard. Validates the settings, and loads the signing keys and the certificate that they name.
+    /// Creates a guard. Validates the settings, and loads the configured signing keys and TLS certificate.
     pub async fn new(options: &Options) -> Result<Self, Error> {
         let mut guard =
             Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), certificate: None };

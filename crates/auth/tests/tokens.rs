@@ -54,7 +54,7 @@ async fn guard_grants_operator_rights_only_to_a_valid_token_with_the_operator_sc
 }
 
 #[tokio::test]
-async fn guard_uses_the_last_key_set_that_it_loaded_successfully_from_the_jwks_url() {
+async fn guard_follows_key_rotation_and_keeps_its_current_keys_when_a_reload_fails() {
     let (old, new) = (Issuer::new("old"), Issuer::new("new"));
     let (published, current) = tokio::sync::watch::channel(String::new());
     let publish =

@@ -23,7 +23,8 @@ pub struct Access {
     pub allowed_hosts: Vec<String>,
 }
 
-/// The user or program that sent a request which passed the access checks.
+/// The user or program that sent a request. A `Visitor` is created when the request's token is accepted, or if no token
+/// is needed.
 #[derive(Clone)]
 pub(crate) struct Visitor {
     pub(crate) caller: Caller,
@@ -71,8 +72,8 @@ impl Access {
         }
     }
 
-    /// Returns whether the host name in a request is allowed. This check stops a page of another site from reaching the
-    /// console through DNS rebinding.
+    /// Returns whether the host name in a request is allowed. This check stops a page on another website from reaching
+    /// the console through DNS rebinding.
     pub(crate) fn allows(&self, authority: &Authority) -> bool {
         let mut known = ["localhost", "127.0.0.1", "[::1]"]
             .into_iter()

@@ -43,8 +43,8 @@ pub(crate) async fn admit(
     let (access, headers, is_write) =
         (&console.options.access, request.headers(), !request.method().is_safe());
     let forbidden = |why| Problem::new(StatusCode::FORBIDDEN, why);
-    // Skip the checks for readiness probes, because Kubernetes sends the pod's IP address as the host name, which is
-    // not an allowed host.
+    // Readiness probes skip the checks. Kubernetes sends the pod's IP address as the host name, so the host check would
+    // reject them.
     if request.uri().path() == "/readyz" {
         return Ok(next.run(request).await);
     }
@@ -74,8 +74,8 @@ pub(crate) async fn admit(
         let _held = permit;
         tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await
     };
-    // Run a request that changes data in its own task, because this future is dropped if the user closes the browser
-    // tab. The change must still finish and be recorded in the audit trail.
+    // Spawn a separate task for a write request, because this future is dropped if the user closes the browser tab. The
+    // change must still finish and be recorded in the audit trail.
     let response =
         if is_write { tokio::spawn(handle).await.map_err(Problem::unavailable)? } else { handle.await };
     response.map_err(|_| {
@@ -84,8 +84,8 @@ pub(crate) async fn admit(
 }
 
 /// Detects cross-site request forgery from the `Sec-Fetch-Site` and `Origin` headers. A browser sends at least one of
-/// them with every request that changes data. A request with neither is allowed, because another site cannot forge
-/// requests from a client that is not a browser.
+/// them with every request that changes data. A request with neither header is allowed. It does not come from a
+/// browser, so another site cannot have forged it.
 fn is_cross_site(headers: &HeaderMap, own: &Authority) -> bool {
     match (access::header(headers, "sec-fetch-site"), access::header(headers, "origin")) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),

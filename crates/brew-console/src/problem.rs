@@ -1,4 +1,4 @@
-//! The error that fails one request, or one panel (a section that loads its own data) of a page.
+//! The error type for one failed request or one failed panel. A panel is a section of a page that loads its own data.
 
 use std::time::Duration;
 

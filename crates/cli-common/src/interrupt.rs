@@ -3,8 +3,8 @@
 use anyhow::anyhow;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Catches SIGINT and SIGTERM from the moment it is created. A command that starts temporary servers creates an
-/// `Interrupt` first, so that a signal cannot kill the command before it has removed those servers.
+/// Catches SIGINT and SIGTERM for a command that must clean up before it exits. The signals are caught from the moment
+/// the `Interrupt` is created. Create it before starting temporary servers, so that a signal cannot leave them behind.
 pub struct Interrupt {
     interrupt: Signal,
     term: Signal,

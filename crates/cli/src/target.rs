@@ -1,5 +1,5 @@
-//! Decides which databases and Kafka brokers an operator command connects to. They come from environment variables,
-//! from a publisher's settings file, or from the locally running shop.
+//! Decides which databases and Kafka brokers an operator command connects to. The addresses come from environment
+//! variables, from a publisher's settings file, or from the locally running shop.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -49,7 +49,8 @@ struct Source {
     direct_url: String,
 }
 
-/// Replaces each of `databases` that names a pattern of schemas with the outboxes that match it.
+/// Expands the schema patterns in `databases`. A URL with a pattern, such as `?schema=tenant_*`, becomes one entry for
+/// each matching schema that has an outbox.
 pub(crate) async fn own_databases(
     databases: impl IntoIterator<Item = Database>,
 ) -> anyhow::Result<Databases> {
@@ -61,7 +62,8 @@ pub(crate) async fn own_databases(
     Ok(Databases::Own(all))
 }
 
-/// Fails if an outbox is in a schema that the URL does not name, unless the shop is on the same server.
+/// Detects a `DATABASE_URL` that lacks its `?schema=` parameter, by failing if any schema of the database has an
+/// outbox. Does not fail if the shop's databases are on the same server.
 async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     let has_shop = "select exists (select from pg_database where datname = 'order_service')";
     if let [schema, ..] = matching_schemas(client, "*", Schemas::WithOutbox).await?.as_slice()
@@ -73,8 +75,8 @@ async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Resul
 }
 
 impl Target {
-    /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists, or
-    /// `DATABASE_URL` if it lists none. Without `--config`, returns the database at `DATABASE_URL` if it has Brew's
+    /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists. If the file
+    /// lists none, `DATABASE_URL` is used. Without `--config`, returns the database at `DATABASE_URL` if it has Brew's
     /// tables and is not one of the shop's. Otherwise returns the shop's databases.
     pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
         if self.config.is_some() {

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// Parses an RFC 3339 timestamp, or a duration such as `2h`, which means that long before now.
+/// Parses an RFC 3339 timestamp, or an age such as `2h`, which means two hours ago.
 pub(crate) fn parse(text: &str) -> Result<SystemTime, &'static str> {
     let timestamp = OffsetDateTime::parse(text, &Rfc3339).ok().map(SystemTime::from);
     timestamp

@@ -1,9 +1,10 @@
 //! Fault injection for demonstrations. A **crash point** is a place in the code where the process can be made to abort.
-//! Only the environment variable [`VARIABLE`] arms (enables) a crash point. A process with an armed crash point logs a
-//! warning at start-up.
+//! A crash point is inactive unless the environment variable [`VARIABLE`] selects it, which is called arming it. A
+//! process with an armed crash point logs a warning at start-up.
 //!
 //! Tests also use the fail points of the `fail` crate, which exist only in builds with the `seeded-bugs` feature. For
-//! example, `FAILPOINTS=relay-claimed=2*off->return` aborts the process when it reaches that point for the third time.
+//! example, `FAILPOINTS=relay-claimed=2*off->return` aborts the process the third time it reaches the fail point
+//! `relay-claimed`.
 
 use std::{io::Write, sync::OnceLock};
 
@@ -15,7 +16,7 @@ pub const VARIABLE: &str = "BREW_FAULT_INJECTION";
 /// A place in the code where the process can be made to abort. The [names](Self::name) do not change between releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashPoint {
-    /// In the relay, after Kafka has acknowledged a whole batch and before any row is marked.
+    /// In the relay, after Kafka has acknowledged a whole batch and before any row is marked as published.
     AfterAckBeforeMark,
     /// In a consumer, after the business transaction commits and before the offset is committed.
     AfterCommitBeforeOffset,
@@ -43,7 +44,7 @@ pub enum Error {
     /// `FAILPOINTS` is set, but this build does not include the `fail` crate's fail points.
     #[error("FAILPOINTS is set, but this build has no fail points; only test builds have them (`make test`)")]
     NoFailPoints,
-    /// The deliberate bug that [`seeded::VARIABLE`] names does not exist in this build.
+    /// [`seeded::VARIABLE`] asks for a deliberate bug that does not exist in this build.
     #[error(transparent)]
     Bug(#[from] seeded::NoSuchBug),
 }
@@ -64,8 +65,8 @@ pub fn arm_from_env() -> Result<(), Error> {
         // Leak the `FailScenario`, because dropping it would disable the fail points.
         std::mem::forget(fail::FailScenario::setup());
     }
-    // This must come after `FailScenario::setup`, which clears all fail points, including those that enable the
-    // deliberate bugs in `seeded`.
+    // The deliberate bugs in `seeded` are implemented as fail points. Enable them after `FailScenario::setup`, because
+    // it clears all fail points.
     seeded::arm_from_env()?;
     let all = [CrashPoint::AfterAckBeforeMark, CrashPoint::AfterCommitBeforeOffset];
     let point = match std::env::var(VARIABLE) {

@@ -39,7 +39,7 @@ pub fn incoming(listener: TcpListener) -> TcpIncoming {
     TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
-/// Waits for `shutdown`, then ends the open `Watch` streams of the gRPC health check for the service `S`. A graceful
+/// Waits for `shutdown`, then ends the gRPC health service's open `Watch` streams for the service `S`. A graceful
 /// shutdown would otherwise wait for those streams.
 pub async fn shutdown_signal<S: NamedService>(mut reporter: HealthReporter, shutdown: CancellationToken) {
     shutdown.cancelled().await;

@@ -68,7 +68,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs `check` every second until `shutdown`, and marks `part` as ready while the check succeeds.
 ///
 /// # Errors
-/// Never fails. The `Result` lets a supervisor [spawn](crate::Supervisor::spawn) it directly.
+/// Never fails. The function returns a `Result` only so that a supervisor can [spawn](crate::Supervisor::spawn) it
+/// directly.
 pub async fn poll_readiness<F, E>(
     part: &'static str,
     health: Health,

@@ -7,15 +7,15 @@ pub const VARIABLE: &str = "BREW_SEEDED_BUG";
 /// A deliberate bug. The [names](Self::name) do not change between releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// The relay marks a whole batch but sends only half of it.
+    /// The relay marks a whole batch as published but sends only half of it.
     MarksUnsent,
-    /// The relay generates a new event id for each send, instead of using the row's.
+    /// The relay generates a new event id for each send, instead of using the event id that is stored in the row.
     ForgesEventId,
     /// The relay sends each record a second time, with a rewritten payload.
     RewritesCopies,
     /// The relay sends each batch in reverse order.
     SendsBackwards,
-    /// The relay never claims the upper half of the shards.
+    /// The relay never publishes the rows in the upper half of the outbox's shards.
     LeavesShards,
     /// inventory-service skips some events but commits their offsets.
     SwallowsEvents,
@@ -23,7 +23,7 @@ pub enum Bug {
     AnswersTwice,
     /// inventory-service reserves stock without reducing the available quantity.
     LeavesShelf,
-    /// payment-service treats a capture as successful without calling the provider.
+    /// payment-service treats a payment capture as successful without calling the payment provider.
     BelievesCapture,
     /// payment-service uses a new idempotency key for each attempt.
     NewKeyPerTry,
@@ -66,7 +66,7 @@ impl Bug {
     }
 }
 
-/// The bug that [`VARIABLE`] names cannot be enabled.
+/// The reason why the bug requested in [`VARIABLE`] cannot be enabled.
 #[derive(Debug, thiserror::Error)]
 pub enum NoSuchBug {
     /// This build lacks the `seeded-bugs` feature.
@@ -77,7 +77,7 @@ pub enum NoSuchBug {
     Unknown(String),
 }
 
-/// Enables the bug that [`VARIABLE`] names, if it is set.
+/// If [`VARIABLE`] is set, enables the bug with that name.
 pub(crate) fn arm_from_env() -> Result<(), NoSuchBug> {
     let Ok(name) = std::env::var(VARIABLE) else { return Ok(()) };
     if !cfg!(feature = "seeded-bugs") {

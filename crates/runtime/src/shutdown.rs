@@ -23,8 +23,9 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
 /// The signal starts the grace period `grace`. If the process is still running one second before that period ends, it
 /// exits with status 0. For a `grace` under 5 seconds, the margin is a fifth of `grace` instead.
 ///
-/// Draining, closing clients and flushing spans can each wait for an unreachable dependency. Abandoning them is safe:
-/// Postgres rolls back open transactions, and unmarked rows and uncommitted offsets are processed again.
+/// Draining, closing clients and flushing spans can each wait for an unreachable dependency. Abandoning these steps is
+/// safe. Postgres rolls back open transactions. Outbox rows that are not yet marked as published are sent again, and
+/// records whose offsets are not yet committed are consumed again.
 ///
 /// # Errors
 /// Returns an error if the signal handlers cannot be installed.
@@ -32,8 +33,9 @@ pub fn shutdown_within(drains: bool, grace: Duration) -> std::io::Result<Cancell
     listen(drains, Some(grace))
 }
 
-/// Exits the process one second before `grace` has passed, or a fifth of `grace` before if that is less. This uses an
-/// OS thread, because the deadline must also hold while tokio's runtime shuts down and waits for its blocking tasks.
+/// Exits the process shortly before `grace` has passed. The margin is one second or a fifth of `grace`, whichever is
+/// less. This uses an OS thread, because the deadline must also hold while tokio's runtime shuts down and waits for its
+/// blocking tasks.
 #[expect(clippy::disallowed_methods, reason = "ends a drain that is out of time, from outside the runtime")]
 fn exit_before(grace: Duration) {
     // Flush the spans now, because a forced exit would skip the flush at the end of a normal shutdown.

@@ -41,8 +41,8 @@ fn table(path: &str, known: &Map<String, Value>, given: &mut Map<String, Value>,
 }
 
 fn named_tables(path: &str, template: &Value, given: &mut Map<String, Value>, problems: &mut Vec<String>) {
-    // A settings file can override values in a template table such as `sources._`. That changes the defaults of all its
-    // sibling tables, such as `sources.orders`.
+    // A settings file can override values in a template table such as `sources._`. The overrides become the defaults
+    // for all of the template's sibling tables, such as `sources.orders`.
     let mut overridden = given.remove(TEMPLATE).unwrap_or_else(|| template.clone());
     walk(&join(path, TEMPLATE), template, &mut overridden, problems);
     for (key, value) in given {

@@ -1,5 +1,6 @@
 //! Loads settings in layers: defaults compiled into the binary, then a file, then the environment. Later layers
-//! override earlier ones. Keys that the defaults lack are rejected, and one error reports all invalid keys together.
+//! override earlier ones. A key is rejected if it does not appear in the defaults, and one error reports all invalid
+//! keys together.
 
 mod check;
 
@@ -51,8 +52,8 @@ fn report(problems: &[String]) -> String {
 
 /// Loads settings from `defaults`, then `file`, then the variables in `env` that start with `BREW__`.
 ///
-/// `defaults` is TOML that names every key. In it, a table named `_` is the template for sibling tables with
-/// user-chosen names, such as `sources.orders`.
+/// `defaults` is a TOML document that contains every valid key. A table named `_` in `defaults` is the template for
+/// sibling tables with user-chosen names, such as `sources.orders`.
 ///
 /// # Errors
 /// Returns an [`Error`] if the defaults or a file cannot be read, or if a setting is invalid. The message names keys
@@ -83,8 +84,8 @@ pub fn load<T: DeserializeOwned>(
     Ok(serde_path_to_error::deserialize(merged)?)
 }
 
-/// Returns the `BREW__` variables of `env`. A variable `NAME__FILE` sets `NAME` to the contents of that file, without
-/// trailing line breaks.
+/// Returns the `BREW__` variables of `env`. A variable `NAME__FILE` holds the path of a file. It sets `NAME` to the
+/// file's contents, without trailing line breaks.
 ///
 /// # Errors
 /// Returns an error if a file cannot be read, or if both `NAME` and `NAME__FILE` are set.
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn variable_with_the_file_suffix_loads_the_setting_from_the_named_file() {
+    fn setting_is_read_from_a_file_when_its_environment_variable_has_the_file_suffix() {
         let path = std::env::temp_dir().join(format!("brew-secret-{}", std::process::id()));
         let from_file = ("BREW__DATABASE__URL__FILE", path.to_str().unwrap());
         std::fs::write(&path, "a secret \r\n").unwrap();
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_settings_file_gives_an_error_with_the_line_number_but_not_the_lines_text() {
+    fn syntax_error_in_a_settings_file_reports_the_line_number_without_quoting_the_line() {
         let file = std::env::temp_dir().join(format!("brew-settings-{}.toml", std::process::id()));
         std::fs::write(
             &file,

@@ -1,4 +1,7 @@
-//! Consumes the shop's events through `brew-outbox`, once the topics exist and the restore check has passed.
+//! Consumes the shop's events through `brew-outbox`.
+//!
+//! The consumer starts when its topics exist and the **restore check** has passed. That check compares the service's
+//! database with Kafka, and recovers transactions that were lost in a database restore or failover.
 
 use brew_outbox::{
     Consumer, Failure,
@@ -26,8 +29,8 @@ pub trait Apply: Send + Sync + 'static {
         false
     }
 
-    /// Applies new events in `tx`. Returns the number of rows that it stored for another task to process, such as
-    /// outbox rows for the publisher.
+    /// Applies new events in `tx`. Returns how many rows it stored as work for another task, such as outbox rows for
+    /// the publisher.
     fn apply(
         &self,
         tx: &DatabaseTransaction,
@@ -58,8 +61,8 @@ impl Service {
     /// Starts the consumer and the task that prunes its inbox.
     ///
     /// # Errors
-    /// Returns an error if the inbox retention is so short that the inbox would prune the ids of events that
-    /// the topics can still deliver.
+    /// Returns an error if the inbox retention is too short for the topics' retention. The inbox would otherwise forget
+    /// an event's id while Kafka can still redeliver the event.
     pub async fn consume<A: Apply>(
         &mut self,
         Subscription { kafka, consumer, inbox, mode }: Subscription,

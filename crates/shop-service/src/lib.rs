@@ -18,8 +18,8 @@ pub use grpc::serve_grpc;
 pub use program::{Args, Program};
 pub use service::Service;
 
-/// Builds the outbox row for one of the shop's events. `trace` holds the W3C trace context of the request or event that
-/// caused it.
+/// Builds the outbox row for one of the shop's events. `trace` holds the W3C trace context of the request or earlier
+/// event that caused `event`.
 ///
 /// # Errors
 /// Returns an error if the event cannot be serialized as JSON.

@@ -51,13 +51,13 @@ pub const OUTBOX_OLDEST: Metric = gauge(
 /// The number of parked rows.
 pub const OUTBOX_PARKED: Metric =
     gauge("brew_outbox_parked_rows", "Rows that cannot be sent until an operator intervenes.", &["source"]);
-/// The most WAL, in bytes, that any replication slot of the outbox's database retains.
+/// The largest amount of WAL, in bytes, retained by any one replication slot in the outbox's database.
 pub const OUTBOX_SLOT: Metric = gauge(
     "brew_outbox_slot_lag_bytes",
     "Most WAL retained by any replication slot of the outbox database, or 0 without a slot.",
     &["source"],
 );
-/// Whether this replica is the CDC leader.
+/// Whether this replica is the CDC leader, the one replica that reads the outbox's replication slot.
 pub const RELAY_STREAM: Metric = gauge(
     "brew_relay_stream_active",
     "In CDC mode, 1 on the replica that reads the WAL and 0 on standby replicas.",
@@ -95,7 +95,7 @@ pub const RELAY_PARKED: Metric = counter(
 );
 /// The size of relay batches.
 pub const RELAY_BATCH: Metric = histogram("brew_relay_batch_rows", "Rows per relay batch.", &["source"]);
-/// The time from the start of the transaction that inserted a row to Kafka's ack.
+/// The time until Kafka acknowledges a row, measured from the start of the transaction that inserted it.
 pub const RELAY_WAIT: Metric = histogram(
     "brew_relay_commit_to_ack_seconds",
     "Time from the start of a row's transaction to Kafka's acknowledgement. Samples up to 100 rows per batch.",
@@ -197,13 +197,14 @@ pub const NOTIFY_QUEUE: Metric = gauge(
     "Used fraction of the Postgres NOTIFY queue. At 1, every NOTIFY on the server fails.",
     &["source"],
 );
-/// Whether the service is waiting for its restore check.
+/// Whether the service is waiting for its restore check. This check compares the service's database with Kafka, to find
+/// transactions that were lost in a restore or failover.
 pub const RESTORE_CHECK: Metric = gauge(
     "brew_restore_check_pending",
     "1 while the service waits to compare its database with Kafka, otherwise 0.",
     &["group"],
 );
-/// The number of problems that the restore check has found and that no operator has acknowledged yet.
+/// The number of problems found after a database restore that no operator has acknowledged yet.
 pub const RESTORE_FINDINGS: Metric = gauge(
     "brew_restore_findings",
     "Findings of a database restore that `brewctl reconcile` has not acknowledged.",
@@ -229,8 +230,8 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
     ])
 }
 
-/// The metrics of the first release. Extending this array would change its public type, so later metrics appear only in
-/// [`all`].
+/// The metrics of the first release. The array's length is part of its public type and cannot change, so later metrics
+/// appear only in [`all`].
 pub const ALL: [Metric; 28] = [
     OUTBOX_PENDING,
     OUTBOX_OLDEST,

@@ -1,4 +1,4 @@
-//! W3C trace context as a string map, which is its form in outbox rows, Kafka headers and gRPC metadata.
+//! Reads and writes W3C trace context as a string map, the form used in outbox rows, Kafka headers and gRPC metadata.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -25,8 +25,8 @@ pub fn of(span: &Span) -> BTreeMap<String, String> {
 /// The names of the headers that carry a trace context in HTTP, gRPC, Kafka and the outbox.
 pub(crate) const NAMES: [&str; 2] = ["traceparent", "tracestate"];
 
-/// Makes `span` a child of the span that the headers in `carrier` identify, and returns the parent's context. If those
-/// headers are missing or malformed, this returns `None` and leaves the parent of `span` unchanged.
+/// Sets the parent of `span` from the trace headers in `carrier`, and returns the parent's context. If the headers are
+/// missing or malformed, this returns `None` and leaves the parent of `span` unchanged.
 pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<SpanContext> {
     let context = extract(carrier);
     let parent = context.span().span_context().clone();

@@ -28,8 +28,8 @@ use crate::{
 /// The version of OpenTelemetry's semantic conventions that span names and attributes follow.
 const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 
-/// The log filter that is used when `RUST_LOG` is not set. It silences the replication client, which logs every error
-/// that it also returns to Brew, including expected ones.
+/// The log filter that is used when `RUST_LOG` is not set. It silences the Postgres replication client. That client
+/// returns its errors to Brew but also logs them all, including expected ones.
 const DEFAULT_FILTER: &str =
     "info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,pgwire_replication::client::tokio_client=off";
 
@@ -84,7 +84,7 @@ pub fn flush_spans() {
 ///
 /// Traces are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set.
 /// `OTEL_EXPORTER_OTLP_PROTOCOL` selects gRPC (the default) or HTTP. Without an endpoint, no trace is marked as
-/// sampled. Otherwise other services would export children of spans that this process never exports.
+/// sampled. A sampled trace would make other services export spans whose parents this process never exports.
 ///
 /// # Errors
 /// Returns an error if an environment variable is invalid, or on a second call in the same process.

@@ -25,7 +25,7 @@ pub fn version() -> String {
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
-    // Skip a cause whose text the previous error already contains.
+    // Skip a cause if its text is already part of the previous error's message.
     texts.dedup_by(|cause, error| error.contains(&format!(": {cause}")));
     texts.join(": ")
 }

@@ -1,4 +1,4 @@
-//! Makes HTTP calls to loopback addresses and to Compose or Kubernetes services bypass the proxy in `http_proxy`.
+//! Bypasses the proxy in `http_proxy` for calls to loopback addresses and to Docker Compose or Kubernetes services.
 
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ mod tests {
     use super::is_internal;
 
     #[test]
-    fn only_loopback_and_compose_or_kubernetes_hosts_bypass_the_http_proxy() {
+    fn http_proxy_is_bypassed_only_for_loopback_docker_compose_and_kubernetes_hosts() {
         for host in
             ["127.0.0.1:80", "[::1]", "localhost", "payment-gateway:8080", "jaeger.brew.svc.cluster.local."]
         {

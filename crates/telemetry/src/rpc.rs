@@ -66,7 +66,8 @@ where
         let timer = CallTimer { method, started, code: "CANCELLED" };
         let traced = async move {
             // Move the whole timer into the future. The async block would otherwise capture only the field
-            // `timer.code`, and the timer would be dropped, and so stopped, before the response arrives.
+            // `timer.code`. The timer would then be dropped before the response arrives, and would record too short a
+            // duration.
             let mut timer = timer;
             let mut response = pending.await?;
             let code = status(response.headers());
@@ -88,8 +89,8 @@ where
     }
 }
 
-/// Records a gRPC call's duration when it is dropped. It therefore also measures calls that the client cancels or the
-/// server times out.
+/// Measures a gRPC call. The duration is recorded when the timer is dropped, so calls that are cancelled by the client
+/// or time out on the server are measured too.
 struct CallTimer {
     method: String,
     started: Instant,
@@ -177,8 +178,9 @@ fn rpc(kind: &'static str, method: &str) -> Span {
     )
 }
 
-/// Returns the gRPC status in the response headers. Only a call that fails before it sends a message has its status
-/// there. Other calls send it in the trailers, which are not read, and count as `OK`.
+/// Returns the gRPC status in the response headers. The headers contain a status only if the call failed before it sent
+/// a message. Other calls send their status in the trailers. This function does not read trailers, so it reports those
+/// calls as `OK`.
 fn status(headers: &HeaderMap) -> &'static str {
     const CODES: [&str; 17] = [
         "OK",
@@ -259,8 +261,8 @@ fn http(kind: &'static str, method: &str, path: &str) -> Span {
     )
 }
 
-/// Records the response status on `span`. A 5xx status marks the span as failed. A 4xx status does so only for a client
-/// span, where `served` is false.
+/// Records the response status on `span`. A 5xx status marks the span as failed. A 4xx status counts as a failure only
+/// for a client span, that is, if `served` is false.
 pub fn http_ended(span: &Span, status: u16, served: bool) {
     span.record("http.response.status_code", i64::from(status));
     if status >= 500 || (!served && status >= 400) {

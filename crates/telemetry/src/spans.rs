@@ -47,8 +47,8 @@ tokio::task_local! {
     static STATEMENT_PARENT: StatementParent;
 }
 
-/// Runs `work`, and makes the span that `trace` identifies the parent of the [`statement`] spans that `work` creates.
-/// Their parent would otherwise be the current span.
+/// Runs `work`. The [`statement`] spans that `work` creates take their parent from the trace context `trace`. Their
+/// parent would otherwise be the current span.
 ///
 /// One SQL statement processes a whole batch of events, but its span can have only one parent. Pass the trace context
 /// of an event that the statement affects.
@@ -101,7 +101,8 @@ pub fn step(name: &'static str) -> Span {
 
 /// Creates the span for writing an event. The outbox row and the Kafka record carry this span's context.
 ///
-/// The new span's parent is the span that the headers in `parent` identify, or else the current span.
+/// The new span takes its parent from the trace headers in `parent`. Without such headers, the current span is the
+/// parent.
 #[must_use]
 pub fn create(topic: &str, key: &str, event_id: &str, parent: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -144,8 +145,8 @@ pub struct Message<'a> {
     pub event_id: &'a str,
 }
 
-/// Creates the span for one attempt to apply an event. Its parent is the span in which the event was written (see
-/// [`create`]), and it also links to that span. The partition and offset attributes are those of the consumed record.
+/// Creates the span for one attempt to apply an event. The span in which the event was written (see [`create`]) is both
+/// its parent and a span link. The partition and offset attributes are those of the consumed record.
 #[must_use]
 pub fn process(group: &str, message: Message<'_>, created: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -209,15 +210,15 @@ pub struct Send<'a> {
     pub created: &'a BTreeMap<String, String>,
     /// The producer and its broker.
     pub sender: &'a Sender,
-    /// If the record comes from an outbox row: the milliseconds since the row was created, and the number of this send
-    /// attempt, starting at 1.
+    /// The outbox row's age in milliseconds, and the number of this send attempt, starting at 1. It is `None` if the
+    /// record does not come from an outbox row.
     pub waited: Option<(i64, i64)>,
     /// The reason why the record was not acknowledged, from a small, fixed set of values.
     pub error: Option<&'static str>,
 }
 
-/// Whether tracing is enabled and the trace in the headers `carrier` is sampled. This reads only the flags at the end
-/// of `traceparent`, and does not validate the rest.
+/// Whether tracing is enabled and the headers in `carrier` belong to a sampled trace. This reads only the flags at the
+/// end of `traceparent`, and does not validate the rest.
 #[must_use]
 pub fn sampled(carrier: &BTreeMap<String, String>) -> bool {
     enabled() && carrier.get("traceparent").is_some_and(|parent| has_sampled_flag(parent))
@@ -228,7 +229,7 @@ fn has_sampled_flag(traceparent: &str) -> bool {
     traceparent.chars().next_back().and_then(|digit| digit.to_digit(16)).is_some_and(|flags| flags & 1 == 1)
 }
 
-/// Records the span of a send that lasted from `began` until now. Call it only for a [`sampled`] trace.
+/// Records the span for an attempt to send a record, from `began` until now. Call it only for a [`sampled`] trace.
 pub fn send(send: &Send<'_>, began: SystemTime) {
     let Some(tracer) = TRACER.get() else { return };
     let parent = context::extract(send.created);
@@ -279,7 +280,7 @@ fn attributes(send: &Send<'_>) -> Vec<KeyValue> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn traceparent_is_sampled_exactly_if_the_lowest_bit_of_its_flags_is_set() {
+    fn sampling_decision_is_read_from_the_lowest_bit_of_the_traceparent_flags() {
         for flags in 0..=u8::MAX {
             let traceparent = format!("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-{flags:02x}");
             assert_eq!(super::has_sampled_flag(&traceparent), flags & 1 == 1, "{traceparent}");

@@ -23,7 +23,7 @@ fn record(metric: &Metric) {
 }
 
 #[tokio::test]
-async fn every_metric_of_the_catalogue_is_scraped_under_its_name_with_its_kind_and_labels() {
+async fn prometheus_output_has_every_metric_with_its_declared_name_type_and_labels() {
     let _guard = telemetry::init("tester").unwrap();
     for metric in all() {
         record(metric);

@@ -44,7 +44,7 @@ fn check_expression(expression: &str) {
     }
 }
 
-/// Finds the metric that has the series `name`. A histogram has the series `_bucket`, `_sum` and `_count`.
+/// Finds the metric to which the time series `name` belongs. A histogram's series end in `_bucket`, `_sum` or `_count`.
 fn metric(name: &str) -> Option<&'static Metric> {
     all().find(|metric| match metric.kind {
         Kind::Histogram => {

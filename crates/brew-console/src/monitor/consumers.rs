@@ -30,8 +30,8 @@ pub(crate) struct Consumers {
 pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
-    /// The number of unread records. `None` if the Kafka consumer group called `name` has never committed an offset,
-    /// unless its topics are known to be empty.
+    /// The number of unread records. It is `None` if the Kafka consumer group called `name` has never committed an
+    /// offset. The exception is a consumer whose topics are known to be empty, which has a lag of 0.
     pub(crate) lag: Option<i64>,
     pub(crate) applied: Option<i64>,
     pub(crate) skipped: Option<i64>,
@@ -87,7 +87,8 @@ impl Reader {
         for one in all_subscriptions(&options.databases, &options.kafka).await? {
             by_name.entry(one.consumer).or_default().push(one.topic);
         }
-        // A consumer without a dead letter topic is recognised by its inbox, and its topics by its committed offsets.
+        // The loop above finds only consumers that have a dead letter topic. Find the other consumers in the inbox
+        // tables, and infer their topics from their committed offsets.
         let mut others = inbox_consumers(&options.databases).await?;
         others.retain(|(_, name)| !by_name.contains_key(name));
         if !others.is_empty() {

@@ -16,7 +16,8 @@ pub(crate) use outboxes::Backlog;
 /// The minimum time for which a backlog or lag is cached. It is also the pause between updates of the Pipeline page.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// A backlog or lag is cached for this many times as long as it took to read, up to `MAX_INTERVAL`.
+/// The time that a read took is multiplied by this factor to decide how long its result is cached, up to
+/// `MAX_INTERVAL`.
 const CACHE_FACTOR: u32 = 25;
 
 /// The name and the backlog of each outbox.
@@ -40,8 +41,8 @@ impl<R, T> Cache<R, T> {
         self.fresh_until.is_none_or(|until| Instant::now() >= until)
     }
 
-    /// Caches `value`, whose read started at `began`. The slower the read was, the longer the value is cached, so that
-    /// the console adds little load to a busy server.
+    /// Caches `value`. `began` is the time at which reading it started. The slower the read was, the longer the value
+    /// is cached, so that the console adds little load to a busy server.
     fn store(&mut self, value: T, began: Instant) {
         self.value = value;
         self.fresh_until =

@@ -25,8 +25,8 @@ enum Action {
 #[derive(Deserialize)]
 pub(crate) struct Decision {
     source: String,
-    /// The outbox ids or dead letter positions to act on, separated by spaces, in the order in which the page listed
-    /// them.
+    /// The outbox ids or dead letter positions to act on, separated by spaces. They are in the same order as on the
+    /// page.
     ids: String,
     action: Action,
     reason: String,

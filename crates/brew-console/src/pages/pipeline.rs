@@ -68,7 +68,8 @@ fn peak(backlog: &Backlog) -> i64 {
 }
 
 /// Returns the points of the SVG line that charts the backlog. For each point, x is the sample's age in seconds, and y
-/// is its pending rows as a percentage of the peak. Both are negated, so the line extends left and up.
+/// is its number of pending rows as a percentage of the peak. A peak below 10 counts as 10. Both coordinates are
+/// negated, so the line extends left and up.
 fn chart(backlog: &Backlog) -> String {
     let top = peak(backlog).max(10);
     backlog

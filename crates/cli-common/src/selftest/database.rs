@@ -9,7 +9,7 @@ use super::Check;
 const INSERT: &str =
     "insert into outbox (aggregate_id, topic, payload) values ('selftest', 'selftest', '{}')";
 
-/// Statements that the outbox must reject, each with the name of its invalid column.
+/// Inserts that the outbox must reject. Each is paired with the name of the column that gets an invalid value.
 const INVALID_INSERTS: [(&str, &str); 4] = [
     (
         "aggregate_id",

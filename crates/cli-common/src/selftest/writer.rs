@@ -2,8 +2,8 @@
 //!
 //! The stored rows do not show whether an aggregate's events were committed in id order. The check therefore runs the
 //! program twice, concurrently, for one aggregate. A deferred trigger, called the **gate**, pauses the first writer
-//! during its commit, when its row already has an id. If the program is correct, the second writer waits for a lock
-//! that the first writer holds, and so does not reach the gate.
+//! during its commit, after its row has received an id. If the program is correct, the second writer does not reach the
+//! gate, because it is waiting for a lock that the first writer holds.
 
 use std::{process::Output, time::Duration};
 
@@ -134,8 +134,8 @@ async fn readable(client: &Client, aggregate: &str) -> anyhow::Result<Result<Str
     Ok(Ok(format!("`{event_type}` for {topic}; {trace}")))
 }
 
-/// Returns two counts of this database's sessions: those that the `CREATE_GATE` trigger has paused during their commit,
-/// and those that wait for any lock.
+/// Counts this database's blocked sessions. The first number counts the sessions that the `CREATE_GATE` trigger has
+/// paused during their commit. The second counts all sessions that are waiting for a lock.
 async fn lock_waits(client: &Client) -> anyhow::Result<(i64, i64)> {
     let sql = "select count(*) filter (where locktype = 'advisory' and objid::bigint = $1
                                              and mode = 'ShareLock') as at_gate, count(*) as total

@@ -68,7 +68,7 @@ pub(crate) struct QueueSelector {
 }
 
 impl QueueSelector {
-    /// Reads the selected topics' dead letters that have not been redriven or discarded.
+    /// Reads the dead letters in the selected topics, except those that have been redriven or discarded.
     async fn open(&self) -> anyhow::Result<Vec<Queue>> {
         let databases = match (&self.url, &self.source) {
             (Some(url), _) => Databases::Own(vec![Database::at(url).context("--url")?]),
@@ -85,7 +85,7 @@ impl QueueSelector {
             queues.push(Queue::read(&subscription, &kafka).await?);
         }
         if queues.is_empty() {
-            // A consumer need not have a dead letter topic. It then has no dead letters.
+            // A dead letter topic is optional, so it is not an error if a selected consumer has none.
             let mut known = dead_letters::inbox_consumers(&databases).await?;
             known
                 .retain(|(_, name)| self.topic.is_none() && self.of.as_ref().is_none_or(|only| only == name));

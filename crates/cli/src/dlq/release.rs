@@ -1,4 +1,4 @@
-//! `brewctl dlq release`, which unblocks an aggregate whose dead letter Kafka has deleted.
+//! `brewctl dlq release`, which unblocks an aggregate after Kafka has deleted the dead letter that blocks it.
 
 use std::process::ExitCode;
 

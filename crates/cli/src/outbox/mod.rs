@@ -170,7 +170,8 @@ impl OutboxSelector {
         Ok(self.known().await?.select(self.of.as_deref(), option)?)
     }
 
-    /// Returns the outbox that `--of` selects, or else those of `--url`, or else every known outbox.
+    /// Returns the outbox that `--of` selects. Without `--of`, returns the outboxes at `--url`. Without either option,
+    /// returns every known outbox.
     pub(crate) async fn all(&self) -> anyhow::Result<Databases> {
         match self.of {
             Some(_) => Ok(Databases::Own(vec![self.one().await?])),
@@ -186,7 +187,7 @@ impl OutboxSelector {
     }
 
     /// Returns the outboxes that `brewctl outbox status` shows. Unlike [`Self::all`], it uses `BREW_OUTBOX_URL` only if
-    /// no other outbox is known, because scripts written for the first release expect `status` to ignore that variable.
+    /// no other outbox is known. Scripts written for Brew's first release expect `status` to ignore `BREW_OUTBOX_URL`.
     async fn all_for_status(&self) -> anyhow::Result<Databases> {
         if self.url().is_some()
             && self.url == std::env::var("BREW_OUTBOX_URL").ok()

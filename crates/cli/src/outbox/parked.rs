@@ -91,9 +91,9 @@ pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the ids of all failed rows to which `action` applies. They are collected before any row is changed, because
-/// a discard can unblock a later row that then fails too. `--all` must not apply to that later row, because the
-/// operator has not seen it.
+/// Returns the ids of all failed rows to which `action` applies. The ids are collected before any row is changed, so
+/// that `--all` affects only failures that the operator could have seen. Otherwise a discard could unblock a later row,
+/// which could fail too and be discarded unseen.
 async fn failed_ids(client: &Client, action: Action) -> Result<Vec<i64>, ::outbox::Error> {
     let (mut ids, mut after) = (Vec::new(), i64::MIN);
     loop {

@@ -1,4 +1,5 @@
-//! `brewctl outbox status`, which prints each outbox's backlog, publisher replicas and bridges.
+//! `brewctl outbox status`, which prints each outbox's backlog, publisher replicas and bridges. A bridge is a trigger
+//! that copies new rows from an application's existing outbox table to Brew's outbox.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -17,11 +18,13 @@ use super::OutboxSelector;
 /// Above this many pending rows, the reported number is an estimate unless `--count` is given.
 const MAX_EXACT_PENDING: i64 = 10_000;
 
-/// With more outboxes than this, the tables leave out those that have no pending or parked rows and are not paused.
+/// If there are more outboxes than this, the output lists only outboxes that are paused, or have pending rows, parked
+/// rows or a broken bridge. `--json` and `--count` always list all outboxes.
 const MAX_LISTED: usize = 20;
 const CONCURRENT_READS: usize = 4;
 
-/// Prints the status of every outbox that can be read. Fails afterwards if one cannot.
+/// Prints the status of every outbox that can be read. If any outbox cannot be read, returns an error after printing
+/// the others.
 pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> anyhow::Result<ExitCode> {
     let databases = selector.all_for_status().await?;
     let reads = stream::iter(databases.all()).map(|database| read(database, count));

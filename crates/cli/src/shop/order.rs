@@ -100,9 +100,10 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
             let placed = match client.place_order(request.clone()).await {
                 // The first request left `customer` empty, so that order-service would take it from the bearer token.
                 // An operator's token names no customer, so order-service rejects such a request. Retry with the
-                // default customer, `me`. A `PermissionDenied` from the retry shows that the token belongs to a
-                // customer. An empty `customer` was then valid, and the first request failed on another field, so
-                // report the first error.
+                // default customer, `me`.
+                //
+                // If the retry fails with `PermissionDenied`, the token belongs to a customer. The empty `customer` was
+                // therefore valid, and the first request failed on another field. Report the first error in that case.
                 Err(first) if is_implied && first.code() == Code::InvalidArgument => {
                     let request = PlaceOrderRequest { customer: "me".to_owned(), ..request };
                     let retried = client.place_order(request).await;

@@ -1,8 +1,11 @@
 //! Checks a consumer program, in any language, against the rules in `docs/outbox/consumers.md`.
 //!
-//! All records have the same key, so they share one partition. Once a record has taken effect, the consumer has
-//! therefore handled all earlier ones. Locks make the two crashes repeatable. The program is killed in the middle of
-//! an event, first while it waits for a table lock, and then while it waits for an uncommitted inbox row.
+//! All records have the same key, so they share one partition. When a record has taken effect, the test therefore knows
+//! that the consumer has handled all earlier records.
+//!
+//! The test kills the program twice in the middle of an event, and uses locks to stop it at the same point in every
+//! run. The first kill happens while the program waits for a table lock. The second happens while its inbox insert
+//! waits for a conflicting row that the test has not committed.
 
 mod program;
 mod records;
@@ -20,9 +23,11 @@ use crate::{interrupt::Interrupt, output::note};
 use program::Program;
 use records::{Event, Topic};
 
-/// How long each step may take. After a kill, the group waits for the session timeout, which is 45 seconds by default.
+/// How long each step may take. After the program is killed, its Kafka consumer group rebalances only after the session
+/// timeout, which is 45 seconds by default.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long the program waits for the lock before it is killed. Kafka clients auto-commit every five seconds.
+/// How long the test leaves the program blocked on the table lock before killing it. Kafka clients auto-commit every
+/// five seconds, so a consumer that wrongly uses auto-commit has time to commit the unapplied event's offset.
 const AUTO_COMMIT_WAIT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -102,7 +107,7 @@ type Stalled = String;
 
 impl Test<'_> {
     async fn run(&mut self, table: &str) -> anyhow::Result<Vec<Check>> {
-        // A restored database gives an old outbox id to a new event, as `third` has.
+        // `third` has the same source and outbox id as `first`, because a restored database reuses outbox ids.
         let [repeated, first, second, third] = [("shop", 1), ("shop", 2), ("warehouse", 2), ("shop", 2)]
             .map(|(source, id)| Event::new(source, id));
         self.effects(&repeated).await?;
@@ -124,8 +129,8 @@ impl Test<'_> {
             return Ok(checks);
         }
 
-        // The uncommitted row of the same event blocks the consumer's insert. Unlike a table lock, it needs no more
-        // privileges than the consumer has.
+        // To block the consumer's inbox insert, the test inserts a row for the same event and does not commit it.
+        // Locking the inbox table instead would need privileges that the consumer's role may lack.
         let (inbox, [before_effect, before_inbox]) =
             (self.inbox_table(&repeated).await?, [10, 12].map(|id| Event::new("shop", id)));
         let take_id = inbox.map(|inbox| {
@@ -163,7 +168,8 @@ impl Test<'_> {
     }
 
     async fn effects(&self, event: &Event) -> anyhow::Result<i64> {
-        // The newline ends a comment in the user's query. Postgres infers the type of $1, such as text or uuid.
+        // The newline stops a trailing `--` comment in the user's query from hiding the closing parenthesis. Postgres
+        // infers the type of $1, such as text or uuid.
         let query = format!("select ({}\n)::bigint", self.args.count.trim_end().trim_end_matches(';'));
         let statement = self.client.prepare(&query).await.context("--count")?;
         let row = match statement.params() {
@@ -206,7 +212,8 @@ impl Test<'_> {
         Ok(None)
     }
 
-    /// Runs the statement `lock` and sends `event`. Kills the program once it has waited for `wait`, and restarts it.
+    /// Takes a lock by running the SQL in `lock`, and sends `event`. Lets the program block on that lock for the
+    /// duration `wait`, then kills and restarts the program.
     async fn crash_during(
         &mut self,
         event: &Event,
@@ -229,7 +236,8 @@ impl Test<'_> {
         }
         sleep(wait).await;
         self.program.kill().await?;
-        // End the waiting sessions too. Otherwise a statement outside a transaction would complete after the kill.
+        // Terminate the program's blocked Postgres sessions too. Otherwise a statement in autocommit mode would still
+        // complete after the program was killed.
         let end = format!("select pg_terminate_backend(pid, 10000) {BLOCKED_SESSIONS}");
         self.client.query(&end, &[&pid]).await.context("failed to end the consumer's sessions")?;
         holder.batch_execute("rollback").await?;

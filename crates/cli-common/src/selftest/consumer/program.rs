@@ -9,8 +9,8 @@ use nix::{
 };
 use tokio::process::{Child, Command};
 
-/// The consumer runs in its own process group, so that a kill also reaches the child of a wrapper such as `npx`.
-/// Dropping this kills that group.
+/// The consumer under test. It runs in its own process group, so that SIGKILL also reaches the child of a wrapper such
+/// as `npx`. Dropping the `Program` kills the whole group.
 pub(super) struct Program {
     command: Command,
     running: Option<(Child, Pid)>,
@@ -20,7 +20,7 @@ impl Program {
     pub(super) fn new(words: &[String], variables: &[(&str, &str)]) -> Self {
         let mut command = Command::new(words.first().map_or("", String::as_str));
         command.args(words.iter().skip(1)).envs(variables.iter().copied()).process_group(0);
-        // Keep the program's output apart from the report.
+        // Send the program's output to standard error, so that it does not mix with the self-test's report.
         command.stdin(Stdio::null()).stdout(std::io::stderr());
         Self { command, running: None }
     }

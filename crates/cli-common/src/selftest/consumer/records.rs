@@ -15,7 +15,8 @@ const UNREADABLE: &[u8] = b"\xff\xfe{ not JSON";
 
 pub(super) struct Event {
     pub(super) id: Uuid,
-    /// Identifies the event's effect. It differs from the event id, so that the payload cannot replace the headers.
+    /// The UUID in the payload, by which the `--count` query finds the event's effect. It differs from the event id, so
+    /// that the consumer has to read the event id from the headers.
     pub(super) marker: Uuid,
     source: &'static str,
     pub(super) outbox_id: i64,
@@ -78,7 +79,7 @@ impl Topic {
                 .with(header::EVENT_ID, event.id.to_string())
                 .with(header::EVENT_TYPE, fields["type"].as_str().unwrap_or("unknown"))
                 .with(header::CONTENT_TYPE, header::JSON)
-                // A bridge, Debezium and CloudEvents producers have these headers for the event id.
+                // Also identify the event in the headers that Debezium, Brew's table bridge and CloudEvents use.
                 .with(header::ID, event.id.to_string())
                 .with(header::CLOUDEVENTS_SOURCE, event.source)
                 .with(header::CLOUDEVENTS_ID, event.id.to_string());
