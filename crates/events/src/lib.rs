@@ -1,7 +1,7 @@
-//! The types and names that the writers and the consumers of events share. This crate uses neither Postgres nor Kafka.
+//! The types and names shared by event writers and event consumers. This crate uses neither Postgres nor Kafka.
 //!
 //! - Every event has an [`Envelope`], which travels in the record [headers](header). The envelope does not depend on
-//!   the shop.
+//!   Brew's example application, a coffee shop.
 //! - [`shop`] has the coffee shop's typed payloads, ids and topics. They are also exported from the crate root.
 
 mod envelope;
@@ -15,7 +15,8 @@ pub use shop::{
     StockReserved,
 };
 
-/// The names of Brew's dead-letter and progress topics, and of the [shop's topics](crate::shop::topic).
+/// The names of the [shop's topics](crate::shop::topic) and of Brew's own topics, which hold dead letters and the
+/// progress of exactly-once publishing.
 pub mod topic {
     pub use crate::envelope::topic::{PROGRESS_PARTITIONS, dead_letter, is_name, progress};
     pub use crate::shop::topic::{ALL, INVENTORY, ORDERS, PAYMENTS};

@@ -38,8 +38,8 @@ pub struct TopicSpec {
     pub retention_ms: i64,
     /// The number of bytes by which the topic's size limit exceeds [`KafkaOptions::max_message_bytes`].
     pub extra_bytes: usize,
-    /// Whether the topic is compacted, which retains the newest record of each key indefinitely. `retention_ms` then
-    /// sets `min.compaction.lag.ms`, the time for which all records are retained.
+    /// Whether the topic is compacted, which retains the newest record of each key indefinitely. For a compacted topic,
+    /// `retention_ms` sets `min.compaction.lag.ms`, the minimum time for which every record is retained.
     pub compacted: bool,
 }
 
@@ -269,7 +269,8 @@ pub async fn delete_records(
     delete.await.map_err(Error::kafka("failed to delete records"))
 }
 
-/// Returns the error for a `topic` that [`topics`] does not list: either an ACL denies it, or it does not exist.
+/// Builds the error for a `topic` that is missing from the result of [`topics`]. Either an ACL denies access to the
+/// topic, or the topic does not exist.
 async fn unlisted_topic_error(options: &KafkaOptions, topic: &str, timeout: Duration) -> Error {
     match is_denied(options, topic, timeout).await {
         Ok(true) => Error::Configuration {

@@ -27,7 +27,7 @@ pub(crate) fn line(level: RDKafkaLogLevel, facility: &str, message: &str) {
 }
 
 /// Logs an error that concerns the whole client, such as a lost connection. The debug level is enough, because
-/// librdkafka also writes a log line for it, and any request that it affects returns an error to its caller.
+/// librdkafka also writes its own log line for the error, and each affected request returns an error to its caller.
 pub(crate) fn error(error: &KafkaError, reason: &str) {
     tracing::debug!(target: "librdkafka", %error, "{reason}");
 }

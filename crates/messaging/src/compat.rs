@@ -1,5 +1,5 @@
-//! Public items that are kept for compatibility with earlier releases: the shop's [`Delivery`] type, and deprecated
-//! aliases of renamed items. The rest of this crate does not use them.
+//! Public items that are kept for compatibility with earlier releases: the [`Delivery`] type of Brew's example shop,
+//! and deprecated aliases of renamed items. The rest of this crate does not use them.
 //!
 //! This is the only module of the crate that depends on the shop's event types. `Delivery` is not deprecated, because
 //! public functions of the shop's services have it in their signatures.
@@ -60,7 +60,7 @@ impl Delivery {
 
 impl Tally {
     /// Calls [`Self::count`] for each event of an applied batch. `new` has one entry per event: true if it was applied,
-    /// false if it was a duplicate, and `None` if a dead letter blocks it.
+    /// false if it was a duplicate, and `None` if an earlier dead letter blocks its aggregate.
     pub fn applied(&self, batch: &[Arc<Delivery>], new: impl IntoIterator<Item = Option<bool>>, print: bool) {
         for (delivery, new) in batch.iter().zip(new) {
             self.count(&delivery.envelope, &delivery.place, new, print);

@@ -130,8 +130,8 @@ impl Consumer {
         Ok(Self { members, aggregates_wait: options.dead_letter_aggregates_wait, mode })
     }
 
-    /// Sets whether the consumer stores its offsets in its database too, so that it can detect a restore. A tracked
-    /// consumer must be run with [`run_with_steps`](Self::run_with_steps).
+    /// Sets whether the consumer stores its offsets in its database too, so that it can detect a database restore. Such
+    /// a consumer is called tracked, and must be run with [`run_with_steps`](Self::run_with_steps).
     #[must_use]
     pub fn tracked(mut self, is_tracked: bool) -> Self {
         self.members.iter_mut().for_each(|member| member.source.is_tracked = is_tracked);
@@ -142,8 +142,8 @@ impl Consumer {
     /// [`ConsumeMode::UntilIdle`].
     ///
     /// `decode` parses a record. If it fails, the record is dead-lettered with that error as the reason. `apply` must
-    /// apply all records of a batch or none, in one transaction that also records them as applied. Offsets are
-    /// committed after that transaction, so `apply` receives some records again after a crash.
+    /// apply all records of a batch or none, in one transaction that also marks them as applied. Offsets are committed
+    /// after that transaction, so `apply` receives some records again after a crash.
     ///
     /// An error from `apply` is handled according to its kind:
     ///
@@ -152,9 +152,9 @@ impl Consumer {
     /// * After [bad data](ApplyError::Data), the batch is split until the bad record is isolated and dead-lettered.
     ///
     /// If `dead_letter_aggregates_wait` is set, `on_dead_letter` is called for each record that `decode` or `apply`
-    /// rejected. It must store durably that the record's aggregate is blocked. It completes before `apply` receives a
-    /// later record of that aggregate. Instead of applying such later records, `apply` must store in its transaction
-    /// that they are blocked, and return them as [`HeldBack`]. The consumer then dead-letters them too.
+    /// rejected. The callback must durably mark the record's aggregate as blocked. It completes before `apply` receives
+    /// a later record of that aggregate. `apply` must not apply those later records. It must mark them as blocked in
+    /// its transaction, and return them as [`HeldBack`]. The consumer then dead-letters them too.
     ///
     /// # Errors
     /// Returns an error if a member gets a fatal librdkafka error. The other members have stopped by then. A record's
@@ -177,9 +177,10 @@ impl Consumer {
         self.tracked(false).run_with_steps(decode, apply, on_dead_letter, shutdown).await
     }
 
-    /// Consumes as [`run`](Self::run) does. If the consumer is [tracked](Self::tracked), `apply` also receives the
-    /// offsets to check and store in its transaction, and may be called without records. If it returns
-    /// [`Progress::Behind`], the consumer reads the records again from the database's offsets.
+    /// Consumes as [`run`](Self::run) does. If the consumer is [tracked](Self::tracked), `apply` also receives a list
+    /// of `Step`s: the offsets that it must check and store in its transaction. `apply` may then be called without
+    /// records. If `apply` returns [`Progress::Behind`], the consumer rewinds to the offsets that are stored in the
+    /// database.
     ///
     /// # Errors
     /// Returns the same errors as [`run`](Self::run).
@@ -218,8 +219,8 @@ impl Consumer {
                     }
                     Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
                     Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
-                    // Both results mean that shutdown has begun: a failed dead-letter write is retried until shutdown,
-                    // and returns its error only then. The batch's offsets stay uncommitted.
+                    // Both results mean that shutdown has begun. A failed dead-letter write is retried until shutdown,
+                    // so `Error::DeadLetter` cannot occur earlier. The batch's offsets stay uncommitted.
                     Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
                     Err(error) => return Err(error),
                 }

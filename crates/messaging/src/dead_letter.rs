@@ -47,8 +47,8 @@ impl DeadLetters {
     /// position and the consumer. An aggregate's dead letters are written in the given order.
     ///
     /// # Errors
-    /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them, and must not
-    /// commit the offset of any record that it passed in until all are written.
+    /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them. Until all are
+    /// written, the caller must not commit the offset of any record that it passed in.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
         let total = letters.len();
         let failure = self.try_write(letters).await;

@@ -31,7 +31,7 @@ impl Offsets {
         })
     }
 
-    /// Whether every partition in `target` has an offset in `self` that is at least as high.
+    /// Whether `self` is at or past `target` in every partition that `target` lists.
     #[must_use]
     pub fn has_reached(&self, target: &Self) -> bool {
         target.iter().all(|(topic, partition, offset)| self.get(topic, partition) >= offset)

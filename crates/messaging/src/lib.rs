@@ -4,7 +4,8 @@
 //!   after an earlier record with the same key has failed.
 //! * [`Consumer`] runs the consume loop of a group. It commits an offset only after the record is applied or
 //!   dead-lettered.
-//! * [`DeadLetters`] writes dead letters, [`dead_letters`] lists them and [`redrive()`] returns them to their topics.
+//! * [`DeadLetters`] writes dead letters, [`dead_letters`] lists them and [`redrive()`] sends the failed records back
+//!   to their original topics.
 //! * [`read_all`], [`RangeReader`] and [`Group`] read records and offsets without joining a group.
 //! * [`admin`] creates, checks and deletes topics.
 

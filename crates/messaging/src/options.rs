@@ -21,7 +21,7 @@ pub struct KafkaOptions {
     /// partitions.
     pub partitions: usize,
     /// Additional librdkafka properties, with `_` in place of `.`, such as `security_protocol`, `sasl_username` or
-    /// `compression_type`. The properties that Brew's guarantees depend on cannot be set.
+    /// `compression_type`. A property cannot be set here if Brew's guarantees depend on it.
     #[serde(deserialize_with = "checked_properties")]
     pub client: BTreeMap<String, SecretString>,
 }
@@ -53,8 +53,8 @@ const PARTITIONER: &str = "partitioner";
 const CREATE_TOPICS: &str = "allow.auto.create.topics";
 
 /// Translates a `kafka.client` key into its librdkafka property name. Returns `None` if the property is in [`FIXED`].
-/// Some properties have two names. This returns the name that Brew itself sets, so that the user's value replaces
-/// Brew's default.
+/// Some properties have two names. For those, this function returns the name that Brew itself uses, so that the user's
+/// value replaces Brew's default.
 fn property(key: &str) -> Option<String> {
     let name = key.replace('_', ".");
     match name.trim_start_matches("topic.") {

@@ -42,7 +42,7 @@ impl Partitioner {
     }
 }
 
-/// Returns the partition that the default [`Partitioner`] gives `key` in a topic with `partitions` partitions.
+/// Returns the partition of `key` in a topic with `partitions` partitions, using the default [`Partitioner`].
 /// librdkafka chooses the same partition. The producer verifies this against the partition in every ack.
 ///
 /// The algorithm is MurmurHash2 by Austin Appleby, with the seed and sign mask of Kafka's `Utils.murmur2` and

@@ -1,5 +1,5 @@
-//! Records metrics and spans while a batch is applied, and limits how long that may take. Each event gets a span in the
-//! trace that the event belongs to.
+//! Records metrics and spans while a batch is applied, and limits how long the batch may take. Each event gets a span
+//! in the event's own trace.
 
 use std::{
     sync::LazyLock,
@@ -20,9 +20,9 @@ static EVENTS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catal
 static RETRIES: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_RETRIES));
 static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&catalogue::CONSUMER_BATCH));
 
-/// The time limit for applying one batch. The database driver's sockets have no TCP keepalive, so without a limit it
-/// would wait indefinitely for an unreachable server. The limit is well below `max.poll.interval.ms` (five minutes),
-/// after which the group reassigns the partitions.
+/// The time limit for applying one batch. The database driver's sockets have no TCP keepalive, so without a limit the
+/// driver would wait indefinitely for an unreachable server. The limit is well below `max.poll.interval.ms` (five
+/// minutes), after which the group reassigns the partitions.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One attempt to apply a batch.
@@ -50,7 +50,7 @@ impl Processing {
     /// the first event's span, because each statement covers the whole batch and can have only one parent span.
     ///
     /// `is_new` maps an event's result to true if the event was applied, to false if it was a duplicate, and to `None`
-    /// if a dead letter blocks it.
+    /// if an earlier dead letter blocks the event's aggregate.
     ///
     /// # Errors
     /// Returns the error of `apply`, or [`ApplyError::Unavailable`] if `apply` takes more than a minute. The batch then

@@ -86,7 +86,8 @@ pub struct SendOutcome {
 }
 
 impl SendOutcome {
-    /// Describes the producer's failure, or else the first refused record's reason. Returns `None` if there is neither.
+    /// Describes the producer's failure. If the producer did not fail, describes why the first refused record was
+    /// refused. Returns `None` if nothing failed or was refused.
     #[must_use]
     pub fn why(&self) -> Option<String> {
         let refused = self.refused.first().map(|(_, reason)| reason.to_string());
@@ -237,9 +238,9 @@ impl Producer {
         outcome
     }
 
-    /// Waits for all delivery reports, the first error or `deadline`. If `ack_timeout` is given, this also returns `Ok`
-    /// when it expires, so that the caller can skip the partitions that have not responded. `ack_timeout` is capped at
-    /// three quarters of the time until `deadline`.
+    /// Waits for all delivery reports, the first error or `deadline`. Also returns `Ok` when the optional `ack_timeout`
+    /// expires, so that the caller can skip the partitions that have not responded. `ack_timeout` is capped at three
+    /// quarters of the time until `deadline`.
     async fn wait_for_acks(
         &mut self,
         deadline: Instant,
@@ -288,8 +289,8 @@ impl Producer {
         }
     }
 
-    /// Handles the events that librdkafka has queued. [`send`](Self::send) does this itself. Call it regularly on an
-    /// idle producer, in which connection events would otherwise pile up.
+    /// Handles the events that librdkafka has queued. [`send`](Self::send) does this itself. Call this method regularly
+    /// while the producer is idle, or connection events will pile up.
     pub fn poll_events(&self) {
         loop {
             let before = self.acks.event_count();
@@ -343,10 +344,11 @@ impl Producer {
         Ok(())
     }
 
-    /// Records which partitions have acknowledged a record, and returns the failure, if any, of the latest round of
-    /// sending. The result is the `failure` argument, a fatal librdkafka error that no delivery report carried, or
-    /// `PartitionsChanged` for an ack from an unexpected partition. Such an ack means that the producer computed the
-    /// wrong partitions. It may then have broken the rule that the first record for each partition is sent alone.
+    /// Notes which partitions have acknowledged a record, and returns the failure of the latest phase, if there was
+    /// one. The failure has three possible sources: the `failure` argument, a fatal librdkafka error that was in no
+    /// delivery report, and an ack from an unexpected partition (`PartitionsChanged`). Such an ack means that the
+    /// producer computed the wrong partitions. The producer may therefore have broken the rule that the first record
+    /// for each partition is sent alone.
     fn check_phase(
         &mut self,
         targets: &[Option<TopicPartition>],
@@ -385,8 +387,8 @@ async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, dropped: oneshot::R
     let _joined = closing.await;
 }
 
-/// Converts `record` for librdkafka and moves its headers out. `timestamp_ms` is the Unix time, which the caller reads
-/// once for all records that it enqueues together.
+/// Converts `record` for librdkafka and moves its headers out. `timestamp_ms` is the Unix time. The caller reads the
+/// clock only once for each group of records that it enqueues.
 fn base_record<'a>(
     record: &mut Record<'a>,
     position: usize,

@@ -69,8 +69,8 @@ pub struct PartitionChunk {
     bytes: usize,
 }
 
-/// Reads the committed records of one partition from `offset` to its current end. Stops early after the record that
-/// brings the total payload size to `max_bytes` or more.
+/// Reads the committed records of one partition from `offset` to its current end. Stops early once the payloads that it
+/// has read total `max_bytes` or more.
 ///
 /// If `offset` is beyond the partition's end, the topic must have been deleted and created again. Reading then starts
 /// at the beginning of the partition.
@@ -104,15 +104,15 @@ pub async fn read_from(
 /// Reads the committed records of a topic between two sets of offsets, in bounded memory.
 pub struct RangeReader {
     records: mpsc::Receiver<Received>,
-    /// The task that reads the topic. It stops at its next record once the receiver is dropped.
+    /// The task that reads the topic. After the `records` receiver is dropped, the task stops at its next record.
     task: Option<JoinHandle<Result<(), Error>>>,
 }
 
 impl RangeReader {
     const BATCH: usize = 200;
     /// How long to wait for the next record. A crashed publisher's open Kafka transaction blocks the reader until
-    /// `transaction.timeout.ms` expires, so this must be longer. The relay sets that timeout to `send_deadline_cap_ms`
-    /// plus 5 seconds, which is 25 seconds by default.
+    /// `transaction.timeout.ms` expires, so this wait must be longer. Brew's outbox relay sets `transaction.timeout.ms`
+    /// to `send_deadline_cap_ms` plus 5 seconds, which is 25 seconds by default.
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Starts reading `topic` in the background, from the offsets `from` up to but excluding `to`. Needs a tokio
@@ -162,8 +162,8 @@ async fn fold_ranges<T: Send + 'static>(
     tokio::task::spawn_blocking(read).await?
 }
 
-/// Calls `visit` for each new record of `topic` as it arrives, on a separate thread, until `shutdown`. No record that
-/// is written after this function returns is missed.
+/// Calls `visit` for each new record of `topic` as it arrives, on a separate thread, until `shutdown`. `visit` receives
+/// every record that is written after this function returns.
 ///
 /// # Errors
 /// Returns an error if a Kafka request fails, or [`Error::BrokerAway`] if no broker responds within `timeout`. The
@@ -201,8 +201,8 @@ fn assigned_consumer(
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
     // If retention deletes the start offset before it is read, continue at the oldest remaining record.
     config.set("auto.offset.reset", "earliest");
-    // Keep the prefetch queue small. The shop's services use this reader for the restore check, and the default of 64
-    // MB would exceed their memory limits.
+    // Keep the prefetch queue small. The shop's services use this reader to compare their databases with Kafka after a
+    // database restart or restore. The default of 64 MB would exceed their memory limits.
     config
         .set("queued.max.messages.kbytes", "2048")
         .set("fetch.message.max.bytes", "131072")

@@ -1,4 +1,4 @@
-//! Reads dead letters and redrives them, which returns their records to the original topics.
+//! Reads dead letters and redrives them. A redrive sends the failed records back to their original topics.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,9 +76,9 @@ impl DeadLetter {
 /// Reads the dead letters in `topic` that have not been redriven or discarded, ordered by the original position of
 /// their records.
 ///
-/// If a record has several dead letters, only the latest counts. Its earlier dead letters are duplicates, or were
-/// redriven before the record failed again. `settled` lists the dead letters that were already redriven or discarded.
-/// Each entry is a pair of the dead letter's position in `topic` and its [`origin`](DeadLetter::origin).
+/// If a record has several dead letters, only the latest counts. Each earlier one is a duplicate, or was already
+/// redriven and the record then failed again. `settled` lists the dead letters that were already redriven or discarded.
+/// Each entry holds two positions: the dead letter's position in `topic`, and its [`origin`](DeadLetter::origin).
 ///
 /// # Errors
 /// Returns the errors of [`read_all`].
@@ -114,7 +114,8 @@ pub async fn redrive(
 ) -> Result<SendOutcome, Error> {
     let mut options = options.clone();
     let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
-    // Raise the producer's size limit to fit the largest record, because the topic has accepted these records before.
+    // Raise the producer's size limit to fit the largest record, because the original topics have already accepted
+    // these records once.
     let largest = records.iter().map(Record::bytes).max().unwrap_or_default();
     options.max_message_bytes = options.max_message_bytes.max(largest) + FRAMING_BYTES;
     let deadline = Instant::now() + timeout;

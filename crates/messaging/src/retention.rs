@@ -33,7 +33,8 @@ pub async fn is_compacted(options: &KafkaOptions, topic: &str, timeout: Duration
     Ok(found.into_values().any(|compacted| compacted))
 }
 
-/// Fetches the configuration of each topic, and returns the value that `read` extracts from it, by topic name.
+/// Fetches the configuration of each topic, and calls `read` to extract a value from it. Returns the values, keyed by
+/// topic name.
 async fn describe<T>(
     options: &KafkaOptions,
     topics: &[String],

@@ -19,8 +19,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts one event. `new` is true if the event was applied and false if it was a duplicate. `None` means that a
-    /// dead letter blocks the event, which is then not counted.
+    /// Counts one event. `new` is true if the event was applied and false if it was a duplicate. `None` means that an
+    /// earlier dead letter blocks the event's aggregate. Such an event is not counted.
     ///
     /// If `print` is set, also writes an `INSERT` or `DUP` line to standard output.
     pub fn count(&self, envelope: &Envelope, place: &Place, new: Option<bool>, print: bool) {

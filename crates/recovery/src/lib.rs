@@ -1,7 +1,8 @@
 //! Keeps the shop's services correct through database restores and pipeline outages.
 //!
-//! [`restore`] rebuilds a database that has lost committed transactions. [`progress`] lets order-service check that
-//! events are flowing, so that an outage does not count against an order's timeout.
+//! [`restore`] runs the **restore check**, which compares a database with Kafka and rebuilds it if it has lost
+//! committed transactions. [`progress`] lets order-service check that events are flowing, so that an outage does not
+//! count against an order's timeout.
 
 pub mod progress;
 pub mod restore;
@@ -10,7 +11,7 @@ use database::Migration;
 use messaging::{ApplyError, ConsumerOptions, KafkaOptions};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
 
-/// A shop service as this crate sees it: a database, the topics that it consumes, and the one topic to which its outbox
+/// A shop service as this crate sees it: its database, its input topics, and the one output topic to which its outbox
 /// publishes.
 #[derive(Clone)]
 pub struct Service {
@@ -69,8 +70,8 @@ pub enum Error {
     /// while it ran.
     #[error("the restore check was superseded")]
     Superseded,
-    /// A dump from before the `restore_check` table existed was restored over the database, and left that table in
-    /// place. The checkpoint in that table is newer than the restored data, so it cannot be trusted.
+    /// An old dump without the `restore_check` table was restored over the database, so the existing table was left in
+    /// place. The Kafka offsets in that table are newer than the restored data, so they cannot be trusted.
     #[error(
         "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
     )]

@@ -1,8 +1,9 @@
 //! Checks that events are flowing through the whole shop.
 //!
 //! By itself, order-service cannot distinguish an unresponsive payment provider from a stalled consumer or outbox in
-//! another service. Each service that replies to order events therefore runs [`report`]. Once a second, it reports
-//! offsets in the orders topic. The service has consumed all events below them and has published its replies.
+//! another service. Each service that replies to order events therefore runs [`report`]. Once a second, the service
+//! reports an offset for each partition of the orders topic. The report means that the service has consumed all events
+//! below those offsets and has published its replies.
 //!
 //! A report is an offset commit in the consumer group `brew.answered.<service>`, which has no members. Reports
 //! therefore need no topic of their own, and no consumer ever sees them. Each commit carries a random id as its
@@ -23,8 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long [`Probe::round_trip`] waits for each of these to catch up: the service's own outbox, each other service,
 /// and the service's own consumer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// While the committed offsets are behind the end offsets, one poll in this many reads the topics to check whether the
-/// gap holds any records. See [`Stages::has_records`].
+/// While the committed offsets are behind the end offsets, the topics are read once every `READ_EVERY` polls, to check
+/// whether the gap holds any records. See [`Stages::has_records`].
 const READ_EVERY: u64 = 10;
 
 fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
@@ -86,12 +87,13 @@ impl Probe {
         Ok(Self { stages: Stages::new(service)?, peers })
     }
 
-    /// Waits until the services that reply to this service have consumed all events that it has written to its outbox
-    /// so far. Then waits until this service has applied the replies that they have published so far.
+    /// Waits until the peer services have consumed every event that this service has written to its outbox so far. Then
+    /// waits until this service has applied the replies that the peers have published by that time.
     ///
     /// # Errors
-    /// Returns an error if Postgres or Kafka is unreachable, or if the restore check is pending. Also returns an error
-    /// if this service's outbox, its consumer or another service takes more than 30 seconds to catch up.
+    /// Returns an error if Postgres or Kafka is unreachable, or if the database has not been compared with Kafka since
+    /// its last restart or restore. Also returns an error if this service's outbox, its consumer or another service
+    /// takes more than 30 seconds to catch up.
     pub async fn round_trip(&mut self) -> Result<(), Error> {
         wait_for("its own outbox", self.stages.await_outbox()).await?;
         let output = self.stages.service.output();
@@ -167,8 +169,8 @@ impl Stages {
         Ok(false)
     }
 
-    /// Waits until all rows that are in the outbox now have been published or parked. Then fails if the database has
-    /// not passed the restore check.
+    /// Waits until all rows that are in the outbox now have been published or parked (set aside for an operator). Then
+    /// fails if the database has not been compared with Kafka since its last restart or restore.
     async fn await_outbox(&self) -> Result<(), Error> {
         let (db, started) = (&self.service.db, Instant::now());
         while database::with_timeout(outbox::has_pending_older_than(db, started.elapsed())).await? {

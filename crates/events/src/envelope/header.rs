@@ -19,7 +19,8 @@ pub const CREATED_AT: &str = "outbox-created-at";
 pub const TOMBSTONE: &str = "outbox-tombstone";
 /// The payload's content type: [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
-/// The id that a bridged table, or Debezium's outbox router, gives the event.
+/// The event's id in an application's own outbox table. Debezium's outbox router sets this header. Brew can set it too,
+/// for events that it copies from such a table.
 pub const ID: &str = "id";
 /// The CloudEvents attribute `id`, in binary content mode.
 pub const CLOUDEVENTS_ID: &str = "ce_id";

@@ -30,7 +30,7 @@ pub enum DecodeError {
     /// The `event-type` header names an unknown type.
     #[error("unknown event type `{0}`")]
     UnknownEventType(String),
-    /// The `event-type` header and the payload name different types.
+    /// The type in the `event-type` header differs from the type in the payload.
     #[error("header `event-type` is `{header}`, but the payload's type is `{payload}`")]
     TypeMismatch {
         /// The type in the header.
@@ -38,7 +38,7 @@ pub enum DecodeError {
         /// The type in the payload.
         payload: &'static str,
     },
-    /// The payload names a different aggregate than the `aggregate-id` header, which equals the record key.
+    /// The aggregate id in the payload or in the record key differs from the `aggregate-id` header.
     #[error("the record's key and its payload name different aggregates")]
     AggregateMismatch,
     /// The payload is not valid JSON for its event type.

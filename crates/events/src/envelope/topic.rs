@@ -13,13 +13,13 @@ pub fn dead_letter(topic: &str, consumer: &str) -> String {
     format!("{topic}.{consumer}.dlq")
 }
 
-/// The name of the progress topic of the outbox named `source`. In exactly-once delivery, the outbox's publishers
-/// record in this topic which rows they have sent.
+/// Returns the name of the progress topic for the outbox `source`. In exactly-once delivery, the outbox's publishers
+/// use this topic to keep track of the rows that they have sent.
 #[must_use]
 pub fn progress(source: &str) -> String {
     format!("brew.progress.{source}")
 }
 
-/// The number of partitions of a [`progress`] topic. There is one partition for each lane, which is a fixed group of an
-/// outbox's shards.
+/// The number of partitions of a [`progress`] topic. Exactly-once delivery divides an outbox's aggregates into four
+/// fixed groups, called lanes. Each lane has its own partition.
 pub const PROGRESS_PARTITIONS: usize = 4;

@@ -254,8 +254,7 @@ mod tests {
         }
     }
 
-    /// One case of a missing field is the payment token, which `order.created` lacks in older versions of
-    /// order-service.
+    /// For example, older versions of order-service publish `order.created` without a payment token.
     #[test]
     fn events_from_older_and_newer_versions_deserialize_despite_missing_or_unknown_fields() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],

@@ -26,7 +26,8 @@ pub(super) enum Applied {
     All {
         dead_letters: u64,
     },
-    /// The batch was abandoned, because the database has lost transactions. It is behind at these offsets.
+    /// The batch was abandoned, because the database has lost transactions. The value holds the database's offsets for
+    /// the partitions in which it is behind.
     Behind(Offsets),
     /// The batch was abandoned, because a rebalance has revoked one of its partitions.
     Revoked,
@@ -36,7 +37,7 @@ pub(super) enum Applied {
 
 type Item<'r, T> = (Arc<T>, &'r Received);
 
-/// The Kafka clients and the shutdown token that are needed to wait before a batch is retried, and to write its dead
+/// The Kafka clients and the shutdown token. They are used to wait between retries of a batch, and to write its dead
 /// letters.
 pub(super) struct BatchIo<'a> {
     pub(super) source: &'a mut Source,
@@ -89,7 +90,8 @@ where
         if part.is_empty() {
             continue;
         }
-        // The database's offset of a revoked partition cannot be checked, so its records could overtake lost ones.
+        // Abandon the batch if one of its partitions was revoked, because that partition's offset in the database can
+        // no longer be checked. If the database has lost earlier records, this batch would overtake them.
         if io.source.is_tracked && io.source.expected().has_lost_any(records) {
             return Ok(Applied::Revoked);
         }
@@ -103,8 +105,8 @@ where
                 dead_letters += io.write_blocked(part, held).await?;
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
-                // If the attempt timed out, retry it in two halves, because it may be too large for a slow handler.
-                // Otherwise retry it whole, in which case `first` is empty.
+                // If the attempt timed out, retry the slice in two halves, because it may be too large for a slow
+                // handler. Otherwise retry the whole slice, in which case `first` is empty.
                 let (first, rest) =
                     part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
                 parts.extend([rest, first]);
@@ -129,7 +131,8 @@ where
             },
         }
     }
-    // Move the database's offsets past any dead letters at the end of the batch. An empty batch checks all offsets.
+    // Move the database's offsets past any dead letters at the end of the batch. If the batch is empty, check the
+    // database's offsets for all assigned partitions instead.
     for delay in backoff() {
         let steps = match records {
             [] => io.source.expected().checks(),
@@ -159,8 +162,8 @@ impl BatchIo<'_> {
     /// interrupted the retries.
     ///
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
-    /// causes only a duplicate dead letter. In the opposite order, it could leave a blocked aggregate without a dead
-    /// letter for an operator to redrive.
+    /// causes only a duplicate dead letter. In the opposite order, a crash could leave a blocked aggregate without a
+    /// dead letter for an operator to redrive.
     async fn dead_letter<G, H>(
         &mut self,
         record: &Received,

@@ -1,5 +1,5 @@
-//! The librdkafka callbacks of a consumer group member. They report its lag, detect assigned partitions that are not
-//! being fetched, record the assignment, and unpause partitions when they are revoked.
+//! The librdkafka callbacks of a consumer group member. They report the member's lag, detect assigned partitions that
+//! are not being fetched, keep track of its assignment, and unpause partitions when they are revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,9 +42,10 @@ pub(super) struct MemberContext {
 /// The assigned partitions that librdkafka is not fetching.
 #[derive(Default)]
 struct Unfetched {
-    /// The partitions that the latest statistics report shows as not fetched. That is normal just after an assignment.
+    /// The partitions that were not being fetched in the latest statistics report. That is normal just after an
+    /// assignment.
     latest: Partitions,
-    /// The partitions that both of the last two statistics reports show as not fetched.
+    /// The partitions that were not being fetched in two consecutive statistics reports: the latest and the one before.
     stalled: Partitions,
 }
 
@@ -136,8 +137,8 @@ fn unfetched_partitions(statistics: &Statistics) -> Partitions {
     statistics.topics.iter().flat_map(in_topic).collect()
 }
 
-/// The number of records per topic that have yet to be applied or dead-lettered. Only this member's partitions count,
-/// so the sum over all members is the group's lag.
+/// For each topic, the number of records that have yet to be applied or dead-lettered. Only this member's partitions
+/// count, so the sum over all members is the group's lag.
 fn lag_by_topic(statistics: &Statistics) -> BTreeMap<&str, i64> {
     let lag = |topic: &rdkafka::statistics::Topic| {
         let assigned = topic.partitions.values().filter(|partition| partition.fetch_state == "active");
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn assigned_partition_is_stalled_if_two_statistics_reports_show_it_is_not_fetched() {
+    fn assigned_partition_is_stalled_after_two_statistics_reports_without_fetching() {
         let context = MemberContext::new("g");
         let assigned = |state| rdkafka::statistics::Partition { desired: true, ..partition(state, -1, -1) };
         let states =

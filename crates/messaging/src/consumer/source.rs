@@ -26,7 +26,8 @@ use super::{
 /// How long a member waits for a record before it checks whether it has reached the end of its partitions.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a tracked member checks its database's offsets for all its partitions, including the idle ones.
+/// How often a tracked member (one that also stores its offsets in the database) checks those stored offsets. The check
+/// covers all of the member's partitions, including the idle ones.
 const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After a batch's first record, a member waits `WAIT_PER_RECORD * (average batch size - QUIET_BATCH)` for more
@@ -70,7 +71,7 @@ impl Source {
             .set("auto.offset.reset", "earliest")
             .set("partition.assignment.strategy", "cooperative-sticky")
             // Shorten the session timeout from its default of 45 s, because a killed member's partitions go unread
-            // until it expires.
+            // until its session expires.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "3000")
             .set("isolation.level", "read_committed")
@@ -98,7 +99,8 @@ impl Source {
         })
     }
 
-    /// Waits for the next batch, which is empty if a tracked member must check its database's offsets.
+    /// Waits for the next batch. Returns an empty batch when it is time to check the offsets that are stored in the
+    /// database.
     pub(super) async fn collect(
         &mut self,
         mode: ConsumeMode,
@@ -202,7 +204,8 @@ impl Source {
         }
     }
 
-    /// The offsets that the database must have. An untracked member never learns any.
+    /// The offsets that this member expects to find stored in the database. They stay unknown unless `is_tracked` is
+    /// set.
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
         self.inner.context().expected()
     }
@@ -211,7 +214,8 @@ impl Source {
         self.is_tracked && (self.next_offset_check <= Instant::now() || !self.expected().unknown().is_empty())
     }
 
-    /// If this member is tracked, fetches the committed offsets of its new partitions, and schedules a check of them.
+    /// Fetches the committed offsets of newly assigned partitions from Kafka, and schedules a comparison with the
+    /// offsets in the database. Does nothing unless `is_tracked` is set.
     pub(super) async fn fetch_expected_offsets(&mut self) -> Result<(), Error> {
         let unknown = if self.is_tracked { self.expected().unknown() } else { Vec::new() };
         if unknown.is_empty() {
@@ -234,12 +238,13 @@ impl Source {
         Ok(())
     }
 
-    /// Records that the database has committed `steps`.
+    /// Updates the expected offsets after the database has committed the offset changes in `steps`.
     pub(super) fn stepped(&self, steps: &[Step]) {
         steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
     }
 
-    /// Continues at `offsets`, which the database has. The other partitions continue after their last applied record.
+    /// Rewinds the partitions in `offsets` to those offsets, which were read from the database. All other partitions
+    /// resume after their last applied record.
     pub(super) async fn rewind(&mut self, offsets: &Offsets) -> Result<(), Error> {
         for (topic, partition, offset) in offsets.iter() {
             tracing::warn!(
@@ -311,7 +316,8 @@ impl Source {
         }
     }
 
-    /// Restarts the fetching of the selected partitions at their expected offsets, or else at their committed offsets.
+    /// Restarts fetching for the selected partitions. Each starts at the offset that the database is expected to hold,
+    /// or at the group's committed offset if there is no expected offset.
     fn reassign(&self, is_selected: impl Fn(&str, i32) -> bool) -> KafkaResult<()> {
         let mut list = TopicPartitionList::new();
         for element in self.inner.assignment()?.elements() {

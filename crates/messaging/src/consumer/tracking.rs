@@ -1,11 +1,12 @@
 //! Detects that a consumer's database has lost transactions, for example in a restore.
 //!
-//! A **tracked** consumer stores each partition's next offset in the transaction that applies the records, and commits
-//! it to Kafka afterwards. The database's offset is therefore never lower than the committed one, unless the database
-//! has lost transactions. The consumer then reads the partition again from the database's offset.
+//! A **tracked** consumer stores each partition's next offset in its database, in the transaction that applies the
+//! records. It commits that offset to Kafka afterwards. The database's offset is therefore never lower than Kafka's,
+//! unless the database has lost transactions. If the database's offset is lower, the consumer reads the partition again
+//! from the database's offset.
 //!
-//! A tracked consumer's offset commits carry [`METADATA`]. An offset without it was set by an operator or by an older
-//! version, and is accepted as it is.
+//! A tracked consumer's offset commits carry [`METADATA`]. A committed offset without that metadata was set by an
+//! operator or by an older version of Brew. The consumer accepts it without comparing it with the database.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ pub struct Step {
     pub topic: String,
     /// The partition's number.
     pub partition: i32,
-    /// The offset that the database must already have reached. A missing offset counts as 0.
+    /// The offset that the database must already have reached. If the database has no offset for the partition, its
+    /// offset counts as 0.
     pub from: i64,
     /// The offset to store.
     pub to: i64,
@@ -35,7 +37,8 @@ pub struct Step {
 pub enum Progress {
     /// The transaction has committed. It has applied all records except the listed ones.
     Applied(Vec<HeldBack>),
-    /// The transaction was rolled back, because the database has these offsets, which are below their [`Step::from`].
+    /// The transaction was rolled back, because the database's offset is below [`Step::from`] in some partitions. The
+    /// value holds the database's offsets for those partitions.
     Behind(Offsets),
 }
 
@@ -44,8 +47,8 @@ pub enum Progress {
 enum Expected {
     /// The group's committed offset has not been fetched yet.
     Unknown,
-    /// Any offset, because no tracked consumer has committed the group's offset. That offset, if the group has one, is
-    /// stored at the next check.
+    /// The database may have any offset, because the group's offset in Kafka was not committed by a tracked consumer.
+    /// The value is that committed offset, if there is one. The next offset check stores it in the database.
     Any(Option<i64>),
     AtLeast(i64),
 }
@@ -101,7 +104,7 @@ impl ExpectedOffsets {
         }
     }
 
-    /// Returns the steps that take the database past `records`, sorted by partition.
+    /// Returns the steps that advance the database's offsets past `records`. The steps are sorted by partition.
     pub(super) fn steps_past<'r>(&self, records: impl Iterator<Item = &'r Received>) -> Vec<Step> {
         let ends: BTreeMap<_, _> =
             records.map(|one| ((one.topic.as_str(), one.partition), one.offset + 1)).collect();
@@ -116,7 +119,8 @@ impl ExpectedOffsets {
         ends.into_iter().filter_map(step).collect()
     }
 
-    /// Returns a step for each partition that checks its offset without changing it, or stores its first offset.
+    /// Returns the steps for an offset check, at most one per partition. If a partition has an expected offset, its
+    /// step verifies that offset and changes nothing. Otherwise the step stores the group's committed offset.
     pub(super) fn checks(&self) -> Vec<Step> {
         let check = |((topic, partition), expected): (&(String, i32), &Expected)| {
             let (from, to) = match *expected {

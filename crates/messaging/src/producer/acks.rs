@@ -65,7 +65,7 @@ impl Acks {
         self.batch().outstanding += records;
     }
 
-    /// Lowers the number of outstanding delivery reports by `records`, the number of records that were not enqueued.
+    /// Stops expecting delivery reports for records that were not enqueued. `records` is the number of such records.
     pub(super) fn expect_fewer(&self, records: usize) {
         let mut batch = self.batch();
         batch.outstanding = batch.outstanding.saturating_sub(records);
@@ -133,7 +133,7 @@ impl ClientContext for Acks {
 impl ProducerContext<NoCustomPartitioner> for Acks {
     type DeliveryOpaque = usize;
 
-    /// Records one delivery report. librdkafka calls this on the thread that polls the client.
+    /// Handles one delivery report. librdkafka calls this on the thread that polls the client.
     fn delivery(&self, result: &DeliveryResult<'_>, position: usize) {
         let mut batch = self.batch();
         batch.event_count += 1;

@@ -1,4 +1,4 @@
-//! Classifies librdkafka's errors as refusals of one record or failures of the producer.
+//! Classifies each librdkafka error as either the refusal of one record or a failure of the whole producer.
 //!
 //! `docs/design/producer.md` lists how the relay responds to each kind of error.
 

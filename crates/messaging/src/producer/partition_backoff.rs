@@ -11,15 +11,15 @@ use tokio::time::Instant;
 
 use super::{Producer, TopicPartition};
 
-/// How long to wait for the ack of the first record sent to a partition. If the ack is then missing although other
-/// partitions have responded, the producer starts to skip the partition. The timeout doubles each time the partition is
-/// skipped again, up to [`MAX_ACK_TIMEOUT`], so that a partition that is merely slow can recover.
+/// How long to wait for the ack of the first record sent to a partition. If the timeout expires and other partitions
+/// have responded, the producer starts to skip this partition. The timeout doubles each time the partition is skipped
+/// again, up to [`MAX_ACK_TIMEOUT`], so that a partition that is merely slow can recover.
 const INITIAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Before it skips a partition, the producer waits at least this factor times the response time of the slowest
-/// partition that did respond. A busy machine or broker slows all partitions, and must not make the producer skip one
-/// of them.
+/// The producer takes the slowest response time among the partitions that did respond, and multiplies it by this
+/// factor. It waits at least that long before it skips a partition. This prevents a skip when a busy machine or broker
+/// slows down all partitions.
 pub(super) const SLOWDOWN_FACTOR: u32 = 5;
 
 /// A partition that missed its ack timeout is skipped for that timeout multiplied by this factor.
@@ -63,14 +63,14 @@ impl Producer {
         Avoided { backoffs: self.backoffs.clone() }
     }
 
-    /// Takes over a previous producer's backoffs, so that this producer skips the same partitions until they expire.
+    /// Takes over a previous producer's backoffs, so that this producer skips the same partitions until the backoffs
+    /// expire.
     pub fn avoid(&mut self, avoided: Avoided) {
         self.backoffs = avoided.backoffs;
     }
 
-    /// Keeps skipping the partitions whose backoff has expired but that have no leader, because sending to such a
-    /// partition would delay the whole batch by the ack timeout. The metadata is fetched only if one of `targets` has
-    /// an expired backoff.
+    /// Extends a partition's expired backoff if the partition has no leader, because sending to it would delay the
+    /// whole batch by the ack timeout. The metadata is fetched only if one of `targets` has an expired backoff.
     pub(super) async fn extend_leaderless_backoff(&mut self, targets: &[Option<TopicPartition>]) {
         let now = Instant::now();
         let has_expired = |target: &TopicPartition| {

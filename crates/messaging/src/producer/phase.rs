@@ -1,5 +1,5 @@
-//! Splits a batch into phases, which are groups of records that are sent and acknowledged before the next group. Also
-//! determines which records or partitions caused a phase's failures.
+//! Splits a batch into groups of records, called phases. Each phase is sent and acknowledged before the next one
+//! starts. Also determines which records or partitions caused a phase's failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,9 +72,9 @@ impl Producer {
         Phase { positions: rest, alone: false, refused }
     }
 
-    /// Starts skipping each partition that did not acknowledge its record in `sent`, which has at most one record per
-    /// partition. Clears the backoff of the partitions that did. Returns [`ProducerFailure::Silent`] if it started to
-    /// skip any partition.
+    /// `sent` lists the records that were just sent, at most one per partition. Starts skipping each partition that did
+    /// not acknowledge its record, and clears the backoff of each partition that did. Returns
+    /// [`ProducerFailure::Silent`] if it started to skip any partition.
     pub(super) fn back_off_unresponsive(
         &mut self,
         sent: &[usize],

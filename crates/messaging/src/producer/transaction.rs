@@ -1,5 +1,5 @@
 //! Kafka transactions, which make a batch visible atomically. Starting a transactional producer also fences the
-//! previous producer with the same transactional id, so that the broker rejects its writes.
+//! previous producer with the same transactional id, so that the broker rejects the previous producer's writes.
 
 use std::time::Duration;
 

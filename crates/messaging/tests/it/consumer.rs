@@ -146,7 +146,7 @@ async fn consumer_retries_a_batch_after_transient_errors_and_loses_no_record() {
 }
 
 #[tokio::test]
-async fn consumer_stopped_during_a_database_outage_commits_no_offset() {
+async fn consumer_commits_no_offset_if_it_is_stopped_during_a_database_outage() {
     let topic = topic_with(&["a"]).await;
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
@@ -164,7 +164,7 @@ async fn consumer_stopped_during_a_database_outage_commits_no_offset() {
 /// With `dead_letter_aggregates_wait`, the records after a bad record are dead-lettered too. `on_dead_letter` must
 /// succeed before `apply` receives those later records.
 #[tokio::test]
-async fn consumer_handles_no_later_record_of_an_aggregate_until_the_dead_letter_callback_succeeds() {
+async fn consumer_waits_for_the_dead_letter_callback_to_succeed_before_handling_later_records() {
     let topic = topic_with(&["a", "bad", "b", "unreadable", "c"]).await;
     let (recorded, applied, attempts) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
     let apply = |batch: Vec<Arc<String>>| {

@@ -46,8 +46,8 @@ fn records(payloads: &[String]) -> Vec<Record<'_>> {
     payloads.iter().map(|payload| record(payload.as_bytes())).collect()
 }
 
-/// The control case for the tests below. It shows that records are lost without Brew's producer settings and its rule
-/// that the first record for a partition is sent alone.
+/// The control case for the tests below. It shows that records are lost without Brew's two safeguards: its producer
+/// settings, and sending the first record for each partition alone.
 #[tokio::test]
 async fn plain_idempotent_producer_acks_lost_records() {
     let mut lost = 0;

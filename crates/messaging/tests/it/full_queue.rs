@@ -10,7 +10,7 @@ const KEYS: usize = 5;
 /// Overfills the queue while the broker responds slowly. A record that does not fit is refused, and later records with
 /// its key are not sent, so that they cannot overtake it. The producer stays usable.
 #[tokio::test]
-async fn producer_sends_no_later_record_of_a_key_after_one_does_not_fit_in_its_queue() {
+async fn record_that_does_not_fit_in_the_producer_queue_blocks_later_records_with_the_same_key() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     broker.delay(Duration::from_millis(200)).unwrap();
     let options = KafkaOptions::new(broker.brokers());

@@ -235,7 +235,7 @@ async fn two_group_members_apply_batches_concurrently_and_keep_each_key_in_order
     let (seen, ()) = tokio::join!(consuming, stopping);
     assert_eq!(seen.len() as i64, KEYS);
     for (key, offsets) in seen {
-        // A rebalance can redeliver records, so check the order only of each offset's first delivery.
+        // A rebalance can redeliver records, so ignore repeated offsets when checking the order.
         let mut first: Vec<i64> = Vec::new();
         for offset in offsets {
             if !first.contains(&offset) {

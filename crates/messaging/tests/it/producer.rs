@@ -21,7 +21,7 @@ async fn stored_first_bytes(topic: &str, key: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn producer_that_refuses_a_record_skips_only_later_records_with_the_same_key() {
+async fn refused_record_blocks_only_later_records_with_the_same_key() {
     let options = testkit::kafka();
     let topic = testkit::topic(&options, None).await;
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();
@@ -47,7 +47,7 @@ async fn producer_that_refuses_a_record_skips_only_later_records_with_the_same_k
 /// The broker rejects a request in the middle of a batch. Every acknowledged record must be stored, and no later record
 /// of the partition may overtake the failed one.
 #[tokio::test]
-async fn producer_writes_no_later_record_of_a_key_after_the_broker_rejects_one() {
+async fn record_rejected_by_the_broker_blocks_later_records_with_the_same_key() {
     let options = testkit::kafka();
     let small = KafkaOptions { max_message_bytes: 5_000, partitions: 1, ..options.clone() };
     let topic = testkit::topic(&small, None).await;

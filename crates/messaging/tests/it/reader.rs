@@ -26,8 +26,7 @@ async fn write(topic: &str, numbers: std::ops::Range<u32>) {
     testkit::send(&kafka(), records).await;
 }
 
-/// Also checks that the sum of the topic's end offsets and a full read both include the records that were written
-/// before the follower started.
+/// Also checks that `Ends::sum` and `fold` count all records, including those written before `follow` was called.
 #[tokio::test]
 async fn topic_follower_receives_only_the_records_written_after_it_started() {
     let topic = topic(&kafka(), None).await;
@@ -55,7 +54,7 @@ async fn topic_follower_receives_only_the_records_written_after_it_started() {
 }
 
 #[tokio::test]
-async fn partition_reader_ends_each_chunk_at_the_record_that_reaches_max_bytes() {
+async fn partition_reader_ends_each_chunk_once_its_payloads_reach_max_bytes() {
     let topic = topic(&kafka(), None).await;
     write(&topic, 0..100).await;
     let all = read_all(&kafka(), &topic, TIMEOUT).await.unwrap();
@@ -127,8 +126,9 @@ async fn end_offsets_client_returns_an_error_if_the_topic_does_not_exist() {
     assert!(matches!(error, Error::NoTopic(_)));
 }
 
-/// Kafka reports a transaction as committed before its commit markers reach all partitions, so it can still look open
-/// to a reader. A reader that stopped at the first open transaction would miss the committed records after it.
+/// Kafka reports a transaction as committed before its commit markers reach all partitions, so the transaction can
+/// still look open to a reader. A reader that stopped at the first open transaction would miss the committed records
+/// after it.
 #[tokio::test]
 async fn topic_readers_wait_for_an_open_transaction_and_return_only_committed_records() {
     let topic = topic(&kafka(), None).await;
@@ -166,7 +166,7 @@ async fn topic_readers_wait_for_an_open_transaction_and_return_only_committed_re
 }
 
 #[tokio::test]
-async fn reading_a_whole_topic_finishes_with_no_records_if_it_has_only_aborted_records() {
+async fn read_all_returns_nothing_for_a_topic_with_only_aborted_records() {
     let topic = topic(&kafka(), None).await;
     let aborted = Producer::connect_transactional(&kafka(), "test", &topic, (TIMEOUT, TIMEOUT)).await;
     let mut aborted = aborted.unwrap();
@@ -180,7 +180,7 @@ async fn reading_a_whole_topic_finishes_with_no_records_if_it_has_only_aborted_r
 }
 
 #[tokio::test]
-async fn created_topic_sets_segment_ms_to_one_week_instead_of_using_the_broker_default() {
+async fn topics_are_created_with_segment_ms_of_one_week_instead_of_the_broker_default() {
     use rdkafka::admin::{AdminClient, AdminOptions, ConfigSource, ResourceSpecifier};
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;

@@ -1,4 +1,5 @@
-//! One run of the restore check.
+//! One run of the restore check, which compares a database with Kafka and rebuilds lost data. `mod.rs` defines the
+//! terms.
 
 use std::collections::BTreeSet;
 
@@ -58,9 +59,9 @@ impl<R: Rebuild> Check<'_, R> {
         store::begin_step(&self.service.db, &self.state.incarnation).await
     }
 
-    /// Returns the offsets at which the check starts reading, because the database may lack the effect of any record
-    /// from there on. If Kafka has already deleted some of those records, this stores a note about the gap, which
-    /// `brewctl reconcile` shows to an operator.
+    /// Returns the offsets at which the check starts reading. The database may lack the effect of any record at or
+    /// after those offsets. If Kafka has already deleted some of those records, this method stores a note about the
+    /// gap. `brewctl reconcile` shows the note to an operator.
     async fn first_unchecked(
         &self,
         topics: &[String],
@@ -205,8 +206,9 @@ impl<R: Rebuild> Check<'_, R> {
             }
             Err(error) => return Err(error.into()),
         }
-        // Dead-letter the records of blocked aggregates that lie below the consumer group's committed offsets. The
-        // consumer will not read them again, and an operator needs their dead letters to unblock the aggregate.
+        // Dead-letter each record whose aggregate is blocked, if the record is below the consumer group's committed
+        // offset. The consumer will not read such a record again, and an operator needs its dead letter to unblock the
+        // aggregate.
         DeadLetters::new(&self.service.kafka, self.service.name).write(&mut blocked).await?;
         if consumed_before {
             store::note_data_lost(tx).await?;

@@ -1,4 +1,5 @@
-//! Detects that a service's database has lost committed transactions, and rebuilds it from Kafka.
+//! The restore check, which detects that a service's database has lost committed transactions and rebuilds the database
+//! from Kafka.
 //!
 //! * An **incarnation** identifies one copy of the database during one run of the Postgres server. It changes with
 //!   every restart, failover or restore. A restore cannot be distinguished from a restart, so every new incarnation is
@@ -11,9 +12,9 @@
 //!
 //! The check reads Kafka from the checkpoint in two passes:
 //!
-//! 1. It restores the events that are on the service's output topic but missing from its outbox. [`Rebuild::adopt`]
-//!    writes the decision that each event announced, such as a stock reservation, back into the database. Other
-//!    services have acted on those decisions, so they are restored as they were and never made again.
+//! 1. It restores the events that are on the service's output topic but missing from its outbox. Each such event
+//!    announced a decision, such as a stock reservation. [`Rebuild::adopt`] writes that decision back into the
+//!    database. Other services have acted on those decisions, so they are restored as they were and never made again.
 //! 2. It **replays** the service's input topics through the inbox. The service makes a decision again only if the
 //!    decision's event never reached Kafka.
 //!
@@ -53,9 +54,9 @@ pub trait Rebuild: Send + Sync {
     /// as a call to the payment provider. If so, the check always replays the input topics to their end.
     const HAS_OUTSIDE_EFFECTS: bool = false;
 
-    /// Writes back the state change announced by `lost`, an event that this service published but whose outbox row is
-    /// missing. It must not write to the outbox. Returns false if the tables already contain the change, as they do
-    /// when the outbox row was merely pruned.
+    /// Restores the state change that the event `lost` announced. This service published the event, but its outbox row
+    /// is missing. This method must not write to the outbox. Returns false if the tables already contain the change,
+    /// which happens when the outbox row was merely pruned.
     fn adopt(
         &self,
         tx: &DatabaseTransaction,
@@ -70,7 +71,8 @@ pub trait Rebuild: Send + Sync {
         data_lost: bool,
     ) -> impl Future<Output = Result<(), DbErr>> + Send;
 
-    /// Applies events that the restore check has read again from the input topics, and whose ids were not in the inbox.
+    /// Applies events that the restore check has read again from the input topics. It receives only the events whose
+    /// ids were not in the inbox.
     fn replay(
         &self,
         tx: &DatabaseTransaction,
@@ -136,9 +138,9 @@ impl Monitor {
         metrics::gauge(&catalogue::RESTORE_CHECK).record(f64::from(!state.passed), &label);
         metrics::gauge(&catalogue::RESTORE_FINDINGS).record(state.open_findings as f64, &label);
         if !state.passed {
-            // Normally replay the input topics to their end and not only to the committed offsets. The database may
-            // have lost the effects of later records too, because a running consumer can be ahead of its committed
-            // offsets and an operator can reset them. The replay stops at the committed offsets only for a new database
+            // Normally, replay the input topics to their end, past the committed offsets. The database may have lost
+            // the effects of records past those offsets too: a running consumer can be ahead of its committed offsets,
+            // and an operator can reset the offsets. The replay stops at the committed offsets only for a new database
             // and in `ConsumeMode::UntilIdle`, which the lab tutorial uses. A service with `HAS_OUTSIDE_EFFECTS`
             // replays to the end even in those two cases.
             let is_new =
@@ -151,12 +153,12 @@ impl Monitor {
         if state.passed && Instant::now() >= *checkpoint_due {
             *checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
             // Store the group's committed offsets as the checkpoint, where the next restore check starts reading. This
-            // is safe because the records below them were applied in transactions that have committed, so any backup
-            // that contains the checkpoint contains their effects too.
+            // is safe because the records below those offsets were applied in database transactions that have already
+            // committed. Any backup that contains the checkpoint therefore contains the effects of those records too.
             let consumed = group.committed(&service.consumer.topics).await?.offsets;
             // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past
-            // trailing transaction markers. Once retention deletes those markers, the next check would otherwise report
-            // them as missed records.
+            // trailing transaction markers. Without this adjustment, the next check would report those markers as
+            // missed records after retention has deleted them.
             let consumed = consumed.zip(&group.starts(&service.consumer.topics).await?, i64::max);
             let published = group.ends(service.output()).await?;
             let checkpoint = consumed.iter().chain(published.iter()).collect();

@@ -1,4 +1,5 @@
-//! The restore check's queries.
+//! The queries of the restore check, which compares a database with Kafka after a restart or restore. `mod.rs` defines
+//! the terms.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +62,8 @@ pub fn is_fenced(error: &DbErr) -> bool {
     matches!(error, DbErr::Custom(message) if message == FENCED)
 }
 
-/// Records a finding: something that could not be recovered, which `brewctl reconcile` shows to an operator.
+/// Stores a finding, which is a note about something that could not be recovered. `brewctl reconcile` shows the
+/// findings to an operator.
 ///
 /// # Errors
 /// Returns an error if the statement fails.
@@ -117,9 +119,9 @@ pub(super) async fn save_checkpoint(
 }
 
 /// Begins the transaction for one step of the restore check. It locks the `restore_check` row, so that only one replica
-/// runs a step at a time. `incarnation` identifies the run of the Postgres server and the copy of the database that are
-/// being checked. Returns [`Error::Superseded`] if the database has already passed this check, or has been restarted or
-/// restored again.
+/// runs a step at a time. `incarnation` identifies what is being checked: one copy of the database during one run of
+/// the Postgres server. Returns [`Error::Superseded`] if the database has already passed this check, or has been
+/// restarted or restored again.
 pub(super) async fn begin_step(
     db: &DatabaseConnection,
     incarnation: &str,
@@ -130,7 +132,7 @@ pub(super) async fn begin_step(
     if query(&tx, sql, [incarnation.into()]).await?.is_empty() { Err(Error::Superseded) } else { Ok(tx) }
 }
 
-/// Records that the database has passed the restore check, so that [`Fence::begin`] allows transactions again.
+/// Marks the restore check as passed, so that [`Fence::begin`] allows transactions again.
 pub(super) async fn pass(tx: &DatabaseTransaction, checkpoint: &Offsets) -> Result<(), Error> {
     let sql = "
         update restore_check
@@ -147,8 +149,8 @@ pub(super) async fn data_lost(tx: &DatabaseTransaction) -> Result<bool, DbErr> {
     Ok(!query(tx, "select 1 from restore_check where data_lost", []).await?.is_empty())
 }
 
-/// Returns the ids of those `events` that this outbox published but no longer contains. Events that an earlier check
-/// has already restored are left out.
+/// Returns the id of each event in `events` that was published from this outbox but no longer has an outbox row. Events
+/// that an earlier check has already restored are left out.
 pub(super) async fn missing_from_outbox(
     tx: &DatabaseTransaction,
     events: &[Delivery],
@@ -167,7 +169,7 @@ pub(super) async fn missing_from_outbox(
 }
 
 /// Records in `recovered_events` that a lost event was restored from Kafka. Also advances the outbox id sequence, so
-/// that later events of its aggregate get higher outbox ids.
+/// that later events of the same aggregate get higher outbox ids.
 pub(super) async fn record_adopted(
     tx: &DatabaseTransaction,
     Delivery { envelope, place, .. }: &Delivery,
