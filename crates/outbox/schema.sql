@@ -1,6 +1,6 @@
 -- The current outbox schema. Install an outbox with the migrations, and not with this file. A test checks that both
--- give the same schema. `migrate` runs this file only to restore objects that another tool has dropped
--- (sql/repair.sql).
+-- give the same schema. The `migrate` command runs this file only to restore objects that another tool has dropped (see
+-- sql/repair.sql).
 -- Unlike this file, the migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. The daily
 -- partitions, `outbox_YYYYMMDD`, are created by the migrations and by the publisher.
 
@@ -18,14 +18,14 @@ create sequence if not exists outbox_id_seq;
 -- One row per event. A writer has to supply only aggregate_id, topic and payload.
 create table if not exists outbox (
     -- This default assigns the writer a transaction id before it takes a row id from the sequence. Publishers rely on
-    -- that order to advance the watermark safely.
+    -- that order to advance the watermark (see outbox_bound) safely.
     id           bigint      not null
         default case when pg_current_xact_id() is not null then nextval('outbox_id_seq') end,
     aggregate_id text        not null,
     topic        text        not null,
     payload      jsonb       not null,
     created_at   timestamptz not null default now(),
-    -- No index covers this column, so marking a row is a HOT update.
+    -- No index covers this column, so marking a row as published is a HOT update.
     published_at timestamptz null,
     -- The event's id, which stays unique even if a restored database reuses a row id.
     event_id     uuid        not null default gen_random_uuid(),
@@ -39,7 +39,8 @@ create table if not exists outbox (
     last_error   text        null,
     parked_at    timestamptz null,
     discarded_at timestamptz null,
-    -- True while the row waits for its own retry, or behind a rejected row of its aggregate. Fetches skip such rows.
+    -- True while the row waits for its own retry, or waits behind a rejected row of its aggregate. Publishers skip such
+    -- rows when they fetch a batch.
     held         boolean     not null default false,
     constraint outbox_pkey primary key (id, created_at),
     constraint outbox_one_state check (num_nonnulls(published_at, parked_at, discarded_at) <= 1),
@@ -59,9 +60,9 @@ create table if not exists outbox_default partition of outbox (
 -- One row per shard. Publishers lock these rows instead of the outbox rows.
 create table if not exists outbox_shard (
     shard    smallint primary key constraint outbox_shard_range check (shard between 0 and 63),
-    -- A counter that increases when rows become pending again, which makes a CDC publisher query the outbox table.
+    -- Increases when rows become pending again. An increase makes the CDC publisher query the outbox table for them.
     epoch    bigint  not null default 0,
-    -- True while the CDC publisher owns the shard. Polling publishers cannot claim it then.
+    -- True while the CDC publisher owns the shard, which stops polling publishers from locking it.
     streamed boolean not null default false
 );
 
@@ -71,11 +72,11 @@ create table if not exists outbox_bound (
     low       bigint      not null,
     -- The time of the last scan for pending rows below the watermark.
     looked_at timestamptz not null default clock_timestamp(),
-    -- Increases when ids may be used again. Publishers then discard their watermarks.
+    -- Increases when row ids may be reused, as after TRUNCATE. An increase makes publishers discard their watermarks.
     life      bigint      not null default 0
 );
 
--- Lists the requeued rows, which have become pending again. Claims fetch them even if they are below the watermark.
+-- Lists the requeued rows, which have become pending again. Publishers fetch them even if they are below the watermark.
 create table if not exists outbox_recalled (
     shard      smallint    not null,
     id         bigint      not null,
@@ -93,7 +94,7 @@ create table if not exists outbox_blocked (
     reason       text        not null,
     attempts     integer     not null default 1,
     since        timestamptz not null default clock_timestamp(),
-    -- When the rejected row is retried next. Null if the row is parked.
+    -- When the rejected row is retried next. Null if the row is parked, which means that it waits for an operator.
     retry_at     timestamptz null
 );
 create index if not exists outbox_blocked_by_shard on outbox_blocked (shard);
@@ -116,7 +117,8 @@ create table if not exists outbox_control (
     mode       text        not null default 'polling' constraint outbox_control_mode check (mode in ('polling', 'cdc')),
     -- Whether outbox_append_bytes may be called.
     binary_payloads boolean not null default false,
-    -- The highest id that was copied from an adopted table. A partition that has rows up to this id is not pruned.
+    -- If an existing table was adopted as the outbox, this is the highest id that was copied from that table. A
+    -- partition is not pruned if it has a row at or below this id.
     keep_through_id bigint  null,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
 );
@@ -144,15 +146,16 @@ create table if not exists outbox_prunes (
     rows      bigint      not null
 );
 
--- For exactly-once delivery, stores the Kafka offset of the next progress record to read for each lane. The rows of all
--- earlier progress records are marked.
+-- Used for exactly-once delivery. A lane is a group of shards, and a progress record is a Kafka record that lists the
+-- rows of one sent batch. For each lane, this table stores the offset of the next progress record to read. The rows of
+-- all earlier progress records are marked as published.
 create table if not exists outbox_lane (
     lane            smallint primary key constraint outbox_lane_range check (lane between 0 and 3),
     progress_offset bigint   not null default 0 constraint outbox_lane_offset check (progress_offset >= 0)
 );
 
--- The WAL positions of CDC. All rows that were committed up to marked_lsn are marked. Rows that were committed up to
--- swept_lsn may already have been published by querying the table.
+-- The WAL positions of CDC. All rows that were committed up to marked_lsn are marked as published. Rows that were
+-- committed up to swept_lsn may already have been published by querying the table.
 create table if not exists outbox_stream (
     only_row     boolean primary key default true constraint outbox_stream_one_row check (only_row),
     marked_lsn   pg_lsn  null,
@@ -249,7 +252,7 @@ begin
 end
 $$;
 
--- Sets the outbox name that new rows carry.
+-- Sets the name of the outbox, which new rows store in their `source` column.
 create or replace function outbox_set_source(name text) returns void language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
@@ -260,7 +263,7 @@ begin
 end
 $$;
 
--- Returns the outbox name that new rows carry.
+-- Returns the name of the outbox, which new rows store in their `source` column.
 create or replace function outbox_source_name() returns text language sql stable
 set search_path = public, "$user", public, pg_temp as $$
     select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)
@@ -288,7 +291,7 @@ begin
 end
 $$;
 
--- When an aggregate is unblocked, adds its held rows to outbox_recalled, so that claims fetch them again.
+-- When an aggregate is unblocked, adds its held rows to outbox_recalled, so that publishers fetch them again.
 create or replace function outbox_recall_waiting() returns trigger language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
@@ -325,8 +328,8 @@ begin
     return new;
 end
 $$;
--- Attaching a partition copies the size check trigger to it, and the attaching role needs EXECUTE on this function for
--- that. Writers do not need the privilege.
+-- A role that attaches a partition needs EXECUTE on this function, because attaching copies the size check trigger to
+-- the partition. Writers do not need the privilege.
 grant execute on function outbox_check_size to public;
 
 create or replace trigger outbox_check_size before insert on outbox for each row

@@ -15,7 +15,7 @@ const RESERVED_CONNECTIONS: u32 = 2;
 ///
 /// sqlx opens a connection inside the request that needs it, and discards the half-open connection if that request is
 /// cancelled. When requests outnumber connections, each request waits in the pool's queue until shortly before its
-/// deadline. On a busy machine, no request then has enough time left to open a connection, and the pool never recovers.
+/// deadline. On a busy machine, the remaining time is too short to open a connection, so the pool never recovers.
 ///
 /// Requests therefore queue at this gate for a [`Permit`]. If the admitted request needs a new connection, a separate
 /// task opens it. That connection stays in the pool even if the request is cancelled.

@@ -120,9 +120,9 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
     let timeout = CONNECT_TIMEOUT.max(Duration::from_millis(options.acquire_timeout_ms));
-    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. The
-    // query detects a direct connection by `source = 'client'` in `pg_settings`, which means that `application_name`
-    // came from the start-up packet. A pooler cannot forward the client's start-up packet, so the source differs there.
+    // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. On a
+    // direct connection, `application_name` comes from the start-up packet, so `pg_settings` shows its `source` as
+    // `client`. A pooler cannot forward the client's start-up packet, so the `source` is different behind a pooler.
     let configure = format!(
         "{} and exists (select from pg_settings where name = 'application_name' and source = 'client')",
         session::set_sql(settings, false)
@@ -208,7 +208,8 @@ fn register_pool_gauge(db: &DatabaseConnection) {
     meter.f64_observable_gauge(metric.name).with_description(metric.help).with_callback(callback).build();
 }
 
-/// Returns a readiness check. It fails if the database is read-only, or does not answer within the acquire timeout.
+/// Returns a readiness check. The check fails if the database does not answer within the acquire timeout. It also fails
+/// if the database is read-only, unless the URL's `target_session_attrs` allows a read-only server.
 pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFuture + use<> {
     let wait = Duration::from_millis(options.acquire_timeout_ms);
     let needs_primary =
@@ -240,5 +241,5 @@ pub async fn with_timeout<T, E: From<DbErr>>(work: impl Future<Output = Result<T
     tokio::time::timeout(BACKGROUND_TIMEOUT, work).await.map_err(|_| TIMED_OUT)?
 }
 
-/// The future of one call to the readiness check that [`pinger`] returns.
+/// The future that a readiness check from [`pinger`] returns.
 pub type PingFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;

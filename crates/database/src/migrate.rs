@@ -115,9 +115,9 @@ pub async fn migrate_and_grant(
     Ok(db.close().await?)
 }
 
-/// Creates the schema that the URL's `schema` parameter names. Fails if Brew's tables already exist in another schema,
-/// because Brew would then use a second, empty set of tables instead of the existing data. This can happen after an
-/// upgrade from the first release, which ignored the parameter.
+/// Creates the schema given in the URL's `schema` parameter. Fails if Brew's tables already exist in another schema,
+/// because Brew would otherwise use a second, empty set of tables instead of the existing data. The first release
+/// ignored the parameter, so an upgraded database can have its tables in another schema.
 async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
     let name = format!("\"{}\"", schema.replace('"', "\"\""));
     let exists = async |sql| {
@@ -206,7 +206,7 @@ impl MigratorTraitSelf for Migrator {
         self.0.iter().map(|one| Box::new(one.clone()) as Box<dyn MigrationTrait>).collect()
     }
 
-    /// Returns the migration history table's rows for this migrator's own migrations. The table's other rows are left
+    /// Returns the rows of the migration history table that belong to this migrator. The table's other rows are left
     /// out, because they come from a later version of Brew, or from the application that owns the database.
     async fn get_migration_models<C: ConnectionTrait>(
         &self,

@@ -9,7 +9,7 @@ use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, IsolationLevel, Tr
 use tokio_postgres::{Client, Transaction};
 
 pub(crate) const SETTINGS: [(&str, &str); 12] = [
-    // A statement that follows a lock must see what was committed while the transaction waited for that lock.
+    // After a transaction has waited for a lock, its next statement must see what was committed during the wait.
     ("default_transaction_isolation", "read committed"),
     // With `off`, a query fails if a row-level security policy could hide rows from it. The value does not bypass the
     // policies.
@@ -23,8 +23,8 @@ pub(crate) const SETTINGS: [(&str, &str); 12] = [
     ("lock_timeout", "0"),
     ("transaction_timeout", "0"),
     ("idle_session_timeout", "0"),
-    // Brew turns off planner options such as `enable_seqscan`. A plan that still needs such a step gets a very high
-    // cost estimate, which triggers JIT compilation. Compiling the query takes over a second.
+    // Brew turns off planner options such as `enable_seqscan`. A plan that still needs a disabled scan or join gets a
+    // very high cost estimate, which triggers JIT compilation. Compiling the query takes over a second.
     ("jit", "off"),
     // Use fixed text formats, because Brew converts partition bounds and table names to and from text.
     ("datestyle", "ISO, MDY"),
@@ -59,7 +59,7 @@ pub async fn begin(client: &mut Client) -> Result<Transaction<'_>, tokio_postgre
 }
 
 /// Begins a read committed transaction, whatever the pool's default isolation level is. Use it only for Brew's own
-/// work, because a transaction that runs a library user's handler must keep the default level.
+/// work. A transaction that runs the application's event handler must keep the default level.
 ///
 /// # Errors
 /// Returns an error if the transaction cannot start.

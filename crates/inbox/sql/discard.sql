@@ -1,6 +1,7 @@
 -- Records a discarded event as processed by consumer $4. $1 to $3 are its outbox id, its source and its event id.
--- A consumer stores either all three, or the event id alone with the outbox id 0. Its newest rows show which. If it has
--- no rows yet, both forms are stored.
+-- A consumer identifies events in one of two forms: by all three values, or by the event id alone with the outbox id 0.
+-- This statement stores the form that the newest rows of the consumer use. If the consumer has no rows yet, the
+-- statement stores both forms.
 with newest as (
     select outbox_id = 0 as by_event_id from processed_outbox_ids where consumer = $4 order by processed_at desc limit 2)
 insert into processed_outbox_ids (outbox_id, source, event_id, consumer)

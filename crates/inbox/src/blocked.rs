@@ -23,8 +23,8 @@ pub struct Blocker {
 
 /// A topic and an aggregate id.
 type AggregateKey = (String, String);
-/// The dead letters of one aggregate. Maps the partition and offset at which each record was first published to its
-/// outbox id, if it has one.
+/// The dead letters of one aggregate. The key is a record's original partition and offset. The value is its outbox id,
+/// if it has one.
 type DeadLetters = BTreeMap<(i32, i64), Option<i64>>;
 
 /// Returns the dead letter that blocks each event in `batch`, if there is one, and updates `dead_letter_waits`.

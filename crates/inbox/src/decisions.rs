@@ -42,8 +42,8 @@ pub struct DeadLetter<'a> {
     pub event: Option<&'a Envelope>,
 }
 
-/// Returns the dead letters in the dead-letter topic `topic` that were redriven or discarded. Each is a pair of its
-/// position in `topic` ([`DeadLetter::place`]) and the position at which the consumer read the failed record
+/// Returns the redriven or discarded dead letters of the dead-letter topic `topic`. Each result has two positions:
+/// where the dead letter is in `topic` ([`DeadLetter::place`]), and where the consumer read the failed record
 /// ([`DeadLetter::origin`]).
 ///
 /// # Errors
@@ -117,7 +117,8 @@ pub async fn blocked_aggregates(
     rows.iter().map(|row| Ok((row.try_get("aggregate_id")?, row.try_get("dead_letters")?))).collect()
 }
 
-/// Returns the positions at which the dead-lettered records that block one aggregate of `topic` were first published.
+/// Finds the dead-lettered records that block one aggregate of `topic`. Returns the position at which each record was
+/// first published.
 ///
 /// # Errors
 /// Returns an error if the query fails.

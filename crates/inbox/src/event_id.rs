@@ -1,4 +1,5 @@
-//! Identifies an event by one text id, as the SQL function `inbox_accept` does. Any producer's records can have one.
+//! Identifies an event by a single text id, as the SQL function `inbox_accept` does. Any producer can supply such an
+//! id, even if it does not use Brew's outbox.
 
 use events::{DecodeError, Envelope, EventId, OutboxId, header};
 use sha2::{Digest, Sha256};
@@ -15,11 +16,11 @@ fn parse_hyphenated(id: &str) -> Option<Uuid> {
     Uuid::try_parse(id).ok().filter(|_| id.len() == 36)
 }
 
-/// Builds the envelope of a record whose event id is in the header `id_header`. Its outbox id is 0 and its source is
-/// empty. `header` returns a header's value by name, and `key` is the record's key.
+/// Builds the envelope of a record whose event id is in the header `id_header`. The envelope's outbox id is 0 and its
+/// source is empty. `header` returns a header's value by name, and `key` is the record's key.
 ///
-/// A CloudEvents id is unique only within its source. Unless it is a UUID, the event id is therefore the header
-/// `ce_source`, a space and the header `ce_id`.
+/// A CloudEvents id is unique only within its source. If the header `ce_id` is not a UUID, the event id therefore
+/// consists of the headers `ce_source` and `ce_id`, joined by a space.
 ///
 /// # Errors
 /// Returns an error if the header is missing or empty.

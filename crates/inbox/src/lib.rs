@@ -123,12 +123,12 @@ impl Accepted {
     }
 }
 
-/// The start of a blocked event's dead-letter reason. This text must not change, because [`is_blocked_reason`] looks
-/// for it in the headers of existing dead letters.
+/// The prefix of the reason in a blocked event's dead letter. This text must not change, because [`is_blocked_reason`]
+/// looks for it in the headers of existing dead letters.
 const BLOCKED_REASON: &str = "waits behind";
 
-/// Whether a dead letter's reason comes from [`Accepted::blocked_reason`], which means that the record was
-/// dead-lettered only because an earlier dead letter blocked it.
+/// Whether a dead letter's reason comes from [`Accepted::blocked_reason`]. Such a record was dead-lettered only because
+/// an earlier dead letter blocked it.
 #[must_use]
 pub fn is_blocked_reason(reason: &str) -> bool {
     reason.starts_with(BLOCKED_REASON)
@@ -182,8 +182,8 @@ pub fn migrations() -> Vec<Migration> {
 /// Records the events of `batch` as processed by `consumer`, and returns one result per event, in the same order.
 ///
 /// Apply the new events in the same transaction. If the batch contains an event twice, only the first copy is new. A
-/// blocked event is recorded as a dead letter instead of as processed. Send it to the dead-letter topic before you
-/// commit its offset.
+/// blocked event is recorded as a dead letter, and not as processed. Send each blocked event to the dead-letter topic
+/// before you commit its offset.
 ///
 /// If two transactions accept the same event, the second waits for the first, and sees the event as new only if the
 /// first rolls back. The ids are inserted in sorted order, so two batches cannot deadlock.

@@ -1,9 +1,11 @@
-//! Stores how far a consumer group has applied each partition, so that a consumer can detect a restore of its database.
+//! Stores the offset up to which a consumer group has applied each Kafka partition's records. A consumer uses these
+//! offsets to detect that its database was restored from a backup.
 
 use events::Place;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement, Value};
 
-/// Whether `inbox_offsets` exists and this role may use it. An inbox that version 1.0.0 created lacks the table.
+/// Whether `inbox_offsets` exists and this role may use it. The table is missing from an inbox created by version
+/// 1.0.0.
 ///
 /// # Errors
 /// Returns an error if the query fails.
@@ -13,8 +15,8 @@ pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr>
     Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
 }
 
-/// Checks that each partition has reached its expected position, and stores its next offset. Each of `steps` is such a
-/// position and offset, and they must be sorted.
+/// Checks that each partition's stored offset has reached the expected position, and stores the partition's next
+/// offset. Each entry of `steps` is an expected position and a next offset. `steps` must be sorted.
 ///
 /// Returns the stored positions that are lower than expected. If there are any, the caller must roll back.
 ///
@@ -29,7 +31,7 @@ pub async fn advance_offsets(
     if steps.is_empty() {
         return Ok(Vec::new());
     }
-    // An idle consumer checks its offsets regularly, and should not write for that.
+    // Use a read-only query if no offset changes, so that an idle consumer's regular checks cause no writes.
     let sql = match steps.iter().all(|(expected, next)| expected.offset == *next) {
         true => include_str!("../sql/check_offsets.sql"),
         false => include_str!("../sql/advance_offsets.sql"),

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 
-/// The wait before the first pruning run, and before the next run if the topics' retention could not be read. If
+/// The wait before the first pruning run, and after a run that could not read the topics' retention. If
 /// `prune_every_ms` is shorter, it is used instead.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Options {
     /// How long the inbox retains the row of an applied event. 0 disables pruning.
     pub retention_ms: u64,
-    /// How long after Kafka has deleted a record its event can still be delivered again, for example as a redriven dead
+    /// How long an event can still be redelivered after Kafka has deleted its record, for example as a redriven dead
     /// letter.
     pub longest_replay_ms: u64,
     /// The interval between pruning runs.
@@ -77,8 +77,8 @@ where
 
 /// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with [`check_retention`].
 ///
-/// Pass true for `checked` if the retention check has already passed. Once the check has passed, a later failed check
-/// only skips that run's pruning, so that a change to a topic's retention does not stop the service.
+/// Pass true for `checked` if the retention check has already passed. After the check has passed once, a failed check
+/// only skips that run's pruning. A change to a topic's retention therefore does not stop the service.
 ///
 /// # Errors
 /// Returns [`Error::Forgets`] if the retention check fails and has never passed.

@@ -126,7 +126,8 @@ impl ConnectionString {
         self
     }
 
-    /// Returns the `schema` parameter of the connection string `text` if it has a `*`, which makes it a pattern.
+    /// Returns the `schema` parameter of the connection string `text` if the parameter is a pattern, which means that
+    /// it contains a `*`.
     #[must_use]
     pub fn schema_pattern(text: &str) -> Option<String> {
         text.parse::<Self>().ok()?.0.remove("schema").filter(|schema| schema.contains('*'))
@@ -139,7 +140,8 @@ impl ConnectionString {
     pub fn with_schema(text: &str, schema: &str) -> Result<String, ConnectionStringError> {
         let (text, mut wanted) = (text.trim(), text.parse::<Self>()?);
         wanted.add("schema", schema.to_owned())?;
-        // A repeated parameter overrides the earlier one. Use whichever form of it suits the syntax of `text`.
+        // Append the parameter, because a later value overrides an earlier one. Try each way to append it, and use the
+        // one that suits the syntax of `text`.
         let encoded = percent_encoding::utf8_percent_encode(schema, percent_encoding::NON_ALPHANUMERIC);
         let forms = [
             format!("{text}?schema={encoded}"),
@@ -186,8 +188,8 @@ impl ConnectionString {
         if config.get_hosts().len() > 1 && self.needs_primary() {
             config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         }
-        // Put only the configured schema on the search path. Otherwise, if that schema lacks a table, a query could use
-        // a table of the same name that belongs to an outbox in a different schema.
+        // Put only the configured schema on the search path. Otherwise, if that schema lacks a table, a query could
+        // fall back to another outbox's table in a different schema.
         if let Some(options) = self.options_with_search_path("") {
             config.options(options);
         }
@@ -317,7 +319,8 @@ fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-/// Postgres splits the start-up options at any white space that is not escaped.
+/// Formats a setting as a start-up option. Escapes white space, because Postgres splits the options at unescaped white
+/// space.
 fn startup_option(name: &str, value: &str) -> String {
     let escape = |c: char| (c == '\\' || c.is_whitespace()).then_some('\\').into_iter().chain([c]);
     format!("-c {name}={}", value.chars().flat_map(escape).collect::<String>())
@@ -330,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parser_maps_each_supported_connection_string_spelling_to_its_libpq_parameter() {
+    fn parser_extracts_libpq_parameters_from_each_supported_connection_string_form() {
         for (text, name, expected) in [
             ("postgres://u:Sec@ret9@h/d", "password", "Sec@ret9"),
             ("postgres://u:a#b/c?d@h/d", "password", "a#b/c?d"),

@@ -47,7 +47,7 @@ async fn inbox_detects_duplicates_within_and_across_batches() {
 }
 
 /// The same outbox id can belong to different events, either in different outboxes or after a database restore. The
-/// test also checks that an event that one consumer has processed is still new for another consumer.
+/// test also checks that an event is still new for one consumer after another consumer has processed it.
 #[tokio::test]
 async fn different_events_with_the_same_outbox_id_are_not_duplicates() {
     let database = testkit::database(migrations()).await;

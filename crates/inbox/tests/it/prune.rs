@@ -36,7 +36,7 @@ fn options() -> Options {
 }
 
 #[tokio::test]
-async fn prune_deletes_only_the_given_consumers_rows_from_before_the_retention_cutoff() {
+async fn prune_deletes_only_expired_rows_that_belong_to_the_given_consumer() {
     let database = testkit::database(migrations()).await;
     let pool = database.pool().await;
     insert_processed(&database, "c", 1, 25, 8).await;
@@ -103,7 +103,7 @@ async fn prune_query_uses_the_processed_at_index_instead_of_a_sequential_scan() 
 }
 
 #[tokio::test]
-async fn retention_check_requires_inbox_retention_above_topic_retention_plus_longest_replay() {
+async fn inbox_retention_must_exceed_topic_retention_plus_longest_replay_ms() {
     let topics = |topic_ms: Option<u64>| BTreeMap::from([("orders".to_owned(), topic_ms)]);
     let response = |topic_ms: Option<u64>| move || std::future::ready(Ok::<_, io::Error>(topics(topic_ms)));
     // The inbox's retention is three days and `longest_replay_ms` is one day, so the topic's retention must be under

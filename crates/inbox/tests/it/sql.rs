@@ -14,7 +14,7 @@ async fn accept_batch(client: &Client, ids: &[&str]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn an_id_is_accepted_once_per_consumer_and_stored_as_rust_stores_it() {
+async fn inbox_accept_accepts_an_id_once_per_consumer_and_stores_the_same_uuid_as_the_rust_code() {
     let database = testkit::database(migrations()).await;
     let (client, uuid) = (database.client().await, "0B9F6C1E-5d0a-4c57-9f43-2a6e8d1b7c30");
     let lookalikes = [
@@ -43,7 +43,7 @@ async fn an_id_is_accepted_once_per_consumer_and_stored_as_rust_stores_it() {
 }
 
 #[tokio::test]
-async fn a_null_or_empty_argument_is_an_error() {
+async fn inbox_sql_functions_reject_null_or_empty_arguments() {
     let client = testkit::database(migrations()).await.client().await;
     for (call, named) in [
         ("inbox_accept('c', null)", "event_id"),
@@ -63,7 +63,7 @@ async fn a_null_or_empty_argument_is_an_error() {
 }
 
 #[tokio::test]
-async fn of_two_concurrent_deliveries_only_one_is_accepted_at_every_isolation_level() {
+async fn inbox_accepts_only_one_of_two_concurrent_deliveries_at_every_isolation_level() {
     let database = testkit::database(migrations()).await;
     let (first, second) = (database.client().await, database.client().await);
     for level in ["read committed", "repeatable read", "serializable"] {
@@ -95,7 +95,7 @@ async fn of_two_concurrent_deliveries_only_one_is_accepted_at_every_isolation_le
 }
 
 #[tokio::test]
-async fn inbox_prune_deletes_only_a_limited_number_of_one_consumers_old_ids() {
+async fn inbox_prune_deletes_at_most_max_rows_old_ids_and_only_for_the_given_consumer() {
     let database = testkit::database(migrations()).await;
     database
         .execute(
@@ -111,7 +111,7 @@ async fn inbox_prune_deletes_only_a_limited_number_of_one_consumers_old_ids() {
 }
 
 #[tokio::test]
-async fn no_event_is_accepted_while_the_primary_key_is_missing_as_during_a_restore() {
+async fn inbox_accepts_no_event_while_its_primary_key_is_missing() {
     let database = testkit::database(migrations()).await;
     database.execute("alter table processed_outbox_ids drop constraint processed_outbox_ids_pkey").await;
     for call in ["select inbox_accept('c', 'a')", "select inbox_accept_batch('c', '{a}')"] {

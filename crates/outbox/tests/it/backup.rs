@@ -1,4 +1,5 @@
-//! Tests that every outbox row survives `pg_dump` and a restore, with `pg_restore` and with the documented commands.
+//! Tests that every outbox row survives a `pg_dump` backup and a restore. The tests restore with plain `pg_restore` and
+//! with the documented commands.
 
 use outbox::migrations;
 
@@ -6,8 +7,7 @@ const ROWS: &str = "select sum(hashtext(outbox::text)) from outbox";
 /// The number of migrations in version 1.0.0.
 const RELEASED: usize = 19;
 
-/// Returns the shell commands from `docs/operations/recovery.md` that restore a backup into the database that it was
-/// taken from.
+/// Returns the shell commands from `docs/operations/recovery.md` that restore a backup into its original database.
 fn documented_restore() -> &'static str {
     let blocks = include_str!("../../../../docs/operations/recovery.md").split("```");
     blocks.filter_map(|block| block.strip_prefix("sh")).find(|block| block.contains("--clean")).unwrap()

@@ -1,5 +1,6 @@
-//! Tests that a row that cannot be sent blocks only its own aggregate. The aggregate's later rows are *held*: they are
-//! not sent until a retry of the failed row succeeds, or an operator redrives, skips or discards it.
+//! Tests that an unsendable row blocks only its own aggregate. The later rows of that aggregate are *held*: they are
+//! not sent until a retry of the failed row succeeds, or an operator redrives, skips or discards it. A *parked* row is
+//! a failed row that is not retried until an operator *redrives* it.
 
 use std::time::Duration;
 
@@ -133,8 +134,8 @@ async fn skipping_or_discarding_a_parked_row_unblocks_its_aggregate() {
 }
 
 /// `pass_parked` lets an aggregate's later rows overtake its parked row. Here, a single claim first holds the new row 5
-/// behind the failed row 1, and then parks row 1 with `pass_parked`. Row 5 must be sent too, like the rows that were
-/// held before.
+/// behind the failed row 1, and then parks row 1 with `pass_parked`. Row 5 must be sent together with rows 2 and 3,
+/// which were held earlier.
 #[tokio::test]
 async fn pass_parked_option_lets_all_later_rows_of_an_aggregate_overtake_its_parked_row() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
@@ -235,8 +236,8 @@ async fn successful_retry_of_a_failed_row_unblocks_its_aggregate() {
     assert!(!session.has_scheduled_retries().await.unwrap());
 }
 
-/// An operator may delete or mark a failed row by hand while it waits for its retry. The row's aggregate must not stay
-/// blocked.
+/// While a failed row waits for its retry, an operator may delete it or mark it as published by hand. The row's
+/// aggregate must not stay blocked.
 #[tokio::test]
 async fn deleting_a_row_that_awaits_a_retry_unblocks_its_aggregate() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
@@ -292,7 +293,7 @@ async fn poll_finds_no_pending_rows_until_a_paused_outbox_is_resumed() {
 }
 
 #[tokio::test]
-async fn explain_function_reports_a_rows_state_and_the_postgres_process_that_locked_its_shard() {
+async fn explain_reports_the_state_of_a_row_and_the_postgres_process_that_locked_its_shard() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     let mut state = async |id| {

@@ -1,4 +1,6 @@
-//! Tests of claims and watermarks. A claim locks whole shards exclusively, and marks only acknowledged rows.
+//! Tests of claims and watermarks. A *claim* is a transaction that locks whole shards exclusively and fetches their
+//! pending rows. It marks only the acknowledged rows as published. A shard's *watermark* is the id above which a claim
+//! looks for pending rows.
 
 use std::time::Duration;
 
@@ -157,8 +159,8 @@ async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Ve
     sent
 }
 
-/// Writes and publishes rows until the watermark of `shard` is above 0. This can take several attempts, because
-/// transaction ids are shared by the whole server, so other tests' transactions can delay the watermark.
+/// Writes and publishes rows until the watermark of `shard` is above 0. This can take several attempts. Transaction ids
+/// are shared by the whole server, so other tests' transactions can delay the watermark.
 async fn until_watermark_advances(database: &TestDatabase, session: &mut Session, shard: i16) {
     testkit::until("the watermark to advance", async || {
         write_and_publish(database, session).await;
@@ -274,7 +276,7 @@ async fn new_relay_session_starts_at_the_watermark_that_an_earlier_session_saved
 /// Pending rows appear below the watermark only if a writer breaks the outbox's rules, by choosing its own id or by
 /// resetting `published_at` by hand.
 #[tokio::test]
-async fn requeue_scan_lets_claims_fetch_pending_rows_that_are_below_the_watermark() {
+async fn pending_rows_below_the_watermark_are_published_after_being_requeued() {
     let database = testkit::database(migrations("shop")).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     write_and_publish(&database, &mut session).await;
@@ -315,7 +317,7 @@ async fn rows_are_published_after_truncate_restarts_the_ids() {
 
 /// One aggregate's backlog must not delay the newer rows of other aggregates.
 #[tokio::test]
-async fn backlog_of_one_aggregate_does_not_keep_claims_from_fetching_other_aggregates() {
+async fn claims_fetch_rows_of_other_aggregates_while_one_aggregate_has_a_backlog() {
     let database = testkit::database(migrations("shop")).await;
     let fill = "insert into outbox (aggregate_id, topic, payload)
                 select 'hot', 't', '{}' from generate_series(1, 5000);
@@ -340,7 +342,7 @@ async fn backlog_of_one_aggregate_does_not_keep_claims_from_fetching_other_aggre
 /// Transactions do not commit in the order of their outbox ids. The row with the lowest id may commit last, and must
 /// still be published, whether it came from a plain insert or from `outbox_append`.
 #[tokio::test]
-async fn row_that_commits_after_rows_with_higher_ids_were_published_is_still_published() {
+async fn row_that_commits_late_is_published_even_if_higher_ids_were_already_published() {
     for write in [
         "insert into outbox (aggregate_id, topic, payload) values ('a', 't', '{}')",
         "select outbox_append('a', 't', '{}')",

@@ -1,6 +1,6 @@
 //! Tests of partition maintenance, which creates daily partitions in advance and moves rows out of the default
-//! partition. It drops a partition once all of the partition's rows were published or discarded longer ago than the
-//! retention period.
+//! partition. Maintenance also prunes old partitions. It drops a partition when the retention period has passed since
+//! each of its rows was published or discarded.
 
 use std::time::Duration;
 
@@ -72,8 +72,7 @@ async fn maintenance_moves_rows_from_the_default_partition_into_new_daily_partit
     write(&client, "0", None, 100).await;
     write(&client, "30 days", Some("1 hour"), 10).await;
     write(&client, "-1 day", None, 1).await;
-    // This row is dated 50 days in the future, beyond the `days_ahead` days for which partitions are created in
-    // advance.
+    // This row is dated 50 days in the future, although partitions are created only `days_ahead` days in advance.
     write(&client, "-50 days", None, 1).await;
 
     let first = maintain(&mut client).await;
@@ -134,8 +133,8 @@ async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_
     let publish =
         "update outbox set published_at = now() where id % 3 > 0 or created_at < now() - interval '1 hour'";
     client.execute(publish, &[]).await.unwrap();
-    // Maintenance moves the published rows, which include all rows of the past days. The open claim prevents it from
-    // attaching the partitions and moving the pending rows.
+    // Maintenance moves the published rows, which include all rows of the past days. It cannot attach the partitions or
+    // move the pending rows, because a publisher's transaction (the claim) is open.
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let claim = claim_all(&mut session).await;
     let second = maintain(&mut client).await;
@@ -203,7 +202,8 @@ async fn pruning_keeps_a_partition_that_receives_a_row_while_pruning_waits_for_i
     let mut writer = database.client().await;
     let late = writer.transaction().await.unwrap();
     late.execute(WRITE, &[&"10 days", &None::<&str>, &1]).await.unwrap();
-    // The check before the lock cannot see the uncommitted row, so pruning goes on and waits for the writer's lock.
+    // Pruning checks the partition before it takes the lock, and that check cannot see the uncommitted row. Pruning
+    // therefore goes on, and waits for the writer to release its lock.
     let long_timeout = MaintenanceOptions { lock_timeout: HOUR, ..OPTIONS };
     let waiting = tokio::spawn(async move { maintain_partitions(&mut client, long_timeout).await });
     let blocked = "select count(*) from pg_stat_activity
@@ -220,7 +220,7 @@ async fn pruning_keeps_a_partition_that_receives_a_row_while_pruning_waits_for_i
 }
 
 #[tokio::test]
-async fn maintenance_postpones_moving_rows_after_a_lock_timeout_while_a_claim_is_open() {
+async fn maintenance_postpones_moving_rows_if_an_open_claim_causes_a_lock_timeout() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 10).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
@@ -311,7 +311,7 @@ async fn poll_finds_rows_that_maintenance_is_moving_out_of_the_default_partition
 }
 
 #[tokio::test]
-async fn row_committed_while_maintenance_waits_for_a_lock_is_not_lost_at_stricter_isolation_levels() {
+async fn maintenance_keeps_a_row_committed_during_its_lock_wait_at_repeatable_read_and_serializable() {
     for level in ["repeatable read", "serializable"] {
         let (database, mut client) = outbox().await;
         client.batch_execute(&format!("set default_transaction_isolation = '{level}'")).await.unwrap();

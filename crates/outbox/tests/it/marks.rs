@@ -1,5 +1,5 @@
-//! Tests how CDC marks rows. CDC can read a row from the WAL before the row is visible in the table, for example while
-//! the row's commit waits for a synchronous Postgres standby.
+//! Tests how CDC marks rows as published. CDC can read a row from the WAL before the row is visible in the table, for
+//! example while the row's commit waits for a synchronous Postgres standby.
 
 use outbox::{Mark, Marks, migrations};
 use testkit::session_options;

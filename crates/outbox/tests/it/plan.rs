@@ -1,4 +1,4 @@
-//! Tests that the queries that poll, fetch and mark rows read only a limited number of pages and rows.
+//! Tests that the relay's queries for polling, fetching and marking read only a limited number of pages and rows.
 //!
 //! The tests cover the states in which the planner tends to choose a bad plan: all rows pending or most rows published,
 //! each with stale and with fresh statistics.
@@ -75,7 +75,7 @@ async fn fill(client: &Client, rows: u32) {
     client.batch_execute(&insert).await.unwrap();
 }
 
-/// Besides the fetch and the poll, this test limits the pages read by marking and by a relay session's other queries.
+/// This test also checks the page limits of the query that marks rows, and of a relay session's other queries.
 #[tokio::test]
 async fn fetch_reads_at_most_4000_pages_and_poll_at_most_200_in_an_outbox_of_a_million_rows() {
     let database = testkit::database(migrations("shop")).await;
@@ -179,8 +179,8 @@ async fn poll_and_retry_queries_each_read_at_most_1500_pages_with_20000_blocked_
     }
 }
 
-/// An old snapshot prevents vacuum from removing the old versions of rows that were published after the snapshot was
-/// taken. A fetch that starts at the watermark skips those rows, whereas a fetch from id 0 reads them all.
+/// If rows are published while an older snapshot is still open, vacuum cannot remove their old versions. A fetch that
+/// starts at the watermark skips those rows, whereas a fetch from id 0 reads them all.
 #[tokio::test]
 async fn fetch_reads_at_most_10_percent_more_pages_while_an_old_snapshot_prevents_vacuum() {
     let database = testkit::database(migrations("shop")).await;
@@ -201,7 +201,7 @@ async fn fetch_reads_at_most_10_percent_more_pages_while_an_old_snapshot_prevent
 /// A query plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A `Session`
 /// that connected while the table was empty must not keep such a plan.
 #[tokio::test]
-async fn relay_session_opened_on_an_empty_outbox_reads_at_most_128_rows_per_poll_after_it_fills() {
+async fn poll_reads_at_most_128_rows_even_if_the_outbox_was_empty_when_the_session_connected() {
     const POLLS: i64 = 10;
     let database = testkit::database(migrations("shop")).await;
     database.client().await.batch_execute("analyze outbox").await.unwrap();
@@ -218,7 +218,7 @@ async fn relay_session_opened_on_an_empty_outbox_reads_at_most_128_rows_per_poll
     assert!(read <= POLLS * 64 * 2, "{POLLS} polls read {read} rows");
 }
 
-/// A standby publisher runs no claims, so no claim advances its watermark. When it takes over, it must not read the
+/// A standby publisher fetches no rows, so no fetch advances its watermark. When it takes over, it must not read the
 /// rows that another publisher has published in the meantime.
 #[tokio::test]
 async fn poll_of_a_standby_publisher_does_not_read_rows_that_another_publisher_has_published() {
@@ -257,8 +257,9 @@ async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     assert!(read <= 100, "gauges read {read} rows");
 }
 
-/// Returns the number of outbox rows that a test's setup has read, once that includes the `updated` rows of its UPDATE.
-/// A session reports its statistics with a delay, so they could otherwise be counted as reads of the code under test.
+/// Returns the number of outbox rows that a test's setup has read. A session reports its statistics with a delay, so
+/// this waits until they include the `updated` rows of the setup's UPDATE. Otherwise, those reads could be attributed
+/// to the code under test.
 async fn rows_read_by_setup(database: &testkit::TestDatabase, updated: i64) -> i64 {
     let reported = async || Some(database.number(ROWS_READ).await).filter(|read| *read >= updated);
     testkit::until("the setup's statistics", reported).await

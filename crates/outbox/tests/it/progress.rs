@@ -1,12 +1,13 @@
-//! Tests of old progress records. In exactly-once delivery, a publisher writes a progress record to Kafka that lists
-//! the rows of each batch that it has sent. Before version 1.1.0, these records had outbox ids but no event ids.
+//! Tests of old progress records. In exactly-once delivery, a publisher writes a progress record to Kafka for each
+//! batch that it sends. The record lists the batch's rows. Before version 1.1.0, these records had outbox ids but no
+//! event ids.
 
 use outbox::{Sent, Session, migrations};
 use testkit::session_options;
 use time::{Duration, macros::datetime};
 
 #[tokio::test]
-async fn progress_record_without_event_ids_marks_rows_only_if_their_ids_and_time_range_match_it() {
+async fn old_progress_record_marks_rows_as_published_only_if_their_ids_and_time_range_match() {
     let database = testkit::database(migrations("shop")).await;
     let rows = "insert into outbox (aggregate_id, topic, payload, created_at) values
         ('a', 't', '1', '2026-01-01 00:00:00.000001'), ('a', 't', '2', '2026-01-01 00:00:00.000002'),

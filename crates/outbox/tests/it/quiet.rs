@@ -1,4 +1,5 @@
-//! An outbox may sleep only when no row can appear before its sequence moves.
+//! Tests when an outbox is *quiet*, which means that no new row can appear until its id sequence changes. A relay may
+//! stop polling an outbox only while the outbox is quiet.
 
 use outbox::{
     Session,
@@ -13,7 +14,7 @@ async fn until_quiet(session: &mut Session) -> Sequence {
 }
 
 #[tokio::test]
-async fn outbox_is_not_quiet_while_a_writer_that_drew_an_id_is_open() {
+async fn outbox_is_not_quiet_while_an_open_transaction_has_an_uncommitted_row() {
     let database = testkit::database(outbox::migrations("shop")).await;
     let (writer, unrelated) = (database.client().await, database.client().await);
     unrelated.batch_execute("begin; select pg_current_xact_id()").await.unwrap();
@@ -37,7 +38,7 @@ async fn outbox_is_not_quiet_while_a_writer_that_drew_an_id_is_open() {
 }
 
 #[tokio::test]
-async fn locked_or_dropped_sequence_counts_as_moved_without_affecting_the_others() {
+async fn locked_or_dropped_sequence_is_reported_as_changed_without_affecting_other_sequences() {
     let database = testkit::database(Vec::new()).await;
     let (client, mut sequences) = (database.client().await, Vec::new());
     for schema in ["idle", "written", "locked", "dropped"] {
@@ -52,7 +53,7 @@ async fn locked_or_dropped_sequence_counts_as_moved_without_affecting_the_others
     assert_eq!(moved_sequences(&client, &sequences).await.unwrap(), [false, true, true, true]);
 }
 
-/// The new outbox never has the id 5, which is the newest id that the session saw in the old one.
+/// The newest id that the session saw in the old outbox is 5. The new outbox never has a row with that id.
 #[tokio::test]
 async fn watermarks_are_discarded_if_the_outbox_is_dropped_and_created_again() {
     let database = testkit::database(Vec::new()).await;

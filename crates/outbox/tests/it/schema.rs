@@ -95,7 +95,8 @@ async fn postgres_rejects_the_insert_of_an_oversized_or_invalid_outbox_row() {
 }
 
 /// The table has only two check constraints, because Postgres parses each of them again for every INSERT and UPDATE.
-/// The generated `shard` column has no cast, because Postgres would also evaluate that cast each time.
+/// The generated `shard` column uses bigint constants instead of casts to bigint, because Postgres would also evaluate
+/// those casts each time.
 #[tokio::test]
 async fn insert_of_a_small_row_evaluates_only_two_check_constraints_and_no_trigger_or_cast() {
     let database = testkit::database(migrations("shop")).await;
@@ -115,9 +116,10 @@ async fn insert_of_a_small_row_evaluates_only_two_check_constraints_and_no_trigg
     assert_eq!(database.number(casts).await, 0);
 }
 
-/// With a sequence cache, a writer could get an id that is below the watermark, so claims would miss its row.
+/// Publishers look for pending rows only above an id called the watermark. With a sequence cache, a writer could get an
+/// id below the watermark, and publishers would miss its row.
 #[tokio::test]
-async fn migrations_preserve_the_uncached_id_sequence_and_the_mapping_of_aggregates_to_shards() {
+async fn migrations_leave_the_id_sequence_uncached_and_keep_each_aggregate_in_the_same_shard() {
     let database = testkit::database(migrations("shop")).await;
     let cache = "select cache_size from pg_sequences where sequencename = 'outbox_id_seq'";
     assert_eq!(database.number(cache).await, 1);

@@ -1,4 +1,5 @@
-//! Tests that the watermark and the marking of rows stay correct when an operator changes the outbox's id sequence.
+//! Tests that rows are still fetched and marked as published correctly after an operator changes the outbox's id
+//! sequence. The *watermark* is the id above which a publisher looks for pending rows.
 
 use outbox::{ClaimLimits, Session, migrations};
 use testkit::{TestDatabase, session_options, settle_all, until};
@@ -89,7 +90,7 @@ async fn marking_a_row_does_not_mark_another_row_with_the_same_id() {
 }
 
 #[tokio::test]
-async fn blocked_aggregate_does_not_hold_back_another_aggregates_row_with_the_same_id() {
+async fn row_is_published_even_if_a_row_of_a_blocked_aggregate_has_the_same_id() {
     let (database, mut session) = with_a_shared_id("b").await;
     let block =
         "insert into outbox (id, aggregate_id, topic, payload, parked_at) values (0, 'a', 't', '0', now());
@@ -103,7 +104,7 @@ async fn blocked_aggregate_does_not_hold_back_another_aggregates_row_with_the_sa
 }
 
 #[tokio::test]
-async fn next_claim_fetches_the_second_of_two_rows_with_the_same_id_if_a_batch_ends_between_them() {
+async fn no_row_is_skipped_if_a_batch_ends_between_two_rows_with_the_same_id() {
     let (_database, mut session) = with_a_shared_id("a").await;
     settle_all(session.claim_pending(0, ClaimLimits { max_rows: 1, ..ALL }).await.unwrap()).await;
     let every_shard: Vec<i16> = (0..64).collect();
@@ -111,7 +112,7 @@ async fn next_claim_fetches_the_second_of_two_rows_with_the_same_id_if_a_batch_e
 }
 
 #[tokio::test]
-async fn explaining_or_redriving_an_id_that_two_rows_share_picks_the_parked_row() {
+async fn explain_and_redrive_commands_pick_the_parked_row_if_two_rows_have_the_same_id() {
     let (database, _) = with_a_shared_id("b").await;
     database.execute("update outbox set parked_at = now() where aggregate_id = 'b'").await;
     let (mut client, decider) = (database.client().await, outbox::Decider { who: "a test", why: "" });

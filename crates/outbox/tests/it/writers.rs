@@ -81,7 +81,7 @@ async fn bulk_insert_and_single_append_each_wait_until_the_other_has_committed()
 }
 
 #[tokio::test]
-async fn append_once_function_called_twice_stores_one_event_if_the_first_call_commits_or_aborts() {
+async fn calling_append_once_twice_stores_one_event_whether_the_first_call_commits_or_aborts() {
     let database = testkit::database(migrations("shop")).await;
     let (first, retry) = (database.client().await, database.client().await);
     first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();
