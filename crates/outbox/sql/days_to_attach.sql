@@ -6,8 +6,8 @@ select day
          union
         select to_date(right(c.relname, 8), 'YYYYMMDD')
           from pg_class c
-          -- Only a table that has never been attached has the `_day` constraint, so this join excludes the partitions
-          -- that an operator has detached.
+          -- Partition maintenance drops the `_day` constraint when it attaches a table. This join therefore excludes
+          -- the partitions that an operator has detached.
           join pg_constraint rule on rule.conrelid = c.oid and rule.conname = c.relname || '_day'
          where c.relname ~ '^outbox_[0-9]{8}$' and not c.relispartition
            and c.relnamespace = (select relnamespace from pg_class where oid = 'outbox'::regclass)) days

@@ -15,7 +15,7 @@ declare
     writers oid[];
     item record;
 begin
-    -- Take the advisory lock that migrations also take, because concurrent GRANTs on one object would fail.
+    -- Take the same advisory lock as the migrations, because concurrent GRANTs on one object would fail.
     perform pg_advisory_xact_lock(4711001);
     -- This timeout is well below the default deadlock_timeout of one second. In a deadlock with a service's
     -- transaction, this script therefore fails before Postgres would abort the service's transaction.
@@ -50,8 +50,8 @@ begin
         end if;
         execute format('alter table %s owner to %s', item.name, outbox_role);
     end loop;
-    -- Transfer the SECURITY DEFINER functions too. They run with their owner's rights, and must not read the outbox
-    -- role's tables with the rights of the database's owner.
+    -- Transfer the SECURITY DEFINER functions too. They run with their owner's rights. Without the transfer, they would
+    -- read the outbox role's tables with the rights of the database's owner.
     for item in
         select oid::regprocedure as name
           from pg_proc
@@ -109,7 +109,8 @@ begin
                        -- The service reads these tables to check whether its rows are waiting for a publisher.
                        when relname in ('outbox_bound', 'outbox_recalled', 'outbox_blocked') then '{SELECT}'
                        when relname ~ outbox_names and relname <> 'outbox_id_seq' then '{}'
-                       -- The restore check calls setval, which needs UPDATE.
+                       -- After a database restore, the service may advance `outbox_id_seq` with setval, which needs
+                       -- UPDATE.
                        when relkind = 'S' then '{USAGE, SELECT, UPDATE}'
                        else '{SELECT, INSERT, UPDATE, DELETE}'
                    end::text[] as privileges
@@ -143,8 +144,8 @@ begin
         return;
     end if;
 
-    -- 4. Create the publication for CDC, as src/cdc/setup.rs would. The outbox role cannot, because it lacks CREATE
-    -- on the database. A publication without a slot retains no WAL.
+    -- 4. Create the publication for CDC, as src/cdc/setup.rs would. The outbox role cannot create it, because that role
+    --    lacks CREATE on the database. A publication without a slot retains no WAL.
     if not exists (select from pg_publication where pubname = 'brew_outbox') then
         create publication brew_outbox for table outbox with (publish = 'insert', publish_via_partition_root = true);
     end if;
@@ -156,8 +157,9 @@ begin
         execute format('revoke create on database %I from %s', current_database(), outbox_role);
     end if;
 
-    -- 5. Close the service's own database to PUBLIC. Roles with a grant on one of its tables can still connect.
-    -- A database with another name than the service role may be shared with other applications, so it stays open.
+    -- 5. Revoke access to the service's own database from PUBLIC. Roles with a grant on one of its tables can still
+    --    connect. If the database is not named after the service role, other applications may share it, so PUBLIC keeps
+    --    its access.
     execute format('grant connect on database %I to %s, %s', current_database(), service, outbox_role);
     if current_database() = current_setting('brew.service_role')
        and has_database_privilege('public', current_database(), 'connect') then

@@ -4,7 +4,7 @@
     history text := 'seaql_migrations';
     record_version text;
 begin
--- Every migrator of this database takes the same lock.
+-- Every process that migrates this database takes this lock, so migrations run one at a time.
 perform pg_advisory_xact_lock(4711001);
 set local lock_timeout = '2s';
 

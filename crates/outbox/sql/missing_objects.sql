@@ -1,4 +1,4 @@
--- Lists the objects that the first $1 migrations create but that are missing from the database.
+-- Lists the objects that should exist after the first $1 migrations but are missing from the database.
 select kind || ' ' || name
   from (values
         (1, 'table', '{outbox, outbox_default, outbox_shard}'), (2, 'table', '{outbox_blocked, outbox_control, outbox_decisions}'),

@@ -1,6 +1,6 @@
 -- Reads the row ids and transaction ids that are needed to advance the watermarks (src/claim/watermark.rs).
--- This query must run before its own transaction has an id, because age() would then count from that id instead of from
--- the next unassigned id.
+-- This query must run before its own transaction is assigned an id. Otherwise age() would count from that id instead of
+-- from the next unassigned id.
 -- The subqueries on outbox are uncorrelated, because Postgres may answer a correlated EXISTS by hashing the whole
 -- table.
 -- $1 and $2: the id and created_at of the newest row that this session has seen, or null.
@@ -10,8 +10,8 @@ with sequence as materialized (
       from outbox_id_seq)
 select bound.low as stored_watermark,
        -- Sessions discard their watermarks when this value changes. It changes after TRUNCATE, a restart, a failover
-       -- and crash recovery, and if the outbox or its database is created again. Watermarks outlive a connection, so
-       -- the session might not otherwise notice.
+       -- and crash recovery, and if the outbox or its database is created again. A publisher keeps its watermarks
+       -- across connections, so it might not otherwise notice these events.
        bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
                      * 1000000)::bigint
                   + 'outbox_id_seq'::regclass::oid::bigint

@@ -1,5 +1,5 @@
 -- Finds the shards that have pending rows or a retry that is due. Locks no rows and writes nothing.
--- $1: the lowest watermark of all shards.
+-- $1: the lowest watermark of all shards. The search for pending rows starts above this id.
 -- $2: only shards whose `streamed` column has this value are returned (true for CDC, false for polling).
 with sample as materialized (
     select o.id, o.shard

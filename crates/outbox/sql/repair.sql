@@ -47,7 +47,8 @@ begin
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then
             execute :set_source;
-            -- Reset the lanes' offsets, because the outbox may now have another name, and thus another progress topic.
+            -- Reset the exactly-once lanes' Kafka offsets. They refer to a topic that is named after the outbox, and
+            -- the outbox may now have another name.
             update outbox_lane set progress_offset = 0;
         elsif not had_sequence then
             alter table outbox
@@ -66,7 +67,8 @@ begin
          where exists (select from pg_class join pg_partition_tree('outbox') on relid = oid
                         where pg_get_expr(relpartbound, oid) like '%1999%')
             on conflict do nothing;
-        -- Reset the stored watermark, so that every publisher discards its own and scans the whole table once.
+        -- Reset the stored watermark, the id above which publishers search for pending rows. Every publisher then
+        -- discards its own watermarks and scans the whole table once.
         insert into outbox_bound (low, life) values (0, extract(epoch from now()))
             on conflict (only_row) do update set low = 0, life = outbox_bound.life + 1;
         update outbox_shard set epoch = epoch + 1;

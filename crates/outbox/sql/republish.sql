@@ -1,5 +1,5 @@
--- Makes published rows pending again, and adds them to outbox_recalled because they are below the watermark. Records
--- the operator's decision, and returns the number of rows. The caller must have locked every shard.
+-- Makes published rows pending again, and adds them to outbox_recalled, because publishers would otherwise skip such
+-- old ids. Records the operator's decision, and returns the number of rows. The caller must have locked every shard.
 -- $1: topic, $2: aggregate, $3 and $4: the range of published_at, $7: ids. A null parameter matches every row.
 -- $5: the operator's name, $6: the reason.
 with pending as (

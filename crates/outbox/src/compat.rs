@@ -159,7 +159,7 @@ impl Session {
         self.try_lock_lane(lane).await
     }
 
-    /// Marks the rows that the progress records in `sent` list, and returns the number of rows marked. This is
+    /// Marks the rows listed in `sent` as published, and returns the number of rows marked. This is
     /// [`Self::mark_progress`] for records without event ids.
     ///
     /// # Errors
@@ -209,8 +209,8 @@ impl Session {
         Ok(pending.shards)
     }
 
-    /// Returns an id below which the last call of [`Self::pending_shards`] found no pending row. Returns `None` if
-    /// [`Self::claim`] has been called since.
+    /// Returns a lower bound on the ids of the pending rows, as of the last call of [`Self::pending_shards`]. Returns
+    /// `None` if [`Self::claim`] has been called since.
     #[must_use]
     pub fn oldest_pending(&self) -> Option<i64> {
         self.last_polled_id
@@ -237,7 +237,7 @@ impl Session {
         self.save_watermark().await
     }
 
-    /// The watermark of `shard`.
+    /// The watermark of `shard`: the id above which a fetch looks for the shard's pending rows.
     #[must_use]
     pub fn low_bound(&self, shard: i16) -> i64 {
         self.scan.watermarks.of(&[shard])
@@ -271,8 +271,8 @@ impl Claim<'_> {
         self.is_truncated()
     }
 
-    /// Whether committing this claim will hold rows, unblock an aggregate or park an unreadable row. This is the old
-    /// name of [`Self::updates_blocks`].
+    /// Whether committing this claim will flag rows as `held`, unblock an aggregate or park an unreadable row. This is
+    /// the old name of [`Self::updates_blocks`].
     #[must_use]
     pub fn moves_others(&self) -> bool {
         self.updates_blocks()

@@ -103,8 +103,8 @@ pub async fn connect_to(
 /// Whether the client is connected directly to Postgres, and not through a pooler.
 ///
 /// The check uses `pg_settings.source`, which records where each setting came from. Brew sends its `application_name`
-/// in the startup packet, so that column is `client` on a direct connection. A pooler opens the server connection
-/// itself, so it has to drop the name or apply it with `SET`.
+/// in the startup packet, so the `source` of that setting is `client` on a direct connection. A pooler opens the server
+/// connection itself, so it has to drop the name or apply it with `SET`.
 ///
 /// # Errors
 /// Returns an error if a query fails.

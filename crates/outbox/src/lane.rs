@@ -1,4 +1,6 @@
-//! Lanes, and the progress records of exactly-once delivery. See `docs/design/exactly-once.md`.
+//! The Postgres side of exactly-once delivery. A **lane** is a fixed group of shards with its own Kafka transactional
+//! id. A **progress record** is a Kafka record that lists the events of one Kafka transaction. See
+//! `docs/design/exactly-once.md`.
 
 use std::collections::HashSet;
 
@@ -31,7 +33,7 @@ pub fn lane_of(shard: i16) -> i16 {
     shard.rem_euclid(SHARDS) % LANES
 }
 
-/// The value of a progress record, which is a Kafka record that lists the events of one Kafka transaction.
+/// The value of a progress record, which lists the events of one Kafka transaction.
 ///
 /// Another outbox with the same name, such as a copy of this database, may have written the record. The record's row
 /// ids may then belong to different events in this outbox. A row therefore counts as sent only if its event id matches
@@ -54,7 +56,7 @@ pub struct Progress {
 pub struct CaughtUp {
     /// The number of rows marked.
     pub marked: u64,
-    /// The number of progress records that list only events that are not in this outbox.
+    /// The number of progress records that match no event in this outbox.
     pub foreign: u64,
 }
 
@@ -131,7 +133,8 @@ impl Session {
         Ok(locked)
     }
 
-    /// Returns the outbox's name, and the Kafka offset of the lane's first progress record whose rows may be unmarked.
+    /// Returns the outbox's name, and the Kafka offset at which to resume reading the lane's progress records. The rows
+    /// of all earlier records are already marked as published.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -142,7 +145,7 @@ impl Session {
         Ok((row.try_get("source")?, row.try_get("progress_offset")?))
     }
 
-    /// Marks the rows that the progress `records` list as sent. Stores `offset` as the Kafka offset of the next
+    /// Marks the rows listed in the progress `records` as published. Stores `offset` as the Kafka offset of the next
     /// progress record to read for the lane.
     ///
     /// # Errors
@@ -184,8 +187,8 @@ impl Claim<'_> {
         Ok(range.map(|(first_us, last_us)| Progress { ids, first_us, last_us, event_ids }))
     }
 
-    /// Stores `offset` in the claim's transaction. It is the Kafka offset that follows the lane's newest progress
-    /// record.
+    /// Stores `offset` in `outbox_lane`, as part of the claim's transaction. `offset` is the Kafka offset that follows
+    /// the lane's newest progress record.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.

@@ -2,7 +2,8 @@
 //!
 //! A service calls [`append_already_locked`] in the transaction of its business change. A relay opens a [`Session`],
 //! [polls](Session::poll) for pending rows, [locks their shards](Session::lock_shards) and [fetches](Claim::fetch) the
-//! rows. After sending them, it [settles](Claim::settle) the claim, which marks the acknowledged rows and commits.
+//! rows. The transaction that holds the shard locks is a claim. After sending the rows, the relay
+//! [settles](Claim::settle) the claim, which marks the acknowledged rows as published and commits.
 //! [`migrations()`] returns the migrations that create the tables.
 
 #![allow(unexpected_cfgs, reason = "cargo fuzz sets `fuzzing`")]
@@ -59,8 +60,8 @@ pub use requeue_scan::requeue_late_rows;
 pub use session::{Pending, Session, SessionOptions};
 pub use wake::{Wake, WakeOptions, listen, notify, notify_queue_usage};
 
-/// The number of shards. It must never change, because a change would put an aggregate's old and new rows in different
-/// shards. They could then be published out of order.
+/// The number of shards, the groups of aggregates that publishers lock. It must never change, because a change would
+/// put an aggregate's old and new rows in different shards. They could then be published out of order.
 pub const SHARDS: i16 = 64;
 
 /// The largest JSON payload that [`append_already_locked`] accepts, in bytes. It leaves space for headers within a
@@ -87,7 +88,7 @@ pub enum Error {
         "sslmode `{0}` in the URL must be one of disable, allow, prefer, require, verify-ca, verify-full"
     )]
     SslMode(String),
-    /// A file that the URL names for TLS cannot be read.
+    /// A certificate or key file given in the URL cannot be read.
     #[error("failed to load the TLS file {} named in the URL", path.display())]
     TlsFile {
         /// The file's path.
@@ -116,7 +117,7 @@ pub enum Error {
         /// The maximum size.
         limit: usize,
     },
-    /// A value is invalid. The value may be an event's field, the database URL or a part of the outbox's installation.
+    /// An event's field, the database URL or a part of the outbox's installation is invalid.
     #[error("{field} must {rule}")]
     Invalid {
         /// The name of the invalid value.

@@ -20,8 +20,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// The rows per second that this replica has published since the `earlier` reading of the same replica. `None` if
-    /// the replica has not updated its row in `outbox_replicas` since then.
+    /// This replica's publishing rate in rows per second since `earlier`, an older snapshot of the same replica. `None`
+    /// if the replica has not updated its row in `outbox_replicas` since that snapshot.
     #[must_use]
     pub fn rate_since(&self, earlier: &Self) -> Option<f64> {
         // `recent_rows` halves every 30 seconds (see announce_replica.sql), so decay the earlier count before

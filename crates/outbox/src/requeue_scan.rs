@@ -1,9 +1,10 @@
-//! A background scan for pending rows that no claim would fetch.
+//! A background scan for pending rows that publishers would otherwise never fetch.
 //!
-//! A **late** row is a pending row below the watermark. Such a row appears only if a writer supplies its own id, or if
-//! an operator resets `published_at` by hand. The scan **requeues** late rows: it lists them in `outbox_recalled`,
-//! which claims read regardless of the watermark. The scan also repairs `outbox_blocked` after an operator has deleted
-//! either an entry of that table or a parked row.
+//! Publishers fetch only the rows above an id called the watermark. A **late** row is a pending row below the
+//! watermark. Such a row appears only if a writer supplies its own id, or if an operator resets `published_at` by hand.
+//! The scan **requeues** late rows: it lists them in `outbox_recalled`, which publishers read regardless of the
+//! watermark. The scan also repairs `outbox_blocked` after an operator has deleted either an entry of that table or a
+//! parked row.
 
 use std::time::{Duration, Instant};
 
@@ -36,14 +37,14 @@ const PARTITIONS: &str = "
       from pg_partition_tree('outbox')
      where isleaf";
 
-/// Requeues the pending rows below the watermark, so that the next claim fetches them. Returns their number. Also
-/// unblocks the aggregates whose parked row was deleted. Does nothing if any publisher has scanned within `interval`.
+/// Requeues the pending rows below the watermark, so that a publisher fetches them. Returns their number. Also unblocks
+/// the aggregates whose parked row was deleted. Does nothing if any publisher has scanned within `interval`.
 ///
 /// To limit its load, the scan sleeps for 95 % of the time, so scanning 600,000 events takes about 10 seconds. It is
 /// safe to cancel.
 ///
 /// # Errors
-/// Returns an error if a query fails. If Postgres refuses the scan of one partition, that is only logged.
+/// Returns an error if a query fails. A Postgres error during the scan of one partition is only logged.
 pub async fn requeue_late_rows(client: &mut Client, interval: Duration) -> Result<u64, Error> {
     if client.execute(RECORD_SCAN, &[&interval.as_secs_f64()]).await? == 0 {
         return Ok(0);
@@ -124,7 +125,7 @@ pub(crate) async fn requeue(tx: &Transaction<'_>, keys: &[RowKey]) -> Result<u64
     tx.execute(sql, &[&ids, &created]).await
 }
 
-/// Schedules an immediate retry for each entry in `outbox_blocked` whose parked row was deleted. The next claim finds
+/// Schedules an immediate retry for each entry in `outbox_blocked` whose parked row was deleted. A publisher then finds
 /// no row to retry, and unblocks the aggregate. Without a scheduled retry, the aggregate would stay blocked forever.
 async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     let tx = database::session::begin(client).await?;
@@ -155,7 +156,7 @@ async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
 }
 
 /// Recreates the `outbox_blocked` entries that were deleted by hand while their aggregates still have rows flagged as
-/// `held`. Each new entry is due for a retry at once. Without an entry, no claim would ever fetch the held rows.
+/// `held`. Each new entry is due for a retry at once. Without an entry, no publisher would ever fetch the held rows.
 async fn restore_deleted_blocks(client: &mut Client) -> Result<(), Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'; set local enable_seqscan = off").await?;

@@ -1,4 +1,6 @@
-//! A publisher's connection to an outbox, and the poll that finds the shards with pending rows.
+//! A publisher's connection to an outbox, and the poll that finds the shards with pending rows. A **claim** is the
+//! transaction in which a publisher locks shards and publishes their rows. A shard's **watermark** is the id above
+//! which a claim looks for pending rows.
 
 use std::time::Duration;
 
@@ -85,8 +87,8 @@ pub struct Session {
     /// Whether the connection serves several outboxes in turn, and therefore has a lock timeout.
     pub(crate) is_shared: bool,
     pub(crate) scan: Box<ScanState>,
-    /// An id below which the last [`Self::pending_shards`] call found no pending row. It is kept only for the old
-    /// method [`Self::oldest_pending`].
+    /// A lower bound on the ids of the pending rows, as of the last [`Self::pending_shards`] call. It is kept only for
+    /// the old method [`Self::oldest_pending`].
     pub(crate) last_polled_id: Option<i64>,
 }
 
@@ -149,16 +151,16 @@ impl Session {
         &self.client
     }
 
-    /// Exchanges what the session has learned about its outbox, before the connection is moved to another outbox.
-    /// Returns `None` if a claim was abandoned, in which case the session must be dropped.
+    /// Replaces the session's `ScanState` when the connection moves to another outbox, and returns the previous state.
+    /// Returns `None` if a claim is still open, in which case the session must be dropped.
     #[doc(hidden)]
     pub fn replace_scan_state(&mut self, state: Box<ScanState>) -> Option<Box<ScanState>> {
         let previous = std::mem::replace(&mut self.scan, state);
         (!self.in_claim).then_some(previous)
     }
 
-    /// Returns a reading of the id sequence if the last poll has proved that no new row can appear until the sequence
-    /// moves.
+    /// Returns the state of the id sequence if the last poll found the outbox quiet. Quiet means that no row is
+    /// pending, and that no new row can appear until the sequence changes.
     #[doc(hidden)]
     #[must_use]
     pub fn quiet_at(&self) -> Option<Sequence> {
@@ -213,7 +215,7 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a rejected row has a retry scheduled. A poll reports its shard only once the retry is due.
+    /// Whether a rejected row has a retry scheduled. A poll reports that row's shard only when the retry is due.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -254,8 +256,8 @@ impl Session {
     }
 
     /// Checks the watermarks against `ids`, the result of [`Self::observe_ids`], and updates them. Returns false if
-    /// they had to be discarded, because ids may have been reused. Any open claim has then been rolled back, and the
-    /// caller must start again.
+    /// they had to be discarded, because ids may have been reused. In that case, any open claim has been rolled back,
+    /// and the caller must start again.
     pub(crate) async fn validate_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
         let observation = Observation::from_row(ids)?;
         if self.scan.watermarks.ids_were_reused(&observation) {

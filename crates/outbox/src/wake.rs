@@ -1,5 +1,5 @@
-//! Wake-ups notify publishers of a commit before their next poll. A wake-up carries no data, so losing one only delays
-//! publishing until the next poll.
+//! A wake-up notifies publishers of a commit, so that they need not wait for their next poll. A wake-up carries no
+//! data, so losing one only delays publishing until the next poll.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -59,8 +59,8 @@ pub async fn notify(
     wake: Wake,
     shutdown: CancellationToken,
 ) -> Result<(), Infallible> {
-    // Turn off synchronous_commit, because a wake-up need not survive a crash. A NOTIFY assigns its transaction an id,
-    // so the commit would otherwise wait for a WAL flush. `set local` takes effect because Postgres runs both
+    // Turn off synchronous_commit, because a wake-up need not survive a crash. NOTIFY causes a transaction id to be
+    // assigned, so a synchronous commit would wait for a WAL flush. `set local` takes effect because Postgres runs both
     // statements of this string in one transaction.
     let notify = format!("set local synchronous_commit = off; notify {CHANNEL}");
     let mut woken = wake.subscribe();

@@ -76,8 +76,8 @@ begin
 end
 $$;
 
--- CREATE TRIGGER waits for open writer transactions to end. Every row is therefore either committed before last_id is
--- read below, and then copied by the batches up to that id, or written later and logged by a trigger.
+-- CREATE TRIGGER waits for open writer transactions to end, so no row is missed. A row that commits before last_id is
+-- read below is copied by copy_batch. A row that is written later is logged by a trigger.
 set local lock_timeout = '500ms';
 create trigger brew_adopt after insert or update or delete on outbox
     for each row execute function brew_adopt.log_change();

@@ -4,8 +4,9 @@ begin
     lock table {table} in share row exclusive mode;
     perform {function}_copy(null);
     if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge') then
-        -- A deferred trigger draws the outbox id at commit, when the writer holds all its locks. Transactions that lock
-        -- a common row therefore get their ids in commit order, without any lock of Brew's.
+        -- A deferred trigger takes the outbox id from the sequence at commit, when the writer holds all its locks.
+        -- Transactions that lock the same row therefore get their ids in commit order, without an extra lock on Brew's
+        -- part.
         create constraint trigger brew_bridge after insert on {table} deferrable initially deferred
             for each row execute function {function}();
     end if;

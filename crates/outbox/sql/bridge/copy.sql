@@ -1,5 +1,6 @@
 -- The body of a bridge's `_copy` function. It appends up to `brew_limit` of the table's pending rows to the outbox,
--- oldest first, and applies --done to each. It returns the number of rows.
+-- oldest first. It updates or deletes each source row as the --done option of the bridge specifies. It returns the
+-- number of rows.
 declare
     brew_table oid;
     brew_ctid tid;
@@ -7,7 +8,8 @@ declare
     brew_still_pending boolean;
     brew_copied bigint := 0;
 begin
-    -- While the trigger works, a pending row may already have been appended. That happens if --done failed or is new.
+    -- Copy nothing without --done, or if the trigger is already enabled. An enabled trigger may have appended a row
+    -- that is still pending, because --done failed or was added to the mapping later.
     if not {has_done} or (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
                            where tgfoid = (select tgfoid from pg_trigger
                                             where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge')) then

@@ -1,5 +1,5 @@
 -- Enables binary payloads if the outbox has never had an event and no publisher is connected. In any other outbox, an
--- operator must first confirm that no first-release publisher remains.
+-- operator must first confirm that no publisher still runs the first release, which cannot send binary payloads.
 with enabled as (
     update {schema}.outbox_control set binary_payloads = true
      where not binary_payloads

@@ -4,7 +4,7 @@ select format('%I.%I', nspname, relname) as name, quote_ident(relname) as alias,
        $1 in (format('%I.%I', nspname, relname), quote_ident(relname)) as is_exact,
        pg_has_role(relowner, 'usage') as is_owned, relowner::regrole::text as owner,
        relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid) as has_children,
-       -- A renamed table keeps the function that it has.
+       -- Reuse the name of the existing trigger function, if any, so that a renamed table keeps its function.
        coalesce(p.proname::text,
                 concat('bridge_', left(regexp_replace(lower(relname), '[^a-z0-9]', '_', 'g'), 40), '_',
                        left(encode(sha256(convert_to(nspname || '.' || relname, 'UTF8')), 'hex'), 8))) as function,

@@ -1,7 +1,8 @@
--- Gives a bridge's functions to the owner of the application's table, and lets that role append to the outbox.
+-- Transfers ownership of a bridge's functions to the owner of the application's table, and lets that role append to the
+-- outbox.
 --
--- The table's owner can make the functions run any code, for example through a column of a type with its own cast. They
--- must therefore not run with another role's privileges.
+-- The table's owner can make the functions run any code, for example through a column of a type with its own cast. The
+-- functions must therefore not run with another role's privileges.
 declare
     owner regrole := (select relowner from pg_class where oid = {table_literal}::regclass);
     home regnamespace := {schema_literal}::regnamespace;
@@ -15,7 +16,7 @@ begin
          where pronamespace = home and proname in ('{name}', '{name}_map', '{name}_map_saved', '{name}_copy')
     loop
         execute format('alter function %s owner to %s', item.name, owner);
-        -- Revoke what default privileges have granted, too.
+        -- Revoke access from PUBLIC, and from any role that received it through default privileges.
         execute format('revoke all on function %s from %s', item.name, (
             select concat_ws(', ', 'public', string_agg(grantee::regrole::text, ', '))
               from pg_proc, aclexplode(proacl) where oid = item.name and grantee not in (0, owner)));
@@ -27,7 +28,8 @@ begin
     execute format('grant insert, select (id) on %s.outbox to %s', home, owner);
     execute format('grant usage on sequence %s.outbox_id_seq to %s', home, owner);
     execute format('grant execute on function %s.outbox_binary_enabled to %s', home, owner);
-    -- GRANT only warns if this login may not grant a privilege. Every write to the table would then fail.
+    -- Verify the grants, because GRANT only warns if this login may not grant a privilege. Without these privileges,
+    -- every insert into the bridged table would fail.
     if not (has_schema_privilege(owner, home, 'usage') and has_table_privilege(owner, home || '.outbox', 'insert')
             and has_sequence_privilege(owner, home || '.outbox_id_seq', 'usage')) then
         raise exception 'this login cannot let % append to the outbox; connect as the owner of the outbox', owner;

@@ -1,7 +1,8 @@
 -- The body of a bridge's `_map` function, which converts a row of the application's table to an outbox row. It returns
 -- no row unless the source row is pending. src/bridge/script.rs fills in the placeholders, which are in braces.
 --
--- Every variable's name starts with `brew_`. Otherwise a variable could silently replace a dropped column of that name.
+-- Every variable's name starts with `brew_`. Otherwise, if a mapped column were dropped, the mapping could silently
+-- read a variable of the same name instead.
 declare
     brew_id text;
     brew_payload_type regtype;
@@ -49,7 +50,7 @@ begin
         brew_event_id := case when brew_id ~ '^[0-9a-fA-F]{{8}}(?:-[0-9a-fA-F]{{4}}){{3}}-[0-9a-fA-F]{{12}}$'
                               then brew_id::uuid else gen_random_uuid() end;
 
-        -- Store any payload except jsonb as outbox_append_bytes does. A null payload becomes a tombstone.
+        -- Store a non-jsonb payload in the same format as outbox_append_bytes. A null payload becomes a tombstone.
         if brew_payload is null then
             if not {schema}.outbox_binary_enabled() then
                 raise exception 'a null or non-jsonb payload needs `brewctl outbox enable-binary`';
@@ -64,7 +65,8 @@ begin
                      else 'text/plain; charset=utf-8' end));
         end if;
     exception when others then
-        -- Append the source row with an invalid topic. A publisher parks it in order, like any row that it cannot send.
+        -- The mapping failed, so append the source row with an invalid topic. A publisher parks it in order, like any
+        -- row that it cannot send.
         brew_headers := jsonb_build_object(
             'outbox-bridge', '{name}',
             'outbox-bridge-error', format('the bridge of %s cannot map a row: %s', {table_literal}, left(sqlerrm, 500)));
@@ -80,7 +82,7 @@ begin
             brew_key := 'unmapped-' || gen_random_uuid();
         end if;
         -- Store the row's JSON as a string, because jsonb would change the bytes of a json column. A row that exceeds
-        -- the size limit is split over several events. A character has at most four bytes.
+        -- the size limit is split over several events. The part length allows for four bytes per character.
         brew_text := to_json(brew_row);
         brew_part_length := case when octet_length(brew_text) > 950000 then 950000 / 4 else 950000 end;
         for brew_start in 1..length(brew_text) by brew_part_length loop

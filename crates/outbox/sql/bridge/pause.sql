@@ -1,4 +1,4 @@
--- Pauses the outbox if a connector's replication slot exists and the table has no bridge yet.
+-- Pauses the outbox if a Debezium connector's replication slot exists and the table has no bridge yet.
 with paused as (
     update {schema}.outbox_control
        set paused_at = clock_timestamp(), paused_by = 'outbox-publisher bridge', paused_why = 'handover from Debezium'

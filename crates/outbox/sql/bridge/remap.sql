@@ -1,4 +1,4 @@
--- Maps the source rows that the bridge $1 could not map before, and requeues those that it can map now. They keep their
+-- Retries the source rows that the bridge $1 failed to map, and requeues each row that now maps. The rows keep their
 -- outbox ids, and thus their order. The caller must have locked every shard, and must unblock the returned aggregates.
 with unmapped as materialized (
     select id, created_at, payload #>> '{{}}' as source

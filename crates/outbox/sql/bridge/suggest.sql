@@ -1,5 +1,6 @@
--- Guesses a mapping for each table with `outbox` in its name that is neither Brew's nor bridged. The guess uses the
--- column names of common outbox libraries. Returns one row per table, with the arguments of `outbox-publisher bridge`.
+-- Guesses a mapping for each table with `outbox` in its name, except Brew's own tables and bridged tables. The guess
+-- uses the column names of common outbox libraries. Returns one row per table, with the arguments of
+-- `outbox-publisher bridge`.
 with columns as (
     select format('%I.%I', nspname, relname) as source, attnum, quote_ident(attname) as name,
            replace(lower(attname), '_', '') as plain, typcategory::text as category
@@ -10,8 +11,8 @@ with columns as (
      where relkind in ('r', 'p') and not relispartition and relpersistence <> 't' and relname ~* 'outbox'
        and not exists (select from pg_constraint where conrelid = c.oid and conname = 'outbox_one_state')
        and not exists (select from pg_trigger where tgrelid = c.oid and tgname = 'brew_bridge')),
--- A rule applies to the columns that match its name pattern and its type category. The first rule of a flag wins. In a
--- value, %s is the column.
+-- A rule applies to the columns that match its name pattern and its type category. For each flag, the first matching
+-- rule wins. In a value, %s stands for the column name.
 rules (rank, flag, names, categories, value) as (values
     (1, '--key', 'aggregateid|(event|record|message|partition)?key', '.', '%s'),
     (2, '--key', '(?!event|message|trace|correlation|uu).+id', '.', '%s'),

@@ -5,7 +5,7 @@ declare
     brew_appended bigint;
     brew_still_pending boolean;
 begin
-    -- Ignore the rows that logical replication applies, because the database that they come from has published them.
+    -- Ignore rows that arrive through logical replication, because their source database has already published them.
     if current_setting('session_replication_role') = 'replica' then
         perform from pg_stat_subscription where pid = pg_backend_pid();
         if found then
@@ -13,7 +13,8 @@ begin
         end if;
     end if;
 
-    -- A polling relay sent the row as it was committed. If the writer has updated the row, find its latest version.
+    -- With the --done option, publish the committed version of the row, as a relay that polls the table would. The
+    -- writer may have updated the row after inserting it, so find its latest version.
     if {has_done} then
         begin
             brew_ctid := currtid2(tg_relid::regclass::text, brew_ctid);
@@ -33,8 +34,8 @@ begin
     get diagnostics brew_appended = row_count;
 
     if brew_appended > 0 and {has_done} then
-        -- Find the row by its ctid. An index scan would take predicate locks on index pages, and serializable writers
-        -- would then fail each other.
+        -- Update or delete the source row as --done specifies, and find the row by its ctid. An index scan would take
+        -- predicate locks on index pages, which would cause serialization failures among serializable writers.
         begin
             {done};
             if brew_still_pending then

@@ -1,4 +1,5 @@
--- Whether a row with an id up to $1 is pending above the watermark, or any row is requeued.
+-- Whether a pending row has an id above the stored watermark (outbox_bound.low) and at most $1. Also true if any row is
+-- requeued (listed in outbox_recalled).
 select coalesce((
            select o.id
              from outbox o

@@ -17,12 +17,13 @@ pub struct Explanation {
     pub shard: i16,
     /// `pending`, `retrying`, `published`, `parked` or `discarded`.
     pub state: &'static str,
-    /// The milliseconds since the row was published, discarded or parked, or else since it was created.
+    /// The milliseconds since the row was published, discarded or parked. For any other row, the milliseconds since it
+    /// was created.
     pub age_ms: i64,
     /// The Postgres processes that may have locked the row's shard, or `None` if it is not locked. Every process with a
     /// shard lock is listed, with its client address if the current database role may see it.
     pub held_by: Option<String>,
-    /// The name and reason of the operator who paused the outbox, or `None` if it is not paused.
+    /// Who paused the outbox and why, or `None` if the outbox is not paused.
     pub paused: Option<String>,
     /// The id of the earlier row that blocks this row's aggregate, if there is one.
     pub waits_for: Option<i64>,

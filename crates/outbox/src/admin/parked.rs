@@ -27,7 +27,8 @@ pub struct Parked {
     pub reason: String,
     /// The number of attempts to send the row.
     pub attempts: i32,
-    /// The milliseconds since the first failed attempt, or since the row was parked.
+    /// The milliseconds since the first failed attempt. The clock restarts after a redrive, and when a retry is
+    /// scheduled for a different reason. If the row does not block its aggregate, the milliseconds since it was parked.
     pub age_ms: i64,
     /// The number of later rows of the same aggregate that wait behind this row. Rows that no publisher has fetched yet
     /// are not counted.

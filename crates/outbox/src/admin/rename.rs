@@ -5,20 +5,22 @@ use tokio_postgres::Client;
 
 use crate::{Error, LANES, lane::LOCK_KEY};
 
-/// Renames the outbox, and returns its previous name. New rows carry the name in their `outbox-source` header, and
-/// exactly-once delivery derives its progress topic and transactional ids from it. Existing rows keep the old name,
-/// because the name is part of an event's identity. The rename blocks writers for at most two seconds.
+/// Renames the outbox, and returns its previous name. New rows carry the new name in their `outbox-source` header.
+/// Exactly-once delivery also uses the name in its Kafka transactional ids, and in the name of its progress topic,
+/// where it records which rows were sent. Existing rows keep the old name, because the name is part of an event's
+/// identity. The rename blocks writers for at most two seconds.
 ///
 /// # Errors
-/// Returns an error if the name is invalid, a publisher owns a lane, or a statement fails. Nothing has changed then.
+/// Returns an error if the name is invalid, a publisher with exactly-once delivery is active, or a statement fails.
+/// After an error, nothing has changed.
 pub async fn rename(client: &mut Client, name: &str, decider: Decider<'_>) -> Result<String, Error> {
     let tx = database::session::begin(client).await?;
     let previous: String = tx.query_one("select outbox_source_name()", &[]).await?.try_get(0)?;
     if previous == name {
         return Ok(previous);
     }
-    // Refuse the rename while a publisher owns a lane, because the rename changes the progress topic. That publisher
-    // would keep storing offsets of the old topic in `outbox_lane`.
+    // Refuse the rename while an exactly-once publisher holds the lock of a lane (a fixed group of shards). The rename
+    // changes the progress topic, but that publisher would keep storing offsets of the old topic in `outbox_lane`.
     let lock_lanes = format!(
         "select bool_and(pg_try_advisory_xact_lock({LOCK_KEY}, lane)) from generate_series(0, {}) lane",
         LANES - 1

@@ -36,7 +36,7 @@ const COUNT: &str = "
 /// function runs, and then send each aggregate's rows in id order. Writers are not blocked.
 ///
 /// # Errors
-/// Returns an error if a statement fails. Nothing has changed then.
+/// Returns an error if a statement fails. After an error, nothing has changed.
 pub async fn republish(
     client: &mut Client,
     selection: &Selection,

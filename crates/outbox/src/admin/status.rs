@@ -25,9 +25,10 @@ pub struct Status {
 /// The metrics of an outbox.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Gauges {
-    /// The number of rows waiting to be published, which is the sum of two counts. The rows that are ready to send are
-    /// counted up to 10,000, and estimated from their ids beyond that. The held rows, which wait for a retry or behind
-    /// a rejected row, are counted up to 100,000.
+    /// The number of rows waiting to be published, which is the sum of three counts. The rows that are ready to send
+    /// are counted up to 10,000, and estimated from their ids beyond that. The held rows, which wait for a retry or
+    /// behind a rejected row, are counted up to 100,000. The requeued rows, which became pending again after publishers
+    /// had passed their ids, are also counted up to 100,000.
     pub pending: i64,
     /// The age of the oldest pending row in seconds, or 0 if no row is pending. Rows behind a parked row are ignored.
     pub oldest_pending_age_s: f64,
@@ -46,7 +47,7 @@ pub struct Gauges {
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn gauges(client: &mut Client) -> Result<Gauges, Error> {
-    // Keep the session's lock timeout, which a connection that is shared among outboxes needs.
+    // Carry the session's lock timeout into the transaction, because a connection shared among outboxes needs it.
     let lock_timeout: String = client.query_typed_one("show lock_timeout", &[]).await?.try_get(0)?;
     let tx = database::session::begin(client).await?;
     // Apply the planner settings, because Postgres would otherwise read the whole table with a parallel scan.

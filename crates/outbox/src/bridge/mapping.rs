@@ -4,7 +4,8 @@ use tokio_postgres::{Client, types::Type};
 
 use super::{Error, script::set_local_sql};
 
-/// SQL expressions over the columns of a source table. Functions and types outside `pg_catalog` need their schema.
+/// SQL expressions over the columns of a source table. Functions and types outside `pg_catalog` must be
+/// schema-qualified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Mapping {
@@ -24,7 +25,8 @@ pub struct Mapping {
     pub pending: Option<String>,
     /// The `ORDER BY` list with which the pending rows are copied.
     pub order_by: Option<String>,
-    /// An SQL assignment that makes `pending` false, or `delete`. Without it, existing rows are not copied.
+    /// What to do with a source row after its event is appended: either an SQL assignment that makes `pending` false,
+    /// or the word `delete`. If this is `None`, existing rows are not copied.
     pub done: Option<String>,
 }
 
@@ -55,8 +57,8 @@ impl Mapping {
             .join(" ")
     }
 
-    /// Returns the statement that applies `done` to the rows that match `condition`. It returns whether each row is
-    /// still pending.
+    /// Returns the statement that applies `done` to the rows that match `condition`. The statement returns whether each
+    /// row is still pending.
     pub(super) fn done_sql(&self, table: &str, alias: &str, condition: &str) -> Option<String> {
         Some(match self.done.as_deref()? {
             done if done.trim().eq_ignore_ascii_case("delete") => {

@@ -4,8 +4,9 @@
 //! [`Mapping`] has one SQL expression for each part of the event. [`Bridge::install`] takes these steps:
 //!
 //! 1. **Define.** It installs Brew's outbox, and creates the bridge's functions in the outbox's schema.
-//! 2. **Copy.** It appends the rows that the old relay has left pending, in chunks. Each chunk's transaction also marks
-//!    its source rows as done, so an interrupted run can be repeated.
+//! 2. **Copy.** It appends, in chunks, the rows that the application's previous relay has not published. Each chunk's
+//!    transaction also updates or deletes its source rows so that they are no longer pending. An interrupted run can
+//!    therefore be repeated.
 //! 3. **Activate.** One short transaction locks the source table, copies the last rows and creates the trigger.
 //! 4. **Remap.** If an earlier mapping failed on some rows, it maps them again and requeues them.
 //!
@@ -34,7 +35,7 @@ pub const ERROR_HEADER: &str = "outbox-bridge-error";
 const CHUNK_ROWS: i64 = 10_000;
 /// The source table is locked once a chunk has fewer than this number of rows.
 const ACTIVATE_BELOW_ROWS: i64 = 2_000;
-/// The activation is given up after this many statement timeouts, each of which has blocked the writers.
+/// The maximum number of activation attempts that may hit the statement timeout. Each such attempt blocks the writers.
 const MAX_SLOW_ACTIVATIONS: u32 = 3;
 /// The activation is retried for about five minutes while other transactions keep the source table locked.
 const MAX_ACTIVATIONS: u32 = 300;
@@ -94,10 +95,10 @@ pub struct Sample {
 pub struct Installed {
     /// The number of pending rows that were copied before the source table was locked.
     pub copied: i64,
-    /// The number of events that an earlier mapping had failed on, and that are now pending.
+    /// The number of events that were mapped again and requeued, because an earlier mapping had failed on them.
     pub remapped: i64,
-    /// The number of source rows, up to 10,000, that are pending but were not copied, because the trigger existed
-    /// already. The trigger may have appended them.
+    /// The number of source rows that are still pending, counted up to 10,000. They were not copied, because the
+    /// trigger already existed and may have appended them.
     pub left_pending: i64,
 }
 
@@ -165,7 +166,8 @@ impl Bridge {
             + "reset lock_timeout; reset statement_timeout;")
     }
 
-    /// Tries `mapping` on a few rows, in a transaction that it rolls back. Returns their records.
+    /// Tries `mapping` on a few rows, in a transaction that is rolled back. Returns the Kafka records that those rows
+    /// would produce.
     ///
     /// # Errors
     /// Returns an error if the mapping is invalid, if it needs binary payloads that are not enabled, or if a statement
@@ -206,7 +208,7 @@ impl Bridge {
         Ok(self.define_sql(mapping) + &self.binary_payloads_sql(payload_type != Type::JSONB))
     }
 
-    /// Returns the number of rows that it copied before it locked the source table.
+    /// Returns the number of rows copied before the source table was locked.
     async fn copy_and_activate(&self, client: &Client) -> Result<i64, Error> {
         let (mut copied, mut attempts, mut slow_attempts) = (0, 0, 0);
         loop {

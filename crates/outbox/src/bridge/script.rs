@@ -3,7 +3,7 @@
 use super::{Bridge, Mapping, SHORT_TIMEOUTS};
 use crate::install::quoted;
 
-/// The settings that a bridge's functions pin, so that a writer's session settings cannot change an event.
+/// Every bridge function runs with these settings, so that a writer's session settings cannot change an event.
 const PINNED: [&str; 7] = [
     "search_path = pg_catalog, pg_temp",
     "timezone = 'UTC'",
@@ -102,7 +102,8 @@ impl Bridge {
             self.prepare_outbox.clone(),
             create(&format!("_map(brew_row anyelement) {RETURNS_EVENT}"), &map),
             create(&format!("_map_saved(brew_json text) {RETURNS_EVENT}"), &map_saved),
-            // Forbid a sequential scan for --done, because it would take a predicate lock on the whole table.
+            // Forbid a sequential scan when the trigger applies `Mapping::done` to the source row, because the scan
+            // would take a predicate lock on the whole table.
             create("() returns trigger set enable_seqscan = off set jit = off", &trigger),
             // Fail if a row-level security policy could hide pending rows.
             create("_copy(brew_limit bigint) returns bigint set row_security = off", &copy),
@@ -112,8 +113,8 @@ impl Bridge {
         .concat()
     }
 
-    /// Returns the statements that enable binary payloads in an unused outbox. If `are_needed` is true, they fail
-    /// unless binary payloads are enabled afterwards.
+    /// Returns the statements that enable binary payloads in an unused outbox. If `are_needed` is true, the statements
+    /// raise an error if binary payloads remain disabled.
     pub(super) fn binary_payloads_sql(&self, are_needed: bool) -> String {
         let check = format!(
             "begin if {are_needed} and not {}.outbox_binary_enabled() then
@@ -126,7 +127,8 @@ impl Bridge {
         format!("{enable}do {};\n", quoted(&check))
     }
 
-    /// Makes the bridge pause the outbox when it is first created, if the replication slot `slot` exists.
+    /// Pauses the outbox during the bridge's first installation, if a Debezium connector's replication slot `slot`
+    /// exists at that time.
     pub fn pause_if_slot_exists(&mut self, slot: &str) {
         self.prepare_outbox += &format!(
             include_str!("../../sql/bridge/pause.sql"),
@@ -160,7 +162,7 @@ impl Bridge {
         format!(include_str!("../../sql/bridge/remap.sql"), function = self.function())
     }
 
-    /// Returns the query for the records of the first `$1` pending rows.
+    /// Returns the query that maps the first `$1` pending rows to Kafka records.
     pub(super) fn sample_sql(&self, mapping: &Mapping) -> String {
         let (Self { table, alias, .. }, function) = (self, self.function());
         let (pending, order_by) = (mapping.pending(), mapping.order_by());

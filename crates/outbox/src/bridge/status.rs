@@ -53,7 +53,8 @@ pub async fn bridges(client: &Client) -> Result<Vec<Status>, Error> {
     Ok(all)
 }
 
-/// Returns the first problem in a row of `list.sql`. `mapped` has the columns as they were when they were mapped.
+/// Returns the first problem in a row of `list.sql`. `mapped` describes the columns that the mapping uses, as they were
+/// when the bridge was installed.
 fn table_problem(row: &Row, mapped: &Columns) -> Result<Option<String>, Error> {
     for (condition, problem) in [
         ("is_disabled", "its trigger is disabled, so new rows are not published"),

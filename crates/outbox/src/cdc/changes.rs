@@ -17,8 +17,8 @@ use crate::{Error, SessionOptions, tls};
 /// The number of messages buffered between the connection and [`Changes`]. While the buffer is full, the server has to
 /// wait before it sends more.
 const BUFFER_MESSAGES: usize = 128;
-/// [`Changes::next`] returns a partial batch after yielding this many times to the connection's task without receiving
-/// a row.
+/// How many times in a row [`Changes::next`] yields to the connection's task while no row arrives. After that, it
+/// returns a partial batch.
 const MAX_YIELDS: u32 = 2;
 /// The size limit of one message. The table's checks keep a row at or below 8 MB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
@@ -32,8 +32,8 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Batch {
     /// The rows to send.
     pub rows: Vec<Change>,
-    /// The LSN up to which this batch and the earlier batches contain every committed row. `None` if the whole batch
-    /// comes from the middle of a large transaction.
+    /// Every row committed up to this LSN is in this batch or an earlier one. `None` if the whole batch comes from the
+    /// middle of a large transaction.
     pub upto: Option<u64>,
     /// The commit time of the batch's last complete transaction.
     pub committed_at: Option<OffsetDateTime>,

@@ -18,7 +18,7 @@ use crate::{
 /// Where a new replication stream starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamStart {
-    /// Resume at the position up to which the previous stream marked its rows, if that position is known.
+    /// Resume at `outbox_stream.marked_lsn`, if it is set. All rows up to that LSN are marked as published.
     ReadOn,
     /// Query the table and publish its pending rows before reading the stream, because it is not known which row was
     /// sent last.
@@ -49,10 +49,10 @@ pub struct StartedStream {
     /// Whether the table's pending rows must be published first, because the replication stream does not deliver the
     /// rows that were committed before it started.
     pub sweep: bool,
-    /// The end of the WAL when pending rows were last published by querying the table. Up to this LSN, the stream may
-    /// deliver those rows again.
+    /// The end of the WAL at the time of the last sweep. A sweep queries the table for pending rows and publishes them.
+    /// Up to this LSN, the stream may deliver the swept rows again.
     pub swept: u64,
-    /// The value of [`StreamStatus::epochs`] when the table's pending rows were last published.
+    /// The value of [`StreamStatus::epochs`] at the time of the last sweep.
     pub epochs: i64,
 }
 
@@ -79,8 +79,8 @@ impl Leader {
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
         let idle = options.idle_in_transaction_timeout.as_millis();
-        // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. That loses no
-        // events, because a leader that cannot resume the previous replication stream first publishes the table's
+        // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. No event is
+        // lost in that case. If the next leader cannot resume the replication stream, it first publishes the table's
         // pending rows.
         let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
         configure_session(&client, &settings).await?;
@@ -181,8 +181,8 @@ impl Leader {
     }
 
     /// Advances the slot to the end of the WAL without publishing anything. Call it after closing the replication
-    /// stream. No row is lost: the next stream sees that the slot is beyond the LSN up to which all rows are marked,
-    /// and starts by publishing the table's pending rows.
+    /// stream. No row is lost. The next stream finds the slot ahead of `outbox_stream.marked_lsn`, where it would have
+    /// resumed. It therefore starts by publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a query fails.
@@ -195,8 +195,8 @@ impl Leader {
         query_as_login(&self.client, advance, &[&slot_name]).await.map(drop)
     }
 
-    /// Waits for the open claims to end, and then assigns all shards to CDC. Also clears `outbox_stream.marked_lsn`, so
-    /// that the next replication stream starts by publishing the table's pending rows.
+    /// Waits for polling publishers to release their shard locks, and then assigns all shards to CDC. Also clears
+    /// `outbox_stream.marked_lsn`, so that the next replication stream starts by publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a statement fails.
@@ -255,8 +255,9 @@ impl Leader {
         Ok(u64::from(row.try_get::<_, PgLsn>("swept_lsn")?))
     }
 
-    /// Returns the ids of the `rows` that must not be sent, because they are published, parked, discarded or held for a
-    /// retry or behind a rejected row. If several rows share an id, it is returned only if none of them may be sent.
+    /// Returns the ids of the `rows` that must not be sent, because they are published, parked, discarded or held. A
+    /// held row waits for its own retry, or behind a rejected row. An id that several rows share is returned only if
+    /// none of those rows may be sent.
     ///
     /// # Errors
     /// Returns an error if the query fails.

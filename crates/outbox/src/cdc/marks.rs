@@ -1,5 +1,5 @@
-//! Marks the rows that were published from the replication stream. A row can arrive from the WAL before it is visible
-//! in the table, so marking it may have to be retried.
+//! Marks rows as published after they were read from the replication stream and sent. A row can arrive from the WAL
+//! before it is visible in the table, so marking it may have to be retried.
 
 use std::collections::HashSet;
 
@@ -68,7 +68,7 @@ impl Marks {
     /// Returns the same errors as [`connect`].
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
         let client = connect(options).await?;
-        // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows, but it also
+        // Turn off synchronous_commit. A Postgres crash may then undo a transaction that marked rows. The crash also
         // undoes that transaction's update of `marked_lsn`, the LSN at which the stream resumes. The rows are therefore
         // sent again, which only causes duplicates.
         let plans = include_str!("../../sql/plan_settings.sql").replace("set local", "set");
@@ -134,8 +134,8 @@ impl Marks {
     }
 }
 
-/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. The result may also contain the
-/// key of another such row that shares its id with one of `keys`.
+/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. If ids were reused, the result
+/// may also contain other rows in those states that have the same id as one of `keys`.
 pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<HashSet<RowKey>, Error> {
     let (ids, created) = RowKey::columns(keys);
     let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;

@@ -44,14 +44,14 @@ pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
     Ok(client.query_one(sql, &[]).await?.try_get(0)?)
 }
 
-/// Whether polling is requested and no shard is assigned to the replication stream. If so, this also drops any unused
-/// slot, which may remain if a switch to CDC was reverted before replication started.
+/// Whether polling is requested and no shard is assigned to the replication stream. If so, this function also drops any
+/// unused replication slot. A slot may be left over if a switch to CDC was reverted before replication started.
 ///
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn is_polling(client: &Client) -> Result<bool, Error> {
     let is_polling = mode(client).await? == Mode::Polling && !is_streaming(client).await?;
-    // The slot belongs to the database, so leave it to the outbox that the publication is for.
+    // A database has only one slot for all its outboxes. Do not drop it if the publication is for another outbox.
     let is_for_another = "
         select from pg_publication p
          where pubname = $1

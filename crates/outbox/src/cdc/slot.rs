@@ -26,7 +26,7 @@ pub enum SlotState {
         /// The process id of that session.
         pid: i32,
     },
-    /// The slot can never be read again, for the given reason. Usually the server has removed WAL that it needed.
+    /// The slot can never be read again, for the given reason. Usually the server has removed WAL that the slot needed.
     Lost(String),
     /// An incompatible slot has the same name. The text describes that slot.
     Foreign(String),
@@ -81,7 +81,7 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
         SlotState::Foreign(_) => setup.usable()?,
     }
     // Clear `marked_lsn`, the LSN at which the stream would resume, because it belongs to the previous slot. In a
-    // copied database, it even comes from another server's WAL.
+    // copied database, the LSN even refers to another server's WAL.
     client.batch_execute("update outbox_stream set marked_lsn = null").await?;
     // Postgres 17 can synchronise the slot to a standby, so that it survives a failover.
     let failover = if setup.version >= 170_000 { ", failover => true" } else { "" };
@@ -141,8 +141,8 @@ pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> R
 }
 
 /// Runs `sql` as the login role, which is also the role of the replication connection. The session's current role may
-/// differ, because a database can be configured to switch every session to the role that owns the tables. That role can
-/// neither manage slots nor terminate the replication connection.
+/// differ, because a database can be configured to switch every session to the role that owns the tables. The owner
+/// role can neither manage slots nor terminate the replication connection.
 pub(super) async fn query_as_login(
     client: &Client,
     sql: &str,

@@ -31,8 +31,8 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
-    /// Removes the rows of blocked aggregates from `rows`. Adds the rejected rows of `retry_shards` whose retry is due
-    /// to the front of `rows`.
+    /// Removes the rows of blocked aggregates from `rows`. If a rejected row in one of `retry_shards` is due for a
+    /// retry, adds it at the front of `rows`.
     ///
     /// The caller must not list a shard in `retry_shards` while that shard has requeued rows. A successful retry
     /// requeues its aggregate's held rows, and a shard's requeued rows are sent before its new rows. If many aggregates

@@ -6,11 +6,11 @@
 use super::FetchedRow;
 use crate::SHARDS;
 
-/// When a fetch reaches its limit, a shard counts as hot (it crowds out the other shards) if its number of fetched rows
-/// exceeds this multiple of the average per locked shard, plus [`HOT_SHARD_MARGIN`].
+/// Sets the threshold for a hot shard: this factor times the average number of fetched rows per locked shard, plus
+/// [`HOT_SHARD_MARGIN`]. When a fetch reaches its limit, a shard with more rows than the threshold becomes hot.
 const HOT_SHARD_FACTOR: usize = 4;
-/// The number of rows that is added to the threshold above which a shard counts as hot (it crowds out the other
-/// shards). It keeps random variation in a small batch from making a shard hot.
+/// The number of rows added to the threshold for a hot shard. This margin keeps random variation in a small batch from
+/// making a shard hot.
 const HOT_SHARD_MARGIN: usize = 32;
 
 #[derive(Default)]
@@ -29,8 +29,8 @@ impl Fairness {
         [others, hot].into_iter().filter(|group| !group.is_empty()).collect()
     }
 
-    /// Records as hot the shards that have far more than their share of `rows`, the result of a fetch that reached its
-    /// limit. `locked_shards` is the number of shards that the claim has locked.
+    /// Flags a shard as hot if it has far more than its share of `rows`. `rows` is the result of a fetch that reached
+    /// its limit. `locked_shards` is the number of shards that the claim has locked.
     pub(super) fn record(&mut self, rows: &[FetchedRow], locked_shards: usize) {
         let mut counts = [0; SHARDS as usize];
         for row in rows {

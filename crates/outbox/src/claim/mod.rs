@@ -3,7 +3,8 @@
 //!
 //! * A **shard** is one of 64 groups of aggregates. A claim locks the shard's row in `outbox_shard`, which keeps the
 //!   events of those aggregates in order.
-//! * A **requeued** row has become pending again, possibly below the watermark. `outbox_recalled` lists those rows.
+//! * A **requeued** row has become pending again, possibly below the watermark, the id at which fetches start.
+//!   `outbox_recalled` lists the requeued rows.
 //! * [`watermark`] decides where a fetch starts, [`fairness`] divides the batch among the shards, [`content`] limits
 //!   the batch's size, and [`blocks`] handles aggregates with a rejected row.
 
@@ -36,7 +37,7 @@ const MAX_BYTES: usize = 8 << 20;
 pub struct Claim<'s> {
     pub(crate) session: &'s mut Session,
     shards: Vec<i16>,
-    /// The locked shards that have requeued rows. The claim fetches only requeued rows from these shards, because they
+    /// The locked shards that have requeued rows. From these shards, the claim fetches only the requeued rows, which
     /// are older than the other pending rows and must be sent first.
     requeued_shards: Vec<i16>,
     pub(crate) rows: Vec<FetchedRow>,
@@ -66,8 +67,9 @@ pub struct Settlement<'a> {
     pub parked: &'a [(usize, String)],
     /// Whether later rows may overtake a parked row of their aggregate.
     pub pass_parked: bool,
-    /// A lane, and the Kafka offset that follows its newest progress record. If set, the offset is stored with
-    /// [`Claim::record_progress`] before the commit. The relay leaves this `None`.
+    /// For exactly-once delivery: a lane (a group of shards), and the Kafka offset that follows the newest record in
+    /// the lane's partition of the progress topic. If set, the offset is stored with [`Claim::record_progress`] before
+    /// the commit. The relay leaves this `None`.
     pub progress: Option<(i16, i64)>,
 }
 
@@ -85,8 +87,8 @@ impl Session {
     ) -> Result<Claim<'_>, Error> {
         self.roll_back_claim().await?;
         self.check_open_writers().await?;
-        // A shared connection has a lock timeout. Take the table lock that marking needs now, so that the timeout
-        // expires before any record is sent.
+        // A shared connection has a lock timeout. Marking rows as published needs a table lock, so take that lock now.
+        // If the wait for it times out, no record has been sent yet.
         let table_lock = if self.is_shared { "; lock table outbox in row exclusive mode" } else { "" };
         let begin = format!("{}{table_lock}", self.begin_sql);
         let (locked, state) = loop {
@@ -124,8 +126,8 @@ impl Claim<'_> {
     /// Reads about `max_rows` of the oldest pending rows, plus the rejected rows whose retry is due. Call it only once
     /// per claim.
     ///
-    /// The rows are read in a separate statement after the shards are locked. A snapshot from before the lock could
-    /// show rows as pending that another publisher has just marked.
+    /// The rows are read in a separate statement after the shards are locked. In a snapshot from before the lock, rows
+    /// could still appear pending although another publisher has just marked them as published.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -210,8 +212,8 @@ impl Claim<'_> {
         Ok(self.rows.iter().map(FetchedRow::decode).collect::<Result<_, _>>()?)
     }
 
-    /// Runs `work` while periodically sending an empty query to Postgres. The idle-in-transaction timeout then ends a
-    /// claim only if its publisher is frozen.
+    /// Runs `work` while periodically sending an empty query to Postgres. The queries keep the idle-in-transaction
+    /// timeout from ending the claim, unless the publisher is frozen.
     pub async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
         with_heartbeat(&self.session.client, self.session.idle_timeout, work).await
     }
@@ -298,8 +300,8 @@ impl Claim<'_> {
         !self.idle && self.shards.is_empty()
     }
 
-    /// Whether [`Self::settle`] will hold rows of a blocked aggregate, unblock an aggregate or park an unreadable row.
-    /// Such a claim makes progress even if it sends nothing.
+    /// Whether [`Self::settle`] will flag rows of a blocked aggregate as `held`, unblock an aggregate or park an
+    /// unreadable row. Such a claim makes progress even if it sends nothing.
     #[must_use]
     pub fn updates_blocks(&self) -> bool {
         self.blocks.as_ref().is_some_and(Blocks::has_updates)

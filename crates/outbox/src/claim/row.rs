@@ -35,7 +35,8 @@ pub struct PendingRow<'c> {
     pub payload: &'c str,
     /// The event's UUID.
     pub event_id: Uuid,
-    /// The `event_type` column. If that is null, the payload's `type` field, or else `unknown`.
+    /// The `event_type` column. If the column is null, this is the payload's `type` field. If that is missing too, it
+    /// is `unknown`.
     pub event_type: &'c str,
     /// The name of the outbox.
     pub source: &'c str,

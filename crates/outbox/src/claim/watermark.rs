@@ -3,21 +3,21 @@
 //! * A shard's **watermark** is an id at or below which the shard has no pending row, apart from requeued rows.
 //! * The **horizon** is an id at or below which no new row can appear.
 //! * A **generation** is a period in which no id is used twice. It ends, for example, when the sequence is set back or
-//!   Postgres restarts. The watermarks are then discarded.
+//!   Postgres restarts. The watermarks are discarded when a generation ends.
 //!
 //! Ids commit out of order, so the last published id is not a safe watermark. A safe watermark is proved with two
 //! reads:
 //!
 //! 1. The first read notes the highest committed row id, and the next unassigned transaction id. The default of
-//!    `outbox.id` gives a writer its transaction id before it draws a row id. Every writer of a lower row id therefore
-//!    has a transaction id below the noted one. Once all those transactions have ended, the noted row id becomes the
-//!    horizon.
+//!    `outbox.id` gives a writer its transaction id before the writer takes a row id from the sequence. Every writer of
+//!    a lower row id therefore has a transaction id below the noted one. Once all those transactions have ended, the
+//!    noted row id becomes the horizon.
 //! 2. A later read sees every row up to the horizon. The watermark moves to just below the first of these rows that is
 //!    still pending, and never beyond the horizon.
 //!
 //! The same proof applies to the sequence's last value, which may belong to a transaction that is still open or has
-//! rolled back. Once that value is proved and a later poll finds no pending row, the outbox is **quiet**: no row can
-//! appear until the sequence moves.
+//! rolled back. That value is proved once every transaction that could have taken an id up to it has ended. If a later
+//! poll finds no pending row, the outbox is **quiet**: no row can appear until the sequence moves.
 //!
 //! Before every poll and claim, `observe_ids.sql` checks what the proof assumes: that the sequence ascends and that
 //! `outbox.id` still has its default. The proof does not cover rows whose writer supplies its own id.
@@ -65,8 +65,8 @@ impl Observation {
     }
 }
 
-/// A value that is being proved: the id of a committed row, or a reading of the sequence. Once all transactions before
-/// `next_xid` have ended, no new row can appear at or below it.
+/// A value that is not yet proved safe: the id of a committed row, or the sequence's last value. It is proved once all
+/// transactions before `next_xid` have ended, because no new row can then appear at or below `value`.
 struct Candidate<T> {
     value: T,
     next_xid: i64,
@@ -88,9 +88,11 @@ pub(crate) struct Watermarks {
     horizon_candidate: Option<Candidate<i64>>,
     proved_sequence: Option<Sequence>,
     sequence_candidate: Option<Candidate<Sequence>>,
-    /// When a candidate was last proved, or last checked against the open writers. `None` without a candidate.
+    /// When the current wait for open transactions began. The wait restarts whenever a `Candidate` is proved or
+    /// `oldest_writer.sql` runs. `None` if no candidate is waiting.
     waiting_since: Option<Instant>,
-    /// The proved reading of the sequence, if the last query was a poll that found no pending row.
+    /// The sequence's proved last value while the outbox is quiet. It is set only if the last query was a poll that
+    /// found no pending row.
     pub(crate) quiet_at: Option<Sequence>,
     ids_ascend: bool,
 }
@@ -164,8 +166,8 @@ impl Watermarks {
         self.promote_candidates(seen.oldest_xid);
     }
 
-    /// Whether an open transaction that might still commit a lower row id has kept the watermarks from advancing for
-    /// longer than [`WRITER_CHECK_INTERVAL`].
+    /// Whether the watermarks have waited longer than [`WRITER_CHECK_INTERVAL`] for an open transaction. They must wait
+    /// because that transaction might still commit a lower row id.
     pub(crate) fn is_held_up(&self) -> bool {
         self.waiting_since.is_some_and(|since| since.elapsed() > WRITER_CHECK_INTERVAL)
     }
@@ -176,8 +178,8 @@ impl Watermarks {
     }
 
     /// Raises the watermarks of `shards` to `through`, but not beyond `horizon`, because a row with a higher id may
-    /// still commit. This is step 2 of the proof in the module documentation. The caller must have found no row of
-    /// `shards` still pending up to the id `through`.
+    /// still commit. This is step 2 of the proof in the module documentation. The caller must have checked that
+    /// `shards` have no pending row with an id up to `through`.
     pub(crate) fn advance(&mut self, shards: impl IntoIterator<Item = i16>, through: i64) {
         self.raise(shards, through.min(self.horizon));
     }
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn watermark_stays_below_an_id_until_all_transactions_that_could_commit_a_lower_id_have_ended() {
+    fn watermark_waits_for_open_transactions_that_could_commit_a_lower_id() {
         let mut watermarks = Watermarks::default();
         for (observation, expected) in
             [(seen(100, 7, 10), 0), (seen(200, 9, 20), 0), (seen(300, 10, 30), 100)]
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn outbox_is_quiet_only_after_every_transaction_that_drew_an_id_has_ended() {
+    fn outbox_counts_as_quiet_only_when_no_row_is_pending_and_no_writer_can_commit_one() {
         let (mut watermarks, sequence) = (Watermarks::default(), Sequence { oid: 1, last_value: Some(101) });
         for (oldest_xid, pending, expected) in
             [(9, None, None), (10, Some(101), None), (10, None, Some(sequence))]

@@ -20,14 +20,14 @@ const BATCH_ROWS: i64 = 20_000;
 const SWAP_BELOW_ROWS: i64 = 5_000;
 
 /// The statements that run before `swap.sql`. Their `statement_timeout` limits how long the swap blocks writers. The
-/// new table is locked before the timeouts are set, because waiting for autovacuum to release it could exceed them.
-/// This wait is harmless, because no writer uses the new table yet.
+/// new table is locked before the timeouts are set, because autovacuum may hold a lock on it for longer than the
+/// timeouts allow. Waiting for autovacuum is harmless, because no writer uses the new table yet.
 const SWAP_PRELUDE: &str = "
     lock table brew_adopt.outbox;
     set local lock_timeout = '500ms';
     set local statement_timeout = '1800ms';";
 
-/// The kind of table that has the name `outbox`.
+/// Classifies the existing table named `outbox`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Table {
@@ -111,8 +111,8 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     Ok(found)
 }
 
-/// Allows partition maintenance to drop the rows that were copied from the adopted table, like any other rows. Returns
-/// false if that was already allowed.
+/// Allows partition maintenance to prune the rows copied from the adopted table, as it prunes any other rows. Returns
+/// false if pruning them was already allowed.
 ///
 /// # Errors
 /// Returns an error if a query fails.

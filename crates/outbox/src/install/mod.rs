@@ -62,7 +62,7 @@ pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
 /// a table is in use.
 ///
 /// # Errors
-/// Returns an error if a statement fails. Nothing has changed then.
+/// Returns an error if a statement fails. After an error, nothing has changed.
 pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&str>) -> Result<(), Error> {
     let sql = database::session::transaction_sql() + &install_sql(migrations, schema);
     retry_on_locks(|| client.batch_execute(&sql)).await
@@ -91,8 +91,8 @@ pub async fn missing_migrations(
         .collect())
 }
 
-/// Describes each table of the application that Brew's `schema` hides from a role. That role's unqualified statements
-/// would go to Brew's table instead. The schema need not exist yet.
+/// Describes each application table that is shadowed in some role's `search_path` by a table of the same name in Brew's
+/// `schema`. If that role uses the unqualified name, it gets Brew's table instead. The schema need not exist yet.
 ///
 /// # Errors
 /// Returns an error if the query fails.

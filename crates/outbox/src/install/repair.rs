@@ -1,8 +1,8 @@
 //! Finds and restores the parts of an outbox that another tool has removed.
 //!
 //! Restoring a schema-only dump, or truncating all tables between tests, removes the migration history and the **fixed
-//! rows**. Those are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. A schema management
-//! tool may also drop Brew's tables, because they are not in the application's schema definition.
+//! rows**. The fixed rows are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. A schema
+//! management tool may also drop Brew's tables, because they are not in the application's schema definition.
 
 use database::Migration;
 use tokio_postgres::{Client, error::SqlState, types::Type};
@@ -30,8 +30,8 @@ pub async fn has_foreign_table(client: &Client) -> Result<bool, Error> {
     Ok(client.query_typed_one(IS_FOREIGN_TABLE, &[]).await?.try_get(0)?)
 }
 
-/// Whether the search path has an inbox and has never had an outbox, as after `migrate --inbox --no-outbox`. A tool
-/// that drops an outbox's tables leaves its functions, so such a database does not count.
+/// Whether the search path has an inbox and has never had an outbox, as after `migrate --inbox --no-outbox`. Returns
+/// false if another tool has dropped an outbox's tables, because the outbox's functions then still exist.
 ///
 /// # Errors
 /// Returns an error if a query fails.
@@ -52,8 +52,8 @@ pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
     Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }
 
-/// Checks that the rows that the migrations insert, such as the 64 rows of `outbox_shard`, still exist. A shard whose
-/// row is missing would never be published. Skips the tables that this role may not read.
+/// Checks that the fixed rows, such as the 64 rows of `outbox_shard`, still exist. A shard whose row is missing would
+/// never be published. Skips the tables that this role may not read.
 ///
 /// # Errors
 /// Returns [`Error::Invalid`] with the name of a table that lacks rows. Also returns an error if a query fails.

@@ -1,7 +1,7 @@
 //! Partition maintenance. A run has three steps:
 //!
-//! 1. Create the missing daily partitions, including those of the next days. Move rows from the default partition into
-//!    them.
+//! 1. Create the missing daily partitions, including partitions for the coming days. Move rows from the default
+//!    partition into them.
 //! 2. Index the unsettled rows of past days. A row is **settled** once it is published or discarded.
 //! 3. Drop the partitions whose rows have all been settled for longer than the retention period.
 //!
@@ -31,7 +31,8 @@ const UNSETTLED: &str = "published_at is null and discarded_at is null";
 pub struct MaintenanceOptions {
     /// The number of days after today for which partitions are created.
     pub days_ahead: u16,
-    /// A partition is dropped once all its rows were published or discarded longer ago than this. `None` drops nothing.
+    /// How long to keep a row after it is published or discarded. A partition is dropped once all its rows have
+    /// expired. `None` drops nothing.
     pub retention: Option<Duration>,
     /// The longest time to wait for a lock on the outbox table. Other sessions that use the table are blocked during
     /// that wait.

@@ -64,8 +64,9 @@ pub(super) async fn create_missing(
     Ok(())
 }
 
-/// Creates the table for `day`'s partition, without attaching it. Fails if its name is taken by a table that partition
-/// maintenance did not prepare, such as a partition that an operator has detached.
+/// Creates the table for `day`'s partition, without attaching it. Fails if another table already has the name, unless
+/// partition maintenance created that table and has yet to attach it. For example, a partition that an operator has
+/// detached causes a failure.
 async fn create_table(client: &Client, day: Date) -> Result<(), DbError> {
     let (table, (from, to)) = (partition_name(day), day_range(day));
     // The check constraint lets Postgres attach the table without scanning it. The fillfactor leaves space in each page
@@ -112,9 +113,9 @@ async fn shrink_default_partition(
         client.batch_execute("vacuum outbox_default").await?;
     }
 
-    // Test whether the scan that `attach` runs under the lock will be fast enough: count the rows again, with the same
-    // plan and a tenth of the timeout. The scan can be slow even if few rows remain, because an old snapshot can keep
-    // the deleted rows from being vacuumed.
+    // `attach` scans the default partition while it blocks writers. To test whether that scan will be fast enough,
+    // count the rows again, with the same plan and a tenth of the timeout. The scan can be slow even if few rows
+    // remain, because an old snapshot can keep the deleted rows from being vacuumed.
     let trial = MaintenanceOptions { statement_timeout: options.statement_timeout / 10, ..options };
     let tx = begin_with_timeouts(client, trial).await?;
     let recount = async {
@@ -165,7 +166,8 @@ async fn move_settled(client: &Client, day: Date) -> Result<u64, DbError> {
 }
 
 /// In one transaction, moves each day's remaining rows from the default partition to that day's table, and attaches the
-/// table as a partition. It waits for open claims, so it never moves a row that a publisher is about to mark.
+/// table as a partition. It waits for publishers to release their shard locks, so it never moves a row that is about to
+/// be marked as published.
 async fn attach(
     client: &mut Client,
     options: MaintenanceOptions,
@@ -173,12 +175,12 @@ async fn attach(
     report: &mut MaintenanceReport,
 ) -> Result<(), DbError> {
     let tx = begin_with_timeouts(client, options).await?;
-    // Lock the shards first. Otherwise this transaction could deadlock with a claim that has read the default partition
-    // and then marks its rows through the parent table.
+    // Lock the shards first. Otherwise this transaction could deadlock with a publisher, which reads the default
+    // partition and then updates its rows through the parent table.
     // Lock the parent table against writers. An insert that was already routed to the default partition would fail once
     // its day has a partition.
     // Lock the parent table against readers too. A poll that was planned with the old partitions would miss the moved
-    // rows, and the watermark could advance past them.
+    // rows. The watermark, the id at which publishers start reading, could then advance past them.
     tx.batch_execute(
         "set local enable_seqscan = off;
          select from outbox_shard order by shard for update;

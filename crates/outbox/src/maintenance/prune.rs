@@ -29,7 +29,7 @@ pub(super) async fn index_past_days(
     Ok(())
 }
 
-/// Drops the partitions whose rows were all published or discarded longer ago than `retention`.
+/// Drops each partition in which every row has been published or discarded for longer than `retention`.
 pub(super) async fn drop_expired(
     client: &mut Client,
     options: MaintenanceOptions,
@@ -93,8 +93,8 @@ async fn drop_if_settled(
     Ok(Some(rows))
 }
 
-/// Whether `table` has rows that were copied from an adopted table, and that an operator has not yet allowed to be
-/// pruned.
+/// Whether `table` has rows that `migrate --adopt` copied from an application's own outbox table. Returns false once an
+/// operator has allowed pruning them.
 async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError> {
     // Read `keep_through_id` through `to_jsonb`, so that the query also works before the migration that adds the
     // column.
@@ -106,8 +106,8 @@ async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError>
 }
 
 /// Returns the number of rows in `table` if all were published or discarded before `cutoff`. The count may be slow, but
-/// it blocks no writer. A row that is inserted after the count cannot have been published before the cutoff, so
-/// [`drop_if_settled`] finds it under the lock and keeps the table.
+/// it blocks no writer. A row inserted after the count is not lost, because it cannot have been published before the
+/// cutoff. [`drop_if_settled`] finds such a row when it checks again under the lock, and keeps the table.
 async fn count_if_settled(
     client: &Client,
     table: &str,

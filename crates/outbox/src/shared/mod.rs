@@ -1,5 +1,5 @@
-//! The SQL with which a relay serves many outboxes of one database over few connections. Each outbox has its own
-//! schema. These items are public only for the relay and the operator tools.
+//! Lets a relay serve many outboxes in one database over a few shared connections. Each outbox has its own schema.
+//! These items are public only for the relay and the operator tools.
 
 mod schemas;
 mod sequences;

@@ -1,10 +1,10 @@
-//! Finds the schemas that a pattern such as `?schema=tenant_*` names.
+//! Finds the schemas that match a pattern such as `?schema=tenant_*`.
 
 use tokio_postgres::{Client, types::Type};
 
 use crate::Error;
 
-/// Which of the schemas that match a pattern to list.
+/// Selects which of the matching schemas are listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Schemas {
     /// Every schema that matches.

@@ -5,25 +5,27 @@ use tokio_postgres::{Client, Error as DbError, types::Type};
 
 use crate::Error;
 
-/// The number of sequences that one statement reads. It locks each of them, and the server's lock table is limited.
+/// The number of sequences that one statement reads. The statement locks each sequence, and the server's lock table has
+/// a limited size.
 const PER_STATEMENT: usize = 100;
 
-/// A reading of an outbox's id sequence.
+/// The state of an outbox's id sequence at the time it was read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sequence {
     pub(crate) oid: u32,
-    /// The last id that a writer has drawn, or `None` if the sequence is unused.
+    /// The last id that a writer has taken from the sequence, or `None` if the sequence is unused.
     pub(crate) last_value: Option<i64>,
 }
 
-/// Returns for each of `sequences` whether it has changed since that reading. A sequence that cannot be read counts as
-/// changed, for example if it was dropped or is locked.
+/// Returns, for each of `sequences`, whether its last value in the database now differs from the given one. A sequence
+/// that cannot be read counts as changed, for example if it was dropped or is locked.
 ///
 /// # Errors
 /// Returns an error if the connection fails.
 pub async fn moved_sequences(client: &Client, sequences: &[Sequence]) -> Result<Vec<bool>, Error> {
     let read_group = async |group: &[Sequence]| match read(client, group).await {
-        // One unreadable sequence fails the statement. Read them singly, so that the others do not count as changed.
+        // One unreadable sequence fails the statement. Read the sequences one at a time, so that the readable ones do
+        // not count as changed.
         Err(error) if error.code().is_some() => {
             let singly = group.iter().map(|sequence| has_moved(client, *sequence));
             try_join_all(singly).await
