@@ -12,7 +12,7 @@ pub struct Relay {
     pub setup: Setup,
     /// The settings for partition maintenance.
     pub upkeep: UpkeepOptions,
-    /// The headers to write. Set this to add those of CloudEvents.
+    /// The Kafka record headers to write. `RecordFormat::CloudEvents` adds the CloudEvents headers to Brew's own.
     pub format: RecordFormat,
 }
 

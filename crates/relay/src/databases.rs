@@ -1,4 +1,4 @@
-//! The relay's entry points. They group the outboxes by database, and start the tasks that each group shares.
+//! The relay's entry points. They group the outboxes by database, and start each database's shared tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +18,12 @@ use crate::{
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SharedOptions {
-    /// The headers to write.
+    /// The Kafka record headers to write.
     pub format: RecordFormat,
     /// Partition maintenance.
     pub upkeep: UpkeepOptions,
-    /// The maximum number of connections to one database. Four of them are reserved for other work than publishing.
-    /// CDC and exactly-once delivery open their own connections, which do not count.
+    /// The maximum number of connections to one database. Four of them are reserved for work other than publishing. CDC
+    /// and exactly-once delivery open their own connections, which do not count towards this limit.
     pub max_connections: usize,
 }
 
@@ -124,7 +124,8 @@ async fn run_database(
     let database =
         Arc::new(Database::new(&source.name, is_shared, shared.max_connections - OTHER_CONNECTIONS));
     let listens = group.iter().any(|setup| setup.source.listen);
-    // A notification does not name its outbox. If there are several, it therefore wakes only the watcher.
+    // A notification does not identify its outbox. If the database can have several outboxes, a notification therefore
+    // wakes only the watcher task, which checks their id sequences to find the outboxes with new rows.
     let wake = if is_shared { Wake::default() } else { wake };
 
     let mut relays = JoinSet::new();

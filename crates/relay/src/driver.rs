@@ -10,7 +10,7 @@ use crate::{
     polling, seeded_bugs, tracker::Tracker,
 };
 
-/// How often the publish mode is read, unless the slow round is longer.
+/// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
 const MODE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the publish mode is read during a switch to polling, while polling must wait for the CDC leader to stop
 /// reading the WAL.
@@ -51,7 +51,8 @@ async fn follow_mode(setup: &RunSetup, shutdown: &CancellationToken) -> Result<R
 }
 
 /// Returns the publish mode to run in. Polling cannot claim the shards that a CDC leader has taken over, so a switch to
-/// polling first releases them. Returns `None` if that must wait, because another replica is still reading the WAL.
+/// polling first releases those shards. Returns `None` if they cannot be released yet, because another replica is still
+/// reading the WAL.
 async fn prepare_mode(
     setup: &RunSetup,
     setting_applied: &mut bool,

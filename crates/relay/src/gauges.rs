@@ -1,5 +1,5 @@
-//! Records the outbox and CDC gauges. Also finds pending rows below the watermark, which no claim would fetch, and
-//! requeues them so that they are published.
+//! Records the outbox and CDC gauges. Also requeues pending rows below the watermark, so that they are published. The
+//! watermark is the id at which workers start to fetch, so no worker would otherwise find those rows.
 
 use std::{
     convert::Infallible,
@@ -17,9 +17,9 @@ const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
 /// The interval between searches for pending rows below the watermark. Postgres stores the time of the last search, so
 /// only one replica searches per interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
-/// The wait after a check of the outbox's status, which updates the gauges, is at least this multiple of the check's
-/// duration. This limits the load on Postgres, because the check keeps getting slower while another session holds an
-/// old snapshot and prevents vacuuming.
+/// After each check of the outbox's status, the relay waits at least this many times as long as the check took. This
+/// limits the load on Postgres, because the check keeps getting slower while another session holds an old snapshot and
+/// prevents vacuuming.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
 const STATUS_GAUGES: [&catalogue::Metric; 5] = [
@@ -32,8 +32,8 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 
 /// Updates the gauges periodically.
 ///
-/// Reports the relay as not ready while a Kafka ACL denies writes to a topic, or while a row that the migrations
-/// inserted, such as a shard's row in `outbox_shard`, is missing. If Postgres is unreachable, the gauges keep their
+/// Reports the relay as not ready while a Kafka ACL denies writes to a topic. It does the same while a row from the
+/// migrations is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable, the gauges keep their
 /// last values, and the workers report the failure.
 pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
     let RunSetup { source, health, .. } = setup;
@@ -80,8 +80,8 @@ pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
     }
 }
 
-/// Withdraws what [`record_status`] has reported about an outbox that no longer exists. A series cannot be removed, so
-/// the gauges are set to 0, which ends their alerts.
+/// Clears the readiness checks and gauges that [`record_status`] set for an outbox that no longer exists. A metric
+/// series cannot be removed, so the gauges are set to 0, which resolves their alerts.
 pub(crate) fn clear(setup: &RunSetup) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());

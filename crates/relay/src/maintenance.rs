@@ -89,7 +89,8 @@ pub async fn upkeep(
     Ok(())
 }
 
-/// Maintains the partitions of one of a database's outboxes, starting at its moment in the slow round.
+/// Maintains one outbox's partitions. The first run is delayed, so that the outboxes of a database do not all start at
+/// the same time (see the slow round in `shared/mod.rs`).
 pub(crate) async fn in_slow_round(setup: &RunSetup) -> Infallible {
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
     let session = setup.options.direct_session(&setup.source);

@@ -28,7 +28,7 @@ static CLAIMS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&cat
 /// The `outcome` label of an iteration that made progress, which is the most common outcome.
 const MOVED: &str = "moved";
 
-/// The maximum number of rows per batch for which the time from creation to ack is recorded.
+/// The time from a row's creation to its ack is recorded for at most this many rows per batch.
 const SAMPLED_ROWS: usize = 100;
 
 /// The metric instruments of one worker. They are bound to their labels once, because looking up the labels on every
@@ -47,7 +47,8 @@ impl BatchMetrics {
     pub(crate) fn new(setup: &crate::RunSetup) -> Self {
         let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
-        // The tenants of a pattern share their histograms, because each histogram has up to 19 series.
+        // All outboxes that match one schema pattern share their histograms, because each histogram has up to 19
+        // series.
         let histogram_label = &[KeyValue::new("source", setup.configured_name.clone())];
         Self {
             sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::Error;
 
-/// The time that a claim may need after its send, to mark the rows and commit.
+/// The time that a worker may need after sending a batch, to mark the rows as published and commit.
 const MARGIN_MS: u64 = 5_000;
 
 /// Batch sizes and timeouts, shared by all outboxes of a publisher. outbox-publisher has the same defaults.
@@ -18,8 +18,8 @@ const MARGIN_MS: u64 = 5_000;
 pub struct Options {
     /// The maximum number of rows in one batch.
     pub batch_size: usize,
-    /// The maximum number of shards in one batch. An outbox has 64 shards. With a lower value, replicas never stand by,
-    /// even at low load.
+    /// The maximum number of shards in one batch. An outbox has 64 shards. With a value below 64, replicas publish in
+    /// parallel even at low load, and none of them stands by.
     pub max_shards: usize,
     /// The minimum time between the starts of two batches, so that more rows accumulate. It does not apply if the last
     /// batch left pending rows behind.
@@ -41,7 +41,8 @@ pub struct Options {
     pub keepalive_ms: u64,
     /// The timeout for connecting to Postgres or Kafka.
     pub connect_timeout_ms: u64,
-    /// How long a row waits for a topic that the broker does not know, before it is parked.
+    /// How long a row is retried while the broker does not know its topic. After this time, the row is parked, which
+    /// sets it aside for an operator.
     pub unknown_topic_grace_ms: u64,
     /// Whether a parked row blocks the later rows of its aggregate. If false, they overtake it.
     pub parked_aggregates_wait: bool,
@@ -115,15 +116,15 @@ pub struct Source {
     /// Whether to `LISTEN` for wake-ups from writers in other processes.
     pub listen: bool,
     /// Whether this replica stands by at low load while another replica is publishing. Set it to false for a relay in
-    /// the writer's process, which learns of that writer's commits before any other replica.
+    /// the writer's process, because such a relay learns of the writer's commits before any other replica does.
     pub stands_by: bool,
-    /// Whether to use prepared statements. Set it to false behind a pooler in transaction mode that loses them, such as
-    /// PgBouncer before 1.21.
+    /// Whether to use prepared statements. Set it to false behind a transaction-mode pooler that does not support
+    /// prepared statements, such as PgBouncer before 1.21.
     pub prepared: bool,
     /// The number of workers, each with its own connection and producer. Only the first worker runs at low load. The
     /// others join it under a backlog.
     pub workers: usize,
-    /// The delivery guarantee. [`Delivery::ExactlyOnce`] runs one worker per lane and ignores `workers`.
+    /// The delivery guarantee. [`Delivery::ExactlyOnce`] always runs four workers and ignores `workers`.
     pub delivery: Delivery,
     /// The publish mode to set at start-up.
     pub mode: WantedMode,
@@ -158,7 +159,8 @@ impl Source {
         }
     }
 
-    /// Derives the source of one tenant, named `NAME/SCHEMA`, from a source whose URL has a pattern of schemas.
+    /// Returns the settings for the outbox in `schema`, under the name `NAME/SCHEMA`. Call this on a source whose URL
+    /// has a schema pattern, such as `?schema=tenant_*`.
     ///
     /// # Errors
     /// Returns an error if a URL cannot be parsed.
@@ -178,7 +180,7 @@ impl Options {
     ///
     /// `idle_in_transaction_timeout_ms` must exceed the longest send, `send_deadline_cap_ms`. Otherwise Postgres would
     /// release the shards during a batch. The idle timeout must also be below `keepalive_ms`, so that Postgres ends a
-    /// frozen publisher's claim before TCP keepalive drops the connection.
+    /// frozen publisher's transaction before TCP keepalive drops the connection.
     ///
     /// # Errors
     /// Returns an error that lists every violated rule and names the settings involved.

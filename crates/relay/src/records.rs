@@ -28,7 +28,8 @@ pub enum RecordFormat {
     /// Brew's own headers.
     #[default]
     Brew,
-    /// Brew's own headers, and those of the binary content mode of the CloudEvents Kafka binding.
+    /// Brew's own headers, plus the CloudEvents headers. These follow the binary content mode of the CloudEvents Kafka
+    /// binding.
     CloudEvents,
 }
 

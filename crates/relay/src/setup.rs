@@ -54,7 +54,8 @@ pub struct Setup {
     pub wake: Wake,
 }
 
-/// A [`Setup`] with the settings that were added after its release. A new field in `Setup` would break struct literals.
+/// A [`Setup`] plus the settings that were added after `Setup` was released. They are kept here because a new field in
+/// `Setup` would break users' struct literals.
 #[derive(Clone)]
 pub(crate) struct RunSetup {
     pub(crate) source: Source,
@@ -67,11 +68,12 @@ pub(crate) struct RunSetup {
     pub(crate) format: RecordFormat,
     pub(crate) upkeep: UpkeepOptions,
     pub(crate) database: Arc<Database>,
-    /// The schema that `source.url` names.
+    /// The schema that is specified in `source.url`.
     pub(crate) schema: Option<String>,
-    /// The source's name in the settings. For a tenant, it is the name of the pattern's source.
+    /// The source's name in the settings. All outboxes that match one schema pattern have the same value.
     pub(crate) configured_name: String,
-    /// This outbox's moment in the slow round, as a fraction of the round.
+    /// This outbox's position, from 0 to 1, in the slow round. The slow round is the cycle in which each outbox of a
+    /// database does its periodic work.
     pub(crate) moment: f64,
 }
 
@@ -95,12 +97,13 @@ impl RunSetup {
         }
     }
 
-    /// Derives the setup of one tenant from the setup of its pattern.
+    /// Derives the setup of one tenant, which is an outbox that matches this setup's schema pattern.
     pub(crate) fn for_tenant(&self, source: Source) -> Self {
         Self { schema: schema_of(&source.url), moment: fastrand::f64(), source, ..self.clone() }
     }
 
-    /// Counts this outbox in its database's slow round, and reports it as not ready until its relay has connected.
+    /// Adds this outbox to its database's count of outboxes, and reports the outbox as not ready until its relay has
+    /// connected.
     pub(crate) fn register(&self) {
         self.database.count_outboxes(1);
         self.health.not_ready(self.health_part(), "not connected yet");

@@ -1,5 +1,5 @@
-//! Tracks the results of iterations, and derives from them the relay's [`Report`], its readiness and the delay before a
-//! retry.
+//! Tracks the results of the publish loop's iterations. These results determine the relay's [`Report`], its readiness
+//! and the delay before a retry.
 
 use std::time::Duration;
 
@@ -7,8 +7,9 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
 use crate::{Report, RunSetup, TurnError, metrics};
 
-/// How long a replica that cannot reach Kafka waits before it tries to retake the CDC leader lock or a lane's lock. The
-/// other replicas try every second, so one of them can take over in the meantime.
+/// How long a replica that cannot reach Kafka waits before it tries to retake the CDC leader lock, or the lock of a
+/// lane (a group of shards in exactly-once delivery). The other replicas try every second, so one of them can take over
+/// in the meantime.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tracker<'a> {
@@ -33,8 +34,8 @@ impl<'a> Tracker<'a> {
     }
 
     /// Logs and counts `error`, and returns the delay before the retry. `exclusive` means that the caller has just
-    /// released the CDC leader lock or a lane's lock. After a Kafka error, the delay is then at least
-    /// [`HANDOVER_DELAY`], so that another replica can take that lock.
+    /// released the CDC leader lock or a lane's lock. If `exclusive` is true and `error` is a Kafka error, the delay is
+    /// at least [`HANDOVER_DELAY`], so that another replica can take the lock.
     pub(crate) fn failed(&mut self, error: &TurnError, exclusive: bool) -> Duration {
         self.report.failed_turns += 1;
         if let TurnError::Send { acknowledged, .. } = error {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use messaging::{Ack, ProducerFailure};
 
-/// A callback that the relay calls for each acknowledged record, before the record's row is marked.
+/// A callback that the relay calls for each acknowledged record, before it marks the record's row as published.
 pub type Observer = Arc<dyn Fn(&Published<'_>) + Send + Sync>;
 
 /// A record that the broker has acknowledged.
@@ -27,8 +27,8 @@ pub enum Turn {
     Idle,
     /// Rows may be pending, but other workers are publishing them.
     Elsewhere,
-    /// Rows are pending, but another replica owns their lane. That replica keeps the lane until its Postgres connection
-    /// closes.
+    /// Rows are pending, but another replica owns their lane, which is a group of shards in exactly-once delivery. That
+    /// replica keeps the lane until its Postgres connection closes.
     Standby,
     /// Rows were fetched, but none could be sent, scheduled for a retry or parked.
     Held,
@@ -43,14 +43,15 @@ pub enum Turn {
 /// pending.
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
-    /// Postgres is unreachable or has ended the session. The claim is lost, and no row was marked.
+    /// Postgres is unreachable or has ended the session. The batch's transaction is lost, so no row was marked as
+    /// published.
     #[error("outbox operation failed")]
     Outbox(#[from] outbox::Error),
     /// Kafka is unreachable, or a topic's partition count differs from the declared one.
     #[error("the Kafka producer is unavailable")]
     Kafka(#[from] messaging::Error),
     /// In exactly-once delivery, a progress record cannot be parsed. Such a record lists the events that a Kafka
-    /// transaction published. The lane sends nothing, because it might otherwise send those events twice.
+    /// transaction published. The affected worker sends nothing, because it might otherwise send those events twice.
     #[error("the progress record at {topic}[{partition}]@{offset} cannot be read")]
     Progress {
         /// The topic that holds the progress records.

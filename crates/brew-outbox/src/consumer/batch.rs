@@ -79,7 +79,8 @@ pub struct Outcome<'a> {
 enum Transacted<O> {
     /// The outcome of each record, and the handler's output if any event was new.
     Committed(Vec<Accepted>, Option<O>),
-    /// The transaction was rolled back, because the database has lost earlier ones. These are its offsets.
+    /// The transaction was rolled back, because the database has lost earlier commits, for example in a restore. The
+    /// value is the Kafka offsets that the database has stored.
     Behind(Offsets),
 }
 
@@ -110,7 +111,8 @@ impl Consumer {
         .await
     }
 
-    /// Consumes as [`Self::consume`] does, and stores the offsets in the database too, if the inbox has the table.
+    /// Consumes as [`Self::consume`] does, and also stores the Kafka offsets in the table `inbox_offsets`, if that
+    /// table exists.
     pub(super) async fn consume_tracked<H: BatchHandler>(
         &self,
         handler: &H,
@@ -161,8 +163,8 @@ impl Consumer {
             return Ok(database::with_timeout(self.take_steps_alone(&steps)).await.map_err(Failure::from)?);
         }
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
-        // Work on copies of the envelopes, because each attempt at the batch overwrites their trace context with that
-        // of its own tracing spans.
+        // Work on copies of the envelopes, because each attempt at the batch overwrites their trace context to point to
+        // the attempt's own spans.
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));

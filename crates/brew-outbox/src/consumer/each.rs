@@ -46,7 +46,8 @@ where
     type Output = ();
 
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<E>, String> {
-        // Other producers do not mark their tombstones with a header.
+        // Brew marks its tombstones with a header, but other producers do not. Records from other producers have an
+        // empty `envelope.source`.
         let is_marked = record.header(events::header::TOMBSTONE).is_some() || envelope.source.is_empty();
         let is_tombstone = record.payload.is_empty() && is_marked;
         let json = if is_tombstone { b"null" } else { &record.payload[..] };

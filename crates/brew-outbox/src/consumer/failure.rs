@@ -6,7 +6,7 @@ use messaging::ApplyError;
 use sea_orm::{DbErr, RuntimeErr};
 
 /// The reason why a handler did not apply an event. The `?` operator converts a database error into this type. After a
-/// constraint violation or invalid data, the event becomes a dead letter. After any other database error, it is
+/// constraint violation or invalid data, the event becomes a dead letter. After any other database error, the event is
 /// retried.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]

@@ -30,8 +30,9 @@ pub struct Consumer {
     event_id_header: Option<&'static str>,
     /// The consumer group, the topics and the batch size.
     pub options: ConsumerOptions,
-    /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Nothing is
-    /// pruned if a topic retains its records for so long that Kafka could redeliver an event after its id was pruned.
+    /// The settings for pruning the inbox, which retains the ids of applied events for 29 days by default. Pruning is
+    /// skipped if a topic's retention is too long, because Kafka could then redeliver an event whose id is no longer in
+    /// the inbox.
     pub inbox: inbox::Options,
 }
 
@@ -69,13 +70,13 @@ impl Consumer {
     }
 
     /// Identifies events by the header `name` alone, so that the consumer can read other producers' records. Debezium's
-    /// outbox router writes `id`, and CloudEvents producers write `ce_id`. The id must be unique among all producers
-    /// of the consumer's topics, so two tables with serial ids do not qualify. A `ce_id` that is not a UUID is combined
-    /// with `ce_source`.
+    /// outbox router writes `id`, and CloudEvents producers write `ce_id`. The id must be unique among all producers of
+    /// the consumer's topics, so serial ids from two different tables are not suitable. A `ce_id` that is not a UUID is
+    /// combined with `ce_source`.
     ///
-    /// The inbox then has the same rows as with [`accept`](crate::accept), and each [`Envelope`] has the outbox id 0
-    /// and an empty source. Do not add or remove this call for an existing consumer: it would no longer recognise the
-    /// events that it has applied.
+    /// With this setting, the consumer writes the same inbox rows as [`accept`](crate::accept) does. Each [`Envelope`]
+    /// has the outbox id 0 and an empty source. Do not add or remove this call for an existing consumer: it would no
+    /// longer recognise the events that it has applied.
     #[must_use]
     pub fn event_id_header(self, name: &'static str) -> Self {
         Self { event_id_header: Some(name), ..self }

@@ -1,5 +1,5 @@
-//! Stores the consumer's offsets in its database too, so that it notices a restore. The protocol is explained in
-//! `messaging/src/consumer/tracking.rs`.
+//! Stores the consumer's offsets in its database as well as in Kafka, so that the consumer can detect a database
+//! restore. The protocol is explained in `messaging/src/consumer/tracking.rs`.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ const CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Consumer {
     /// Whether the inbox can store offsets. Waits while the database or Kafka is unreachable. Returns an error if the
-    /// inbox has lost that ability, because the database may then have been restored from an older backup.
+    /// inbox stored offsets earlier but no longer can, because the database may have been restored from an older
+    /// backup.
     pub(super) async fn can_track(&self) -> Result<bool, messaging::Error> {
         let ConsumerOptions { group, topics, .. } = &self.options;
         loop {
@@ -40,7 +41,8 @@ impl Consumer {
         }
     }
 
-    /// Stores the offsets of `steps`. If the database was behind, returns its offsets, and `tx` must be rolled back.
+    /// Stores each partition's new offset from `steps`. If the database has lower offsets than `steps` expects, this
+    /// returns those lower offsets, and the caller must roll back `tx`.
     pub(super) async fn take_steps(
         &self,
         tx: &DatabaseTransaction,

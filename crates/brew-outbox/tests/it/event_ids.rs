@@ -23,7 +23,7 @@ async fn accept_commits_or_rolls_back_with_the_callers_transaction_in_every_data
 }
 
 #[tokio::test]
-async fn consumer_identifies_a_cloudevent_by_its_source_and_id_as_the_sql_inbox_does() {
+async fn consumer_deduplicates_cloudevents_by_source_and_id() {
     let (database, kafka) = (testkit::database(inbox::migrations()).await, testkit::kafka());
     let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
     database.execute("create table seen (number integer); select inbox_accept('cloud', '/b 2')").await;

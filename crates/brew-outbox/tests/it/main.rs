@@ -123,7 +123,7 @@ async fn consumer_retries_its_handler_after_a_serialization_failure_under_repeat
 }
 
 #[test]
-fn build_with_only_a_database_driver_feature_needs_at_most_15_crates_besides_the_driver() {
+fn enabling_only_a_database_driver_feature_pulls_in_at_most_15_crates_besides_the_driver() {
     for driver in ["sea-orm", "sqlx", "tokio-postgres"] {
         let tree = format!(
             "tree --offline -p brew-outbox -e normal,build --prefix none --features {driver} --prune {driver}"

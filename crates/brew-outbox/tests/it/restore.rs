@@ -1,4 +1,4 @@
-//! A consumer applies the events again that its database has lost in a restore.
+//! After a database restore, a consumer reapplies the events that the database has lost.
 
 use std::{num::NonZeroUsize, time::Duration};
 
@@ -76,8 +76,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn running_consumers_apply_each_event_once_and_in_order_although_their_database_is_restored_under_load()
-{
+async fn consumers_apply_each_event_once_and_in_order_even_if_their_database_is_restored_while_they_run() {
     let (mut fixture, shutdown) = (Fixture::new().await, CancellationToken::new());
     fixture.consumer.options.members = NonZeroUsize::new(2).unwrap();
     let relay = tokio::spawn(Relay::new(&fixture.producer.url, &testkit::kafka()).run(shutdown.clone()));
@@ -119,13 +118,13 @@ async fn running_consumers_apply_each_event_once_and_in_order_although_their_dat
 }
 
 #[tokio::test]
-async fn a_consumer_that_starts_on_a_restored_database_reads_only_the_lost_events_again() {
+async fn consumer_rereads_only_the_lost_events_when_it_starts_on_a_restored_database() {
     let fixture = Fixture::new().await;
     let drain = async || fixture.consumer.clone().drain(each(record)).await.unwrap();
     let unreadable = format!("select outbox_append('0', '{}', '\"text\"')", fixture.topic);
     fixture.publish(&format!("{}; {unreadable}", fixture.append_sql(1, 30))).await;
     assert_eq!(drain().await.dead_letters, 1);
-    // The dead letter at the end of its partition must not look like a lost event.
+    // The dead-lettered record is the last one in its partition, and must not be mistaken for a lost event.
     assert_eq!(drain().await.records, 0);
 
     fixture.back_up().await;
@@ -135,7 +134,7 @@ async fn a_consumer_that_starts_on_a_restored_database_reads_only_the_lost_event
     assert_eq!(drain().await.records, 20);
     fixture.assert_applied_once_in_order(50).await;
 
-    // An operator who moves the group past some records is obeyed.
+    // If an operator moves the group's offsets past some records, the consumer skips those records.
     fixture.publish(&fixture.append_sql(51, 60)).await;
     let group = messaging::Group::new(&testkit::kafka(), &fixture.topic).unwrap();
     group
@@ -147,7 +146,7 @@ async fn a_consumer_that_starts_on_a_restored_database_reads_only_the_lost_event
 }
 
 #[tokio::test]
-async fn a_consumer_still_runs_on_an_inbox_without_the_table_of_offsets() {
+async fn consumer_still_runs_if_the_inbox_offsets_table_is_missing() {
     let fixture = Fixture::new().await;
     fixture.database.execute("drop table inbox_offsets").await;
     fixture.publish(&fixture.append_sql(1, 10)).await;
@@ -156,7 +155,7 @@ async fn a_consumer_still_runs_on_an_inbox_without_the_table_of_offsets() {
 }
 
 #[tokio::test]
-async fn a_consumer_stops_and_names_the_command_if_the_restored_backup_predates_the_table_of_offsets() {
+async fn consumer_fails_and_suggests_migrating_if_a_restored_backup_lacks_the_inbox_offsets_table() {
     let fixture = Fixture::new().await;
     fixture.publish(&fixture.append_sql(1, 10)).await;
     fixture.consumer.clone().drain(each(record)).await.unwrap();

@@ -1,5 +1,5 @@
-//! Marks rows after CDC has sent them. A background task does the marking, so that the next batch does not have to
-//! wait.
+//! Marks rows as published after CDC has sent them. A background task does the marking, so that the next batch does not
+//! have to wait.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ const QUEUE_CAPACITY: usize = 64;
 const MARK_LINGER: Duration = Duration::from_millis(50);
 /// The marking task stops collecting early once it has this many rows.
 const MARK_BATCH_ROWS: usize = 5_000;
-/// The wait before the marking task retries rows that arrived from the WAL but are not yet visible in the table.
+/// A row can arrive from the WAL before it is visible in the table. The marking task retries such a row after this
+/// wait.
 const VISIBILITY_RETRY_WAIT: Duration = Duration::from_millis(5);
 /// How long [`Marker::close`] waits for queued rows to become visible. A row that stays unmarked is later sent again.
 const CLOSE_GRACE: Duration = Duration::from_secs(2);

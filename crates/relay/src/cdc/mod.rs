@@ -110,7 +110,8 @@ struct Stream<'s> {
     setup: &'s RunSetup,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
-    /// The Postgres connection that a standby replica reuses for its next attempt to take the leader lock.
+    /// The Postgres connection that this replica keeps while it stands by, for its next attempt to take the leader
+    /// lock.
     leader: Option<Leader>,
     /// Kafka partitions that recently refused writes. They are kept here so that a replacement producer avoids them
     /// too.

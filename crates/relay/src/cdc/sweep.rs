@@ -23,8 +23,8 @@ const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
 /// How long to poll the table before the next attempt to start the replication stream.
 const RETRY_STREAM: Duration = Duration::from_secs(5);
 
-/// The strategy for publishing from the table in CDC mode. It claims every shard that has pending rows and that the CDC
-/// leader has taken over from polling (`outbox_shard.streamed`).
+/// The strategy for publishing from the table in CDC mode. It claims the shards with pending rows, but only if the CDC
+/// leader has taken them over from polling (`outbox_shard.streamed`).
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
@@ -96,9 +96,9 @@ impl Stream<'_> {
         {
             return Ok(true);
         }
-        // Wait until the rows that were sent from the WAL are marked. The wait must be cancellable, because a row
-        // cannot be marked until its commit is visible, and that commit may be waiting for an unavailable synchronous
-        // standby.
+        // Wait until the rows that were sent from the WAL are marked. A row cannot be marked until its commit is
+        // visible, and that commit may be waiting for an unavailable synchronous standby. The wait must therefore be
+        // cancellable.
         tokio::select! {
             flushed = state.marker.flush() => flushed?,
             () = stop.cancelled() => return Ok(false),
@@ -121,7 +121,8 @@ impl Stream<'_> {
         state.polled_at = Instant::now();
         let poll = async |_: &mut _, session: &mut Session| {
             let pending = session.poll().await?;
-            // Save the watermark here. Claims normally advance it, but none run while rows are published from the WAL.
+            // Save the watermark, which is the id at which searches for pending rows start. Fetching a batch from the
+            // table normally advances it, but no such fetch runs while rows are published from the WAL.
             session.save_watermark().await?;
             Ok(pending.oldest_id)
         };
@@ -138,8 +139,9 @@ impl Stream<'_> {
         Ok(is_stuck)
     }
 
-    /// Publishes the table's pending rows, except held rows, up to the highest id that was allocated before this call.
-    /// Returns false if `stop` is cancelled, or if the outbox is paused in [`Mode::UntilDrained`].
+    /// Publishes the table's pending rows up to the highest id that was allocated before this call. It skips rows that
+    /// await a retry or whose aggregate is blocked. Returns false if `stop` is cancelled, or if the outbox is paused in
+    /// [`Mode::UntilDrained`].
     pub(super) async fn sweep(
         &mut self,
         leader: &Leader,
@@ -148,7 +150,7 @@ impl Stream<'_> {
     ) -> Result<bool, TurnError> {
         let (highest, epochs) = (leader.highest_id().await?, leader.status().await?.epochs);
         // A row can arrive from the WAL before it is visible in the table. This sweep cannot publish such a row. Keep
-        // it in `unswept`, the list of unsent rows from the WAL, so that a later sweep does.
+        // it in `unswept`, the list of unsent rows from the WAL, so that a later sweep publishes it.
         let invisible = match state.unswept.as_slice() {
             [] => HashSet::new(),
             rows => leader.unseen(&rows.iter().map(|(row, _)| *row).collect::<Vec<_>>()).await?,

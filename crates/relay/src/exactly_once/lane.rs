@@ -1,4 +1,5 @@
-//! A lane's Kafka transactions, and the progress records that list the events which each transaction published.
+//! Runs the Kafka transactions of a lane, which is a quarter of the shards. Each transaction includes a progress record
+//! that lists the transaction's events.
 
 use std::time::Duration;
 
@@ -110,8 +111,8 @@ impl Lane {
 
     /// Ends the Kafka transaction. If `sent` lists events, this writes their progress record, commits, and returns the
     /// offset after that record. If `sent` is `None`, it aborts. If the send has already failed (`outcome.failure`), it
-    /// does neither. When the send, the commit or the abort has failed, this stores the failure in `outcome` and clears
-    /// its acks, so that no row is marked.
+    /// neither commits nor aborts. When the send, the commit or the abort has failed, this stores the failure in
+    /// `outcome` and clears its acks, so that no row is marked.
     pub(crate) async fn end_transaction(
         &self,
         producer: &mut Producer,
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_record_key_of_each_lane_hashes_to_that_lanes_partition() {
+    fn each_lane_uses_a_record_key_that_hashes_to_its_own_partition() {
         for number in 0..LANES {
             let lane = Lane::new(number);
             for partitioner in [Partitioner::Murmur2, Partitioner::Crc32] {

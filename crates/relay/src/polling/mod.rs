@@ -67,7 +67,7 @@ enum State {
     /// The load is low, and this worker claims every shard that has pending rows.
     Active,
     /// The load is low, and another replica is publishing. A replica stands by only when it finds the shards locked. A
-    /// standby holds no locks, so standbys cannot cause the last active replica to stand by too.
+    /// standby holds no locks, so it cannot make the last active replica stand by too.
     Standby,
     /// There is a backlog, and this worker claims only its own slice of the shards.
     Backlog,
@@ -82,7 +82,7 @@ pub(crate) struct Polling {
     may_stand_by: bool,
     /// The id of the oldest pending row at the last poll.
     oldest_id: Option<i64>,
-    /// When a poll first found the row `oldest_id` to be the oldest pending row.
+    /// The time of the first poll that returned the current `oldest_id`.
     oldest_since: Instant,
     backlog_seen_at: Option<Instant>,
     /// When the replica's first worker must next poll the table and record in `outbox_replicas` that it is alive.
@@ -155,8 +155,8 @@ impl Strategy for Polling {
     async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error> {
         let mut options = setup.options.session(&setup.source);
         // Cut `idle_in_transaction_session_timeout` to a third, which gives 10 s by default, so that a frozen publisher
-        // loses its shard locks sooner. A Kafka send that takes longer than that does not trigger the timeout, because
-        // the worker sends heartbeats to Postgres while it waits for Kafka.
+        // loses its shard locks sooner. A slow Kafka send does not trigger this timeout, because the worker sends
+        // heartbeats to Postgres while it waits for Kafka.
         options.idle_in_transaction_timeout /= 3;
         match setup.database.is_shared {
             true => Session::connect_shared(&options).await,
@@ -226,7 +226,7 @@ impl Strategy for Polling {
     }
 
     fn may_sleep(&self) -> bool {
-        // A helper waits for the lead's call instead.
+        // Only the lead sleeps until new rows arrive. A helper waits until the lead finds a backlog.
         matches!(self.role, Role::Lead { .. })
     }
 

@@ -1,7 +1,8 @@
 //! Divides the shards among the live replicas, and each replica's part among its workers.
 //!
 //! A worker keeps the same slice of the shards from batch to batch. Each worker's `Session` tracks its own watermarks,
-//! so a worker that changed shards would rescan rows that another worker has just published.
+//! which are the ids at which its searches for pending rows start. A worker that switched to other shards would
+//! therefore rescan rows that another worker has just published.
 
 use std::{
     ops::Range,

@@ -12,8 +12,9 @@ use tokio::time::{Instant, timeout};
 use crate::{Options, Target, TurnError};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the producer sends each record in its own request, after the broker has rejected a request as invalid. The
-/// broker rejects a whole request for one invalid record, and sending them singly identifies that record.
+/// How long the producer sends each record in its own request, after the broker has rejected a request as invalid. One
+/// invalid record makes the broker reject the whole request. Sending one record per request shows which record is
+/// invalid.
 const ISOLATION_TIME: Duration = Duration::from_secs(10);
 /// The maximum batch size while the producer sends each record in its own request to identify an invalid record.
 const ISOLATION_ROWS: usize = 500;

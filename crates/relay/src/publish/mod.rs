@@ -1,8 +1,8 @@
 //! The publish loop: lock shards, fetch, produce, mark, commit.
 //!
-//! A **worker** handles one batch at a time, with a Postgres `Session` and a Kafka producer that no other worker uses
-//! meanwhile. Its [`Strategy`] chooses which shards to try. Event order does not depend on that choice. A shard's lock
-//! is held from the fetch to the commit, so the shard's next batch cannot start before the previous claim has ended.
+//! A **worker** handles one batch at a time, with exclusive use of a Postgres `Session` and a Kafka producer. Its
+//! [`Strategy`] chooses which shards to try. Event order does not depend on that choice. A shard's lock is held from
+//! the fetch to the commit, so the shard's next batch cannot start before its previous batch has ended.
 //!
 //! `outbox/src/claim/mod.rs` defines shards, claims, watermarks and blocked aggregates.
 
@@ -37,15 +37,18 @@ pub(crate) use strategy::{Batch, Choice, Strategy};
 
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
 const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
-/// A worker goes to sleep once its poll interval has grown to this. Until then, more rows are likely to follow.
+/// An idle worker goes to sleep once its poll interval has grown to this value. While the interval is shorter, more
+/// rows are likely to arrive soon.
 const SLEEP_AFTER: Duration = Duration::from_millis(50);
-/// A sleeping worker polls at this interval, or less often if the slow round is longer. The poll finds requeued rows.
+/// A sleeping worker still polls at this interval, to find rows that have been made pending again. It polls less often
+/// if the database has many outboxes (see `shared/mod.rs`).
 const SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait after finding that other workers are publishing the pending rows ([`Turn::Elsewhere`]). It is short,
-/// because rows that were committed after those workers fetched their batches still need a claim.
+/// because new rows may have been committed since those workers fetched their batches.
 const CONTENDED_WAIT: Duration = Duration::from_millis(10);
-/// The wait after [`Turn::Standby`], when another replica owns the lane. Only exactly-once delivery has lanes.
+/// The wait after [`Turn::Standby`], when another replica owns this worker's lane. A lane is a group of shards in
+/// exactly-once delivery.
 const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
@@ -56,7 +59,7 @@ pub(crate) struct Worker<S> {
     session: Option<Session>,
     /// Set while `session` is borrowed from the pool.
     lease: Option<Lease>,
-    /// The watermarks and other state of the last borrowed `Session`, kept for the next one.
+    /// The watermarks and other state of the last borrowed `Session`. They are passed to the next borrowed `Session`.
     scan_state: Option<Box<ScanState>>,
     kafka: KafkaLink,
     deferred: DeferredRejections,
@@ -95,9 +98,9 @@ impl<S: Strategy> Worker<S> {
     ) -> Result<Turn, TurnError> {
         let RunSetup { source, options, .. } = &self.setup;
 
-        // 1. Lock shards, starting after the previous claim's last shard. Lock no more shards than the batch may have
-        //    rows (`max_rows`). When send timeouts have shrunk the batch, successive claims then rotate through the
-        //    shards, so one shard whose first row keeps failing cannot block the others.
+        // 1. Lock shards, starting after the previous claim's last shard. Lock at most `max_rows` shards, which is the
+        //    batch's row limit. If send timeouts have shrunk the batch, this cap makes successive claims rotate through
+        //    the shards. A shard whose first row keeps failing therefore cannot block the others.
         let max_rows = self.kafka.max_rows();
         let mut claim =
             session.lock_shards(shards, self.next_shard, options.max_shards.min(max_rows) as i64).await?;
@@ -314,7 +317,7 @@ impl<S: Strategy> Worker<S> {
         self.setup.database.workers.give_back(connections, lease);
     }
 
-    /// Returns a reading of the id sequence if this worker may sleep until the sequence moves.
+    /// Returns the state of the outbox's id sequence, if this worker may sleep until that state changes.
     async fn quiet_at(&self) -> Option<Sequence> {
         let session = self.session.as_ref().filter(|_| self.strategy.may_sleep())?;
         let sequence = session.quiet_at()?;

@@ -1,5 +1,5 @@
-//! Decides whether a rejected row is retried or parked. A broker outage or a network failure does not count as a
-//! rejection.
+//! Decides whether a rejected row is retried, or parked (set aside for an operator). A broker outage or a network
+//! failure does not count as a rejection.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -42,8 +42,9 @@ impl DeferredRejections {
     }
 
     /// Postpones the rejection of a row if an earlier row of its aggregate is still unsent, because parking the row
-    /// would block the earlier one too. Removes such rejections from `outcome`, and remembers the invalid rows among
-    /// them for the next batch. Returns whether the broker identified an invalid row that was not known before.
+    /// would block the earlier one too. Removes the postponed rejections from `outcome`. If the broker rejected such a
+    /// row as invalid, this remembers the row for the next batch. Returns whether the broker identified an invalid row
+    /// that was not known before.
     pub(crate) fn defer(&mut self, rows: &[PendingRow<'_>], outcome: &mut SendOutcome) -> bool {
         if outcome.refused.is_empty() {
             return false;
@@ -98,7 +99,8 @@ pub(crate) fn classify(
         let Some(row) = rows.get(*position) else { continue };
         match reason {
             RefusedReason::TooLarge { .. } | RefusedReason::TopicName | RefusedReason::Rejected(_) => {
-                // A bridge gives an invalid topic to an event that it cannot map, and stores the cause in a header.
+                // A bridge is a trigger that copies rows from an application's own table into the outbox. If it cannot
+                // convert a row, it gives the event an invalid topic and stores the cause in a header.
                 let cause = row.headers.get(outbox::bridge::ERROR_HEADER).cloned();
                 rejections.parked.push((*position, cause.unwrap_or_else(|| reason.to_string())))
             }

@@ -40,9 +40,9 @@ impl Batch<'_> {
 
 /// Adapts the publish loop to one mode. The methods are listed in the order in which an iteration calls them.
 pub(crate) trait Strategy {
-    /// Whether the `Session` holds an exclusive lock between batches, such as a lane's lock. If so, the `Session` and
-    /// the producer are replaced together. A replica that cannot reach Kafka therefore releases the lock, and another
-    /// replica can take over.
+    /// Whether the `Session` holds an exclusive lock between batches, as it does in exactly-once delivery. If so, the
+    /// `Session` and the producer are replaced together. A replica that cannot reach Kafka therefore releases the lock,
+    /// and another replica can take over.
     const EXCLUSIVE: bool = false;
 
     /// Whether the worker borrows its `Session` and its producer from the database's pool, for one iteration at a time.
@@ -82,7 +82,7 @@ pub(crate) trait Strategy {
 
     fn finished(&mut self, _result: &Result<Turn, TurnError>) {}
 
-    /// Whether this worker may sleep while the outbox is quiet.
+    /// Whether this worker may stop its frequent polls while the outbox is idle, and sleep until it is woken.
     fn may_sleep(&self) -> bool {
         false
     }

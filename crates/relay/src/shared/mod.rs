@@ -1,14 +1,19 @@
-//! What the outboxes of one database share, so that cost follows the work and not the number of outboxes.
+//! The connections and tasks that the outboxes of one database share. Sharing them makes the cost depend on the number
+//! of events, not on the number of outboxes.
 //!
-//! * An outbox is **asleep** once a poll has found nothing pending, and has proved that no id up to the sequence's last
-//!   value can still commit. A sleeping outbox holds no connection, and sends no queries.
-//! * The [`watcher`] reads the sequences of all sleeping outboxes in one query, and wakes those that have moved.
+//! * An outbox is **asleep** once a poll has found no pending row. The poll must also prove that no open transaction
+//!   can still commit a row with an id that is already allocated. A sleeping outbox holds no connection, and sends
+//!   queries only in the slow round (see below).
+//! * The [`watcher`] reads the id sequences of all sleeping outboxes, up to 100 per statement, and wakes each outbox
+//!   whose sequence has changed.
 //! * A polling worker borrows a connection and a Kafka producer from a [`pool`], for one iteration at a time.
-//! * The **slow round** covers the work that does not move a sequence: requeued rows, a new publish mode, the gauges
-//!   and the scan for late rows. Each outbox has its own moment in the round, which spreads that work evenly.
+//! * The **slow round** is a cycle in which each outbox does the periodic work that no sequence change triggers. The
+//!   outbox checks for requeued rows and for a new publish mode, updates its gauges, and searches for pending rows that
+//!   the workers have missed. Each outbox has its own position (`moment`) in the round, which spreads the load evenly.
 //!
 //! None of this affects the order of events, which rests on the shard locks alone. A missed wake-up delays an event
-//! until the slow round, and cannot lose it. [`tenants`] follows the outboxes of a pattern of schemas.
+//! until the slow round, and cannot lose it. [`tenants`] discovers and publishes the outboxes that match a schema
+//! pattern.
 
 mod pool;
 pub(crate) mod tenants;
@@ -27,10 +32,12 @@ use tokio_postgres::Client;
 pub(crate) use pool::{Lease, Pool, schema_of};
 use watcher::Watcher;
 
-/// The connections of a database that do not publish: the watcher's, `LISTEN`, checks and maintenance.
+/// The number of connections per database that are not used for publishing: one each for the watcher, `LISTEN`, checks
+/// and maintenance.
 pub(crate) const OTHER_CONNECTIONS: usize = 4;
 
-/// The slow round grows by this much with each outbox, which keeps its cost constant, up to [`LONGEST_ROUND`].
+/// Each additional outbox lengthens the slow round by this much, up to [`LONGEST_ROUND`]. Below that limit, the round's
+/// load on Postgres therefore stays constant.
 const ROUND_PER_OUTBOX: Duration = Duration::from_millis(250);
 const LONGEST_ROUND: Duration = Duration::from_secs(60);
 
@@ -76,8 +83,8 @@ impl Database {
         self.outboxes.fetch_add(change, Relaxed);
     }
 
-    /// The time until the slow round next reaches `moment`, a fraction of the round. Returns `interval` if the whole
-    /// round is shorter than that, as it is with few outboxes.
+    /// The time until the slow round next reaches `moment`, a fraction of the round. If the whole round is shorter than
+    /// `interval`, as it is with few outboxes, this returns `interval`.
     pub(crate) fn round_wait(&self, moment: f64, interval: Duration) -> Duration {
         let others = u32::try_from(self.outboxes.load(Relaxed) - 1).unwrap_or(0);
         let round = (ROUND_PER_OUTBOX * others).min(LONGEST_ROUND);
@@ -99,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_round_grows_with_the_number_of_outboxes_up_to_a_minute() {
+    fn interval_of_periodic_work_grows_with_the_number_of_outboxes_up_to_a_minute() {
         let (database, second) = (Database::new("shop", true, 1), Duration::from_secs(1));
         let wait_s = |moment| database.round_wait(moment, second).as_secs_f64().round();
         database.count_outboxes(1);

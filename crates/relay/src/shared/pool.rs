@@ -125,15 +125,17 @@ impl<T: Pooled> Pool<T> {
         self.idle().drain(..).map(|one| one.connection).collect()
     }
 
-    /// Takes an idle connection, preferring one that has just served `schema`, and then one that is not reserved. Takes
-    /// a reserved one only if the pool may not open another. The caller must hold a permit.
+    /// Takes an idle connection. The first choice is one that has just served `schema`, and the second is one that is
+    /// not reserved. A reserved connection is taken only if the pool has reached its size limit. The caller must hold a
+    /// permit.
     fn take_idle(&self, schema: Option<&str>) -> Option<Idle<T>> {
         let mut idle = self.idle();
         idle.retain(|one| !one.connection.client().is_closed());
         let is_free = |one: &Idle<T>| one.state.published_at.is_none_or(|at| at.elapsed() > RESERVED_FOR);
         let is_exhausted = idle.len() > self.permits.available_permits();
-        // An outbox that has slept gets the most recent connection like any other, if that can be moved to its schema.
-        // Otherwise the slow round would keep one connection open for each outbox.
+        // Prefer this outbox's previous connection only if it was used recently, or if its search path cannot be
+        // changed. If each idle outbox always got its previous connection, their periodic polls would keep one
+        // connection open per outbox.
         let must_stay = |one: &Idle<T>| schema.is_none() || !one.state.is_direct;
         let own = idle.iter().rposition(|one| {
             one.state.schema.as_deref() == schema && (one.since.elapsed() < RESERVED_FOR || must_stay(one))
@@ -148,7 +150,7 @@ impl<T: Pooled> Pool<T> {
 }
 
 impl Pool<Client> {
-    /// Borrows a connection to the outbox that `options` name.
+    /// Borrows a connection to the outbox that is specified in `options`.
     pub(crate) async fn client(&self, options: &SessionOptions) -> Result<BorrowedClient<'_>, Error> {
         let connect = async {
             if self.is_shared { shared::connect(options).await } else { outbox::connect(options).await }

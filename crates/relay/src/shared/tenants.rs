@@ -85,7 +85,7 @@ async fn next_list(
     Ok(schemas.into_iter().collect())
 }
 
-/// Publishes one tenant until `stop`, and then withdraws its readiness checks and gauges.
+/// Publishes one tenant until `stop` is cancelled, and then clears its readiness checks and gauges.
 async fn publish(tenant: RunSetup, stop: CancellationToken) -> Result<Report, Error> {
     tracing::debug!(source = tenant.source.name, "found an outbox");
     let report = driver::run_outbox(tenant.clone(), stop).await;

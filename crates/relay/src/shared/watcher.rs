@@ -1,4 +1,5 @@
-//! Wakes a sleeping outbox when a writer draws an id from its sequence.
+//! Wakes a sleeping outbox when a writer takes an id from that outbox's sequence. An outbox sleeps while it has nothing
+//! to publish.
 
 use std::{
     convert::Infallible,
@@ -31,7 +32,8 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Waits until the sequence differs from the reading `sequence`, or until it cannot be read.
+    /// Waits until the sequence's state differs from the earlier state in `sequence`, or until the sequence cannot be
+    /// read.
     pub(crate) async fn until_moved(&self, sequence: Sequence) {
         let (sender, woken) = oneshot::channel();
         self.sleepers().push((sequence, sender));
@@ -63,7 +65,7 @@ impl Watcher {
         }
     }
 
-    /// Wakes the outboxes whose sequences have moved. After an error, it has woken all of them.
+    /// Wakes the outboxes whose sequences have moved. On an error, this wakes all sleeping outboxes.
     async fn wake_moved(&self, kept: &mut Option<Client>, options: &SessionOptions) -> Result<(), Error> {
         let mut sleepers = std::mem::take(&mut *self.sleepers());
         sleepers.retain(|(_, sender)| !sender.is_closed());

@@ -71,8 +71,8 @@ async fn relay_resends_the_unacknowledged_rows_with_a_new_producer_after_a_fatal
 }
 
 /// Three relays publish to a broker that delays its responses by one second. Besides counting their open transactions,
-/// the test checks that writers are not blocked. It also terminates relay sessions during their claims, and checks that
-/// no event is lost or reordered.
+/// the test checks that writers are not blocked. It also terminates relay sessions in the middle of a batch, and checks
+/// that no event is lost or reordered.
 #[tokio::test]
 async fn slow_broker_leaves_at_most_one_open_postgres_transaction_per_relay() {
     let fixture = Fixture::new().await;
@@ -83,8 +83,8 @@ async fn slow_broker_leaves_at_most_one_open_postgres_transaction_per_relay() {
     let relays = [start(), start(), start()];
     let writer = fixture.database.client().await;
     writer.batch_execute("set lock_timeout = '500ms'").await.unwrap();
-    // Count the open claims. Gauge queries and partition maintenance have brief transactions of their own, which this
-    // query counts only if they stay open for over a second.
+    // Count the open claims, which are the transactions that hold shard locks. Gauge queries and partition maintenance
+    // have brief transactions of their own, which this query counts only if they stay open for over a second.
     let claims = "from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'
                    and (xact_start < now() - interval '1 second'

@@ -152,7 +152,7 @@ async fn relay_parks_only_the_row_that_the_broker_rejected_even_under_continuous
 /// An oversized row is detected before it is sent, so it causes no duplicates. After the limit is raised and the row is
 /// redriven, it is published before the later rows of its aggregate.
 #[tokio::test]
-async fn parked_oversized_row_is_published_before_its_aggregates_later_rows_after_a_redrive() {
+async fn redriven_oversized_row_is_published_before_later_rows_of_the_same_aggregate() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -181,7 +181,7 @@ async fn parked_oversized_row_is_published_before_its_aggregates_later_rows_afte
 /// A row for an unknown topic is parked after a grace period. That period counts only the time spent retrying the
 /// unknown topic, not the row's total waiting time.
 #[tokio::test]
-async fn grace_period_before_parking_a_row_for_an_unknown_topic_counts_only_time_spent_retrying() {
+async fn only_time_spent_retrying_counts_towards_the_grace_period_for_an_unknown_topic() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     insert(&database, "a", "no.such.topic", 1).await;
     let mut relay = worker(&database, &kafka, BTreeMap::new());
@@ -202,7 +202,7 @@ async fn grace_period_before_parking_a_row_for_an_unknown_topic_counts_only_time
 }
 
 #[tokio::test]
-async fn later_rows_overtake_a_parked_row_if_the_setting_that_blocks_its_aggregate_is_off() {
+async fn later_rows_overtake_a_parked_row_if_aggregate_blocking_is_disabled() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -238,7 +238,7 @@ async fn rows_for_an_unknown_topic_do_not_block_other_aggregates_in_the_same_sha
 }
 
 #[tokio::test]
-async fn relay_publishes_nothing_if_a_topics_partition_count_differs_from_the_declared_one() {
+async fn relay_publishes_nothing_if_the_actual_and_declared_partition_counts_differ() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

@@ -56,8 +56,8 @@ async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_old
                  insert into outbox_recalled (shard, id, created_at)
                  select shard, id, created_at from outbox where id = 1";
     client.batch_execute(requeue).await.unwrap();
-    // Run two iterations, because the standby may take over only at its second poll. That happens if an open
-    // transaction elsewhere on the server has kept the watermark from advancing.
+    // Run two iterations, because the standby may take over only at its second poll. The second poll is needed if an
+    // open transaction elsewhere on the server has kept the watermark from advancing.
     let turns = [relay.drain_once().await.unwrap(), relay.drain_once().await.unwrap()];
     assert!(turns.contains(&Turn::Moved { rows: 1 }), "{turns:?}");
     relay.close().await;

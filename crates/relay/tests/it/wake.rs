@@ -76,9 +76,10 @@ async fn postgres_notify_wakes_the_relay_even_after_its_listen_connection_was_te
     shutdown.cancel();
 }
 
-/// If a database has several outboxes, a notification wakes only the watcher, which must then wake the right outbox.
+/// If a database has several outboxes, a notification wakes only the watcher task. The watcher must then wake the
+/// outbox whose id sequence has advanced.
 #[tokio::test]
-async fn watcher_wakes_a_sleeping_outbox_whose_sequence_has_moved() {
+async fn postgres_notify_wakes_the_outbox_with_a_new_row_when_a_database_has_several_outboxes() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     let topic = testkit::topic(&kafka, None).await;
     outbox::install(&database.client().await, &outbox::migrations("other"), Some("other")).await.unwrap();

@@ -146,7 +146,8 @@ async fn append(database: &TestDatabase, rows: u64) {
     database.client().await.batch_execute(&insert).await.unwrap();
 }
 
-/// Publishes `rows` rows, and waits until the watermark of `session` has reached `id`.
+/// Publishes `rows` rows, and waits until the watermark of `session` has reached `id`. The watermark is the id at which
+/// the session starts to search for pending rows.
 async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase, rows: u64, id: i64) {
     assert_eq!(publish(session).await, rows);
     let shard = "select (hashtextextended('a', 0) & 63)::bigint";

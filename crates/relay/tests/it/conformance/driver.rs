@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::incorrect::{self, Mistake};
 
-/// The number of outboxes of [`Driver::Tenants`]. It exceeds the number of all its connections.
+/// The number of outboxes that [`Driver::Tenants`] publishes. It exceeds that publisher's total number of connections.
 pub(crate) const TENANTS: usize = 6;
 
 #[derive(Debug, Clone, Copy)]

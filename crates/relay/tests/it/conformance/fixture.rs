@@ -29,7 +29,8 @@ impl Fixture {
     pub(crate) async fn new(driver: Driver) -> Self {
         let kafka = testkit::kafka();
         let topic = testkit::topic(&kafka, None).await;
-        // The lanes' transactional ids contain the source name, so it must be unique to this test.
+        // The source name must be unique to this test, because exactly-once delivery uses it in Kafka transactional
+        // ids.
         let source = format!("shop-{}", uuid::Uuid::new_v4().simple());
         if matches!(driver, Driver::ExactlyOnce) {
             testkit::progress_topic(&kafka, &source).await;
@@ -118,8 +119,8 @@ impl Fixture {
     }
 }
 
-/// Creates a database with [`TENANTS`] outboxes, of which the scenarios use the first. Each of the others has a row for
-/// a missing topic, so it never sleeps and keeps competing for the connection.
+/// Creates a database with [`TENANTS`] outboxes, of which the scenarios use the first. Each other outbox has a row for
+/// a missing topic. That row keeps being retried, so the outbox keeps competing for the shared connection.
 async fn database_with_tenants(source: &str) -> TestDatabase {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;

@@ -15,7 +15,7 @@ pub(crate) enum Mistake {
     /// Reads only rows above the last id that it saw. It therefore misses a row with a lower id that commits later.
     CursorById,
     /// Locks rows instead of shards, so a second replica can send an aggregate's later rows first. A delay between the
-    /// claim and the send simulates a slow broker.
+    /// fetch and the send simulates a slow broker.
     LocksRows,
     /// Locks and fetches in one statement. The statement's snapshot predates its lock, so it returns rows that another
     /// replica has since marked. A delay between the snapshot and the lock simulates a busy server.
