@@ -1,5 +1,5 @@
-//! Fuzzes event decoding. A decoded event must have the type and the aggregate that its headers name. The input has one
-//! line for each header, followed by the payload.
+//! Fuzzes event decoding. A decoded event must have the same event type and aggregate id as its headers. The input has
+//! one line for each header, followed by the payload.
 #![no_main]
 
 use events::{Envelope, header::*};

@@ -35,7 +35,7 @@ impl ServiceProcess {
         Self::spawn(name, service_command(name)?.envs(settings.iter().cloned()).stdout(Stdio::null()))
     }
 
-    /// Starts a command that was built with [`service_command`].
+    /// Starts `command`. For one of Brew's services, build the command with [`service_command`].
     pub(crate) fn spawn(name: &'static str, command: &mut Command) -> anyhow::Result<Self> {
         Ok(Self { name, child: command.spawn().with_context(|| format!("failed to start {name}"))? })
     }

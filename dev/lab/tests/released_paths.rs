@@ -1,4 +1,4 @@
-//! Checks that the items that moved from `lab` to `cli-common` can still be used through their released paths in `lab`,
+//! Some public items have moved from `lab` to `cli-common`. This test checks that their old paths in `lab` still work,
 //! with the same signatures.
 //!
 //! cargo-semver-checks cannot follow a re-export into another crate, so `dev/compat/semver.sh` skips these items and

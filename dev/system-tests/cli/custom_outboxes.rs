@@ -68,7 +68,7 @@ async fn brewctl_finds_an_outbox_through_the_url_flag_the_environment_or_a_confi
 }
 
 #[tokio::test]
-async fn outbox_status_shows_a_bridge_and_its_disabled_trigger() {
+async fn outbox_status_lists_a_bridged_table_and_reports_when_its_trigger_is_disabled() {
     let database = testkit::database(outbox::migrations("loans")).await;
     database.execute("create table events (key text, body jsonb)").await;
     let publisher = std::path::Path::new(BREW).with_file_name("outbox-publisher");
@@ -87,7 +87,7 @@ async fn outbox_status_shows_a_bridge_and_its_disabled_trigger() {
 }
 
 #[tokio::test]
-async fn outbox_status_of_many_tenants_lists_only_those_that_need_attention() {
+async fn outbox_status_lists_only_the_outboxes_that_need_attention_if_there_are_many() {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;
     for schema in (10..32).map(|n| format!("t{n}")) {
@@ -106,7 +106,7 @@ async fn outbox_status_of_many_tenants_lists_only_those_that_need_attention() {
 }
 
 #[tokio::test]
-async fn brewctl_names_the_schema_of_the_outbox_if_database_url_lacks_it() {
+async fn brewctl_suggests_adding_the_outbox_schema_to_a_database_url_that_lacks_it() {
     // The shared server may hold another test's shop, which the command would use instead.
     let Some(server) = testkit::Server::if_any().await else { return };
     let database = server.database(Vec::new()).await;

@@ -60,8 +60,9 @@ pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
     assert_eq!((sent > 0, count_lines(&chaos, "CRASH ")), (true, 1), "{chaos}");
     assert_eq!(lab.brew("lab outbox-pending").await, "20\n");
     let run = lab.brew("lab run-publisher --delivery exactly-once").await;
-    // The two runs may print fewer than 20 records in total. Lanes publish concurrently, so the crash in one lane can
-    // happen after another lane has committed its records but before it has printed them.
+    // The two runs may print fewer than 20 records in total. The publisher runs several Kafka transactions
+    // concurrently. It can crash when one of them has committed, but that transaction's records have not been printed
+    // yet.
     assert!(count_lines(&run, "PUB outbox_id=") + sent <= 20, "{run}");
     assert_eq!(lab.brew("lab outbox-pending").await, "0\n");
     let run = lab.brew("lab run-consumer").await;

@@ -26,7 +26,7 @@ pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
             assert!(code == Some(1) && stderr.contains(found), "{command}: {stdout}{stderr}");
         }
     }
-    // Other tests start private servers while the shared ones hold this shop. That must not be refused.
+    // Starting a private server must still work while the shared servers hold this shop, because other tests do so.
     drop(testkit::Server::if_any().await);
     assert_eq!(lab.brew("lab db-count").await, "0\n");
     assert!(lab.brew("lab end-offsets").await.contains("brew.orders.v1"));

@@ -110,7 +110,7 @@ async fn verify_passes_on_a_healthy_outbox_while_events_are_being_appended_and_p
 }
 
 #[tokio::test]
-async fn verify_counts_rows_published_before_the_table_was_adopted_as_not_checked() {
+async fn verify_reports_rows_as_not_checked_if_they_were_published_before_brew_adopted_the_table() {
     let topic = testkit::topic(&testkit::kafka(), None).await;
     let outbox = Outbox { database: testkit::database(Vec::new()).await, topic };
     let old = format!(
@@ -140,7 +140,7 @@ async fn verify_reports_the_rows_of_a_deleted_topic_as_missing() {
 }
 
 #[tokio::test]
-async fn verify_distinguishes_records_that_expired_from_kafka_from_lost_events() {
+async fn verify_does_not_report_expired_kafka_records_as_lost_events() {
     let mut outbox = Outbox::new().await;
     outbox.topic += ".short";
     let spec = TopicSpec {

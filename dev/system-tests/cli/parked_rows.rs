@@ -1,4 +1,5 @@
-//! The `brewctl outbox` commands with which an operator resolves parked rows and pauses an outbox.
+//! The `brewctl outbox` commands with which an operator resolves parked rows and pauses an outbox. A parked row is an
+//! outbox row that cannot be sent, and waits for an operator's decision.
 
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::harness::BREW;
 
 #[tokio::test]
-async fn password_in_a_database_url_appears_in_no_programs_errors_or_logs() {
+async fn programs_do_not_print_the_database_password_in_errors_or_logs() {
     let server = std::env::var("BREW_TEST_POSTGRES").unwrap();
     let server = testkit::server_of(&server);
     let urls = [

@@ -22,7 +22,8 @@ async fn brewctl_local_restarts_kafka_in_a_folder_whose_name_has_accents_spaces_
         brew.args(["local", step, "--fast", "--profile", "odd-folder"])
             .env("BREW_STATE", &state)
             .env("BREW_KAFKA", "jars")
-            // The suite may run with `compose`, but this test needs Postgres's files in the state folder too.
+            // Use the installed Postgres even if the other tests use Docker, so that Postgres's files are in the state
+            // folder too.
             .env("BREW_POSTGRES", "system")
             .env("LC_ALL", "C");
         let output = brew.env_remove("DATABASE_URL").env_remove("KAFKA_BROKERS").output().await.unwrap();

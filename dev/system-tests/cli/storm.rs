@@ -23,8 +23,8 @@ pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
     assert!(figures["completion"]["p50_ms"].as_f64().unwrap() >= 200.0, "an order takes two provider calls");
 
     assert!(figures["usage"]["cpu_ms_per_order"]["order-service"].as_f64().unwrap() > 0.0);
-    // `verify` must have checked the 5,000 stored orders and the 20 new ones. The test stores this many so that
-    // `verify` has to split the data and check one part at a time, as it does to limit its memory use on a large shop.
+    // `verify` must have checked the 5,000 stored orders and the 20 new ones. On a large shop, `verify` limits its
+    // memory use by checking one part of the data at a time. The test stores enough orders to trigger this.
     assert_eq!(figures["verify"][6]["looked_at"], 5020);
     lab.brew("local reset").await;
 }
@@ -59,7 +59,8 @@ const BUGS: [(&str, &str, &str); 11] = [
     ("marks-unsent", "", "no lost event"),
     ("forges-event-id", "", "no phantom"),
     ("rewrites-copies", "", "copies agree"),
-    // This bug reorders an order's events only if one claim fetches several of them. The extra flags make that likely.
+    // This bug reorders an order's events only if several of them are in the same batch. The extra flags make that
+    // likely.
     ("sends-backwards", " --cancel 80 --backlog", "order per aggregate"),
     ("swallows-events", "", "effect once"),
     ("answers-twice", "", "effect once"),

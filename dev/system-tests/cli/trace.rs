@@ -28,7 +28,7 @@ pub(crate) async fn each_order_is_one_trace_in_jaeger(lab: &Lab) {
     let traced = Traced { lab, jaeger, otlp, started: Instant::now() };
     the_demo_prints_a_whole_trace(&traced).await;
     // Each scenario has a new database, in which order ids start again at order-1. Searches in Jaeger ignore traces
-    // from before `started`, so reset it to hide the previous scenario's traces for the same order ids.
+    // from before `started`, so reset `started` to hide the previous scenario's traces for the same order ids.
     let traced = Traced { started: Instant::now(), ..traced };
     an_order_is_one_trace_after_a_crash_and_a_replay(&traced).await;
     let traced = Traced { started: Instant::now(), ..traced };
@@ -93,8 +93,8 @@ async fn the_demo_prints_a_whole_trace(traced: &Traced<'_>) {
     );
 }
 
-/// A publisher crashes between the ack and the mark, and a consumer replays the topic from the start. The shop then
-/// starts and completes the orders.
+/// A publisher crashes after Kafka has acknowledged a batch, but before it marks the rows as published. A consumer
+/// later replays the topic from the start. The shop then starts and completes the orders.
 async fn an_order_is_one_trace_after_a_crash_and_a_replay(traced: &Traced<'_>) {
     for step in ["local up", "lab db-init", "lab topic-create", "lab run-service --count 3"] {
         traced.brew(step).await;

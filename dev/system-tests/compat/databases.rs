@@ -18,9 +18,9 @@ const SHIFT_ORDERS: &str = "
      where status in ('pending', 'confirmed')";
 
 /// Resets the times of the dump's pending provider calls. The authorization call is dated now, so payment-service
-/// repeats it with its stored idempotency key. The capture call is dated two days ago, which is longer than
-/// `gateway.key_retention_ms`, so the provider may have forgotten its key. payment-service therefore asks the provider
-/// whether the capture took effect before it repeats the call.
+/// repeats it with its stored idempotency key. The capture call is dated two days ago. That exceeds
+/// `gateway.key_retention_ms`, so the provider may have forgotten the call's key. payment-service therefore asks the
+/// provider whether the capture took effect before it repeats the call.
 const SHIFT_CALLS: &str = "
     update gateway_calls
        set due_at = now(),
@@ -44,8 +44,8 @@ pub(crate) async fn column(name: &str, query: &str) -> Vec<String> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-/// Creates the shop's four databases from the dumps of `release`. Then moves the deadlines stored in them, so that the
-/// test's result does not depend on today's date.
+/// Creates the shop's four databases from the dumps of `release`. Then moves the stored deadlines relative to the
+/// current time, so that the test's result does not depend on today's date.
 pub(crate) async fn load(release: &str) {
     let admin = TestDatabase { url: postgres_url() }.client().await;
     for name in ALL {

@@ -81,7 +81,7 @@ async fn brewctl_commands_that_need_no_shop_keep_the_json_fields_of_earlier_rele
 }
 
 #[test]
-fn breaking_changes_function_reports_a_json_field_that_was_removed_or_changed_its_type() {
+fn json_compatibility_check_reports_a_removed_field_or_a_changed_type() {
     let baseline = Fields::from([("$[].id".to_owned(), "integer".to_owned())]);
     assert!(breaking_changes(&baseline, &json!([{"id": 1, "added": true}]), false).is_empty());
     for output in [json!([{"renamed": 1}]), json!([{"id": "1"}]), json!([{"id": null}]), json!({"id": 1})] {

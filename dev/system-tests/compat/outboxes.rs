@@ -29,9 +29,9 @@ struct Stored {
     value_hex: String,
 }
 
-/// Writes `records` to `topic`, each in its own Kafka transaction. The publisher wrote one progress record per
-/// transaction, and each commit marker takes up an offset. Writing them the same way puts the progress records at their
-/// original offsets.
+/// Writes `records` to `topic`, each in its own Kafka transaction. This matters for progress records, in which an
+/// exactly-once publisher lists the events of a transaction. The publisher wrote one per transaction, and each commit
+/// marker takes up an offset. Writing the progress records the same way puts them at their original offsets.
 async fn produce(topic: &str, records: &[Stored]) {
     let mut producer =
         Producer::connect_transactional(&testkit::kafka(), "compat", topic, (TIMEOUT, TIMEOUT))
@@ -89,12 +89,12 @@ async fn outbox_in_cdc_mode_stays_in_cdc_mode_after_the_upgrade() {
 }
 
 #[tokio::test]
-async fn exactly_once_batch_that_the_old_release_sent_but_did_not_mark_is_not_sent_again() {
+async fn exactly_once_publisher_does_not_resend_a_batch_that_the_old_release_sent_but_left_pending() {
     finish("exactly-once", "exactly-once").await;
 }
 
 #[tokio::test]
-async fn adopted_table_keeps_its_old_rows_after_the_upgrade() {
+async fn outbox_converted_from_an_existing_table_keeps_its_old_rows_after_the_upgrade() {
     let database = finish("adopted", "at-least-once").await;
     assert_eq!(database.number("select keep_through_id from outbox_control").await, 6);
     assert_eq!(database.number("select count(*) from outbox").await, 8);

@@ -33,8 +33,9 @@ struct StoredRecord {
 /// Writes the records of `release` to the shop's topics, which must exist and be empty, and commits the consumer
 /// groups' offsets.
 ///
-/// The offsets are needed to test the redrive of a dead letter. Without them, inventory-service would read the original
-/// of the dead-lettered record again and apply it, so the test would pass even if the redrive did nothing.
+/// The offsets are needed to test the redrive of a dead letter. Without them, inventory-service would read the
+/// dead-lettered record again from its original topic and apply it. The test would then pass even if the redrive did
+/// nothing.
 pub(crate) async fn load(release: &str) {
     let (consumed, unread): (Vec<StoredRecord>, Vec<StoredRecord>) = fixture(release, "records.jsonl")
         .lines()

@@ -1,4 +1,5 @@
-//! The current binaries take over a shop in which an earlier release left open orders, a parked row and a dead letter.
+//! Tests that the current binaries can take over a shop from an earlier release. The shop has open orders, a dead
+//! letter and a parked row, which is an outbox row that could not be sent.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 

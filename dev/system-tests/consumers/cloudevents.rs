@@ -1,4 +1,4 @@
-//! The official CloudEvents SDK for Python parses the records of a publisher with `relay.cloudevents`.
+//! Tests that the official CloudEvents SDK for Python can parse a publisher's records if `relay.cloudevents` is on.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,7 @@
 //! Runs `brewctl inbox selftest` on the example consumers of `docs/outbox/consumers.md`, and on deliberately wrong
 //! ones. Also reads Brew's records with the CloudEvents SDK. Run these tests with `make test-consumers`, which builds
-//! the examples in the folder `CONSUMERS` and sets `PYTHON`.
+//! the examples and sets two environment variables: `CONSUMERS` is the examples' folder, and `PYTHON` is the Python
+//! interpreter.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod cloudevents;
@@ -14,7 +15,8 @@ fn variable(name: &str) -> String {
     std::env::var(name).expect("run this test with `make test-consumers`")
 }
 
-/// Runs the self-test on `command` in the examples' subfolder `folder`. Returns each check's name and result.
+/// Runs the self-test on the consumer `command`, in the subfolder `folder` of `CONSUMERS`. Returns each check's name
+/// and result.
 async fn selftest(
     folder: &str,
     command: &[&str],
@@ -49,7 +51,8 @@ async fn assert_passes(folder: &str, command: &[&str], compression: &str) {
     assert!(checks[1].1.as_ref().unwrap().contains("`brewctl dlq` can redrive"), "{checks:?}");
 }
 
-/// Asserts that the Python example fails exactly the check `failed`, once `old` is replaced by `new` in its source.
+/// Replaces `old` with `new` in the Python example's source, and runs the self-test. Asserts that the first check to
+/// fail is named `failed`, and that it reports the event as applied `times` times.
 async fn assert_fails(old: &str, new: &str, failed: &str, times: u32) {
     assert_eq!(PYTHON_EXAMPLE.matches(old).count(), 1, "{old}");
     let checks = selftest(".", &[&variable("PYTHON"), "-c", &PYTHON_EXAMPLE.replace(old, new)], "lz4").await;
@@ -72,36 +75,37 @@ async fn the_java_consumer_passes_the_selftest() {
     assert_passes("java", &["java", "-cp", "lib/*", "Consume.java"], "lz4").await;
 }
 
-/// The shell stays the parent of the consumer, so this also checks that the self-test kills a wrapper's child.
+/// The consumer runs as a child of a wrapper shell, so this test also checks that the self-test kills the consumer, and
+/// not only the shell.
 #[tokio::test]
 async fn the_go_consumer_passes_the_selftest() {
     assert_passes("go", &["sh", "-c", "./consume; exit"], "lz4").await;
 }
 
 #[tokio::test]
-async fn a_consumer_that_deduplicates_on_the_outbox_id_fails() {
+async fn selftest_fails_a_consumer_that_deduplicates_by_outbox_id() {
     assert_fails(r#".get("event-id")"#, r#".get("outbox-id")"#, "equal outbox ids are different events", 0)
         .await;
 }
 
 #[tokio::test]
-async fn a_consumer_that_commits_its_offset_first_fails() {
+async fn selftest_fails_a_consumer_that_commits_its_offset_before_applying_the_event() {
     let first = "consumer.commit(message=record, asynchronous=False)\n        with database.transaction():";
     assert_fails("with database.transaction():", first, "a crash before the effect", 0).await;
 }
 
 #[tokio::test]
-async fn a_consumer_with_automatic_offset_commits_fails() {
+async fn selftest_fails_a_consumer_that_commits_offsets_automatically() {
     assert_fails(r#"commit": False"#, r#"commit": True"#, "a crash before the effect", 0).await;
 }
 
 #[tokio::test]
-async fn a_consumer_that_accepts_the_id_before_its_transaction_fails() {
+async fn selftest_fails_a_consumer_that_commits_the_inbox_row_before_applying_the_event() {
     assert_fails("with database.transaction():", "if True:", "a crash before the effect", 0).await;
 }
 
 #[tokio::test]
-async fn a_consumer_that_accepts_the_id_after_its_transaction_fails() {
+async fn selftest_fails_a_consumer_that_inserts_the_inbox_row_after_committing_its_changes() {
     let after = r#"known = "select from processed_outbox_ids where event_id = %s"
         if database.execute(known, (event_id,)).fetchone() is None:
             database.execute("insert into ratings_seen values (%s)", (rating_id,))

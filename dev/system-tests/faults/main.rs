@@ -15,8 +15,9 @@ use tokio::sync::Mutex;
 const OUTAGE: Duration = Duration::from_secs(300);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A test holds this lock while it starts servers or works off a backlog. Either takes both cores of a small machine.
-/// If they overlap, provider calls time out and are retried with backoff, which can delay orders by over a minute.
+/// A test holds this lock while it starts servers or processes a backlog. Each of these steps needs both cores of a
+/// small machine. If two tests run such steps at once, calls to the payment provider time out and are retried with
+/// backoff, which can delay orders by over a minute.
 static CPU: Mutex<()> = Mutex::const_new(());
 
 async fn open(server: &Server, broker: &Broker) -> Shop {

@@ -19,9 +19,9 @@ use tonic::{
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, PUBLISHER, Shop};
 
-/// Returns the six tokens to test with, in the order of the expected statuses in `ROUTES`: no token, an expired token,
-/// a token for another audience, the token of a customer who does not own the test's order, the token of the order's
-/// owner, and an operator's token.
+/// Returns the six tokens to test with. Their order matches the expected statuses in `ROUTES`: no token, an expired
+/// token, a token for another audience, the token of a customer who does not own the test's order, the token of the
+/// order's owner, and an operator's token.
 fn tokens(issuer: &Issuer) -> [Option<String>; 6] {
     let scope = "brew:operator";
     [
@@ -146,7 +146,7 @@ async fn every_rpc_and_console_route_admits_only_the_bearer_tokens_that_may_use_
 }
 
 #[tokio::test]
-async fn audit_trail_records_each_operator_change_once_with_the_operators_name() {
+async fn audit_trail_records_each_change_by_an_operator_once_and_shows_who_made_it() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     // Without a publisher, the orders stay pending.
     shop.stop(PUBLISHER).await;

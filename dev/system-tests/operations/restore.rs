@@ -1,4 +1,5 @@
-//! One service's database is restored from a backup, while Kafka and the provider keep their newer state.
+//! Tests that restore one service's database from a backup, while Kafka and the payment provider keep their newer
+//! state.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -38,7 +39,7 @@ async fn reconcile(shop: &Shop, service: &str, flags: &str) -> Value {
 }
 
 #[tokio::test]
-async fn running_shop_recovers_its_orders_after_each_services_database_is_restored_under_load() {
+async fn shop_under_load_recovers_its_orders_after_the_database_of_any_service_is_restored() {
     let shop = Shop::open().await;
     let mut accepted = shop.customers.load(5, SECOND).await;
     shop.await_final_orders().await;
@@ -93,9 +94,9 @@ async fn running_shop_recovers_its_orders_after_each_services_database_is_restor
     assert_eq!(again["recovered"], serde_json::json!([]));
 }
 
-/// payment-service authorizes ten payments while its outbox is paused, and the restore then erases its rows. Kafka has
-/// no events for these authorizations, so only the provider still knows about them. payment-service must capture or
-/// void each one, and must not authorize any order again.
+/// payment-service authorizes ten payments while its outbox is paused, and a restore then erases the service's rows for
+/// those payments. Kafka has no events for these authorizations, so only the provider still knows about them.
+/// payment-service must capture or void each one, and must not authorize any order again.
 #[tokio::test]
 async fn payment_service_settles_each_authorization_once_after_a_restore_erases_its_rows() {
     let mut shop = Shop::open().await;
@@ -166,10 +167,10 @@ async fn completed_orders_keep_their_reservations_if_an_inventory_restore_loses_
     assert!(shop.brew("reconcile --dry-run").await.contains("panettone: a restock of at least 3 was lost"));
 }
 
-/// The restore check normally reads Kafka from offsets that are stored in the database. The first release stored no
-/// such offsets, so its backups have none.
+/// After a restore, a service compares its database with Kafka. It normally starts reading Kafka at offsets that are
+/// stored in the database. The first release stored no such offsets, so its backups have none.
 #[tokio::test]
-async fn running_order_service_recovers_after_restore_of_a_first_release_backup() {
+async fn order_service_recovers_without_a_restart_when_a_backup_from_the_first_release_is_restored() {
     let mut shop = Shop::open().await;
     shop.stop(PAYMENTS).await;
     shop.customers.load(5, SECOND).await;

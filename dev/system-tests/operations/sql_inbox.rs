@@ -1,4 +1,5 @@
-//! The operator tools know a consumer that uses the SQL inbox, with or without a dead letter topic.
+//! Tests that `brewctl` and the console recognize a consumer that uses the SQL inbox, whether or not the consumer has a
+//! dead-letter topic.
 
 use messaging::{DeadLetters, Group};
 use serde_json::{Value, json};
@@ -7,7 +8,7 @@ use testkit::run_to_end;
 use crate::{console::Console, shop::BREW};
 
 #[tokio::test]
-async fn find_dlq_and_the_console_show_a_consumer_that_identifies_events_by_their_id_alone() {
+async fn brewctl_and_the_console_show_a_consumer_that_uses_the_sql_inbox() {
     let (database, kafka) = (
         testkit::database([outbox::migrations("loans"), inbox::migrations()].concat()).await,
         testkit::kafka(),
@@ -26,7 +27,8 @@ async fn find_dlq_and_the_console_show_a_consumer_that_identifies_events_by_thei
         json!(events.iter().map(|event| &event["verdicts"][0]["outcome"]).collect::<Vec<_>>())
     };
 
-    // The consumer has applied the first event by its event id, and the second by the id of a bridged table.
+    // Record the first two events as applied. The inbox identifies the first by its event id, and the second by its
+    // `id` header. An event has that header if Brew copied it from an application's own outbox table.
     database
         .execute(&format!(
             "select outbox_append('Dune', '{topic}', '{{}}', null, jsonb_build_object('id', 'row-' || n))
@@ -65,7 +67,7 @@ async fn find_dlq_and_the_console_show_a_consumer_that_identifies_events_by_thei
 }
 
 #[tokio::test]
-async fn find_and_the_console_show_a_consumer_whose_database_has_only_an_inbox() {
+async fn brewctl_and_the_console_show_a_consumer_whose_database_has_an_inbox_but_no_outbox() {
     let (producer, kafka) = (testkit::database(outbox::migrations("loans")).await, testkit::kafka());
     let (consumer, topic) =
         (testkit::database(inbox::migrations()).await, testkit::topic(&kafka, None).await);

@@ -41,7 +41,7 @@ async fn an_order_times_out_if_the_provider_hangs() {
 }
 
 #[tokio::test]
-async fn order_times_out_after_the_max_wait_ms_setting_even_if_payment_service_is_still_stopped() {
+async fn order_times_out_after_its_maximum_wait_even_if_payment_service_is_still_stopped() {
     let mut shop = Shop::open().await;
     shop.start(ORDERS, &[("BREW__ORDERS__ANSWER_TIMEOUT_MS", "2000"), ("BREW__ORDERS__MAX_WAIT_MS", "5000")])
         .await;

@@ -98,8 +98,8 @@ impl TestDatabase {
         database::connect_for_lookups(&self.options()).await.unwrap()
     }
 
-    /// Opens a connection pool as an application that uses the library would, with the database's default isolation
-    /// level.
+    /// Opens a connection pool with the database's default isolation level, as an application that uses Brew's library
+    /// would.
     ///
     /// # Panics
     /// Panics if Postgres returns an error.
@@ -190,8 +190,8 @@ pub(crate) async fn connect(url: &str) -> Client {
     let (client, connection) = config.application_name("fixture").connect(NoTls).await.unwrap();
     tokio::spawn(connection);
     // Switch to read committed and UTC, but only on a direct connection to Postgres. Behind a connection pooler, the
-    // next client would inherit these settings. The query recognizes a direct connection by an `application_name` that
-    // came from the client's startup message.
+    // next client would inherit these settings. The query treats the connection as direct if `application_name` was set
+    // by the client's startup message.
     let usual = "
         select set_config('default_transaction_isolation', 'read committed', false),
                set_config('timezone', 'UTC', false)

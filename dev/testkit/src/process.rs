@@ -67,7 +67,7 @@ fn command(program: &str, arguments: &[&str], settings: &[(&str, &str)]) -> Comm
 /// Reserves a loopback address for a server that will start later.
 ///
 /// A socket with `SO_REUSEADDR` stays bound to the address, without listening, until the test process exits. The server
-/// can still bind the address, but the kernel does not assign it to a process that binds port 0.
+/// can still bind the address, but the kernel does not assign the port to a process that binds port 0.
 ///
 /// # Panics
 /// Panics if no port is free.

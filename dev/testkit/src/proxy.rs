@@ -31,7 +31,7 @@ pub enum Replies {
 struct Holds {
     /// The number of times that the proxy has started or stopped delaying traffic. It is odd while traffic is delayed.
     changes: u64,
-    /// Returns true for the request at which the proxy starts to delay a connection's traffic.
+    /// During a hold, the proxy starts to delay a connection at the first request for which this function returns true.
     first: fn(&[u8]) -> bool,
     /// Returns true for a request that makes the proxy close the connection.
     refused: fn(&[u8]) -> bool,

@@ -162,8 +162,8 @@ impl Server {
         let copied = tokio::process::Command::new("cp").arg("-a").args([&self.data, &data]).status().await;
         assert!(copied.unwrap().success());
         configure_standby(&data, self.proxy.address, sync_slots);
-        // `brewctl local up` finds a server's data folder in `state.json`. Give the standby a copy of the primary's
-        // file that names the standby's data folder.
+        // `brewctl local up` finds a server's data folder in `state.json`. Copy the primary's file for the standby, and
+        // change the data folder in the copy.
         let state = std::fs::read_to_string(local::folder(&self.primary.profile).join("state.json")).unwrap();
         let mut state: Json = serde_json::from_str(&state).unwrap();
         state["postgres"]["how"]["System"]["data"] = data.to_str().into();

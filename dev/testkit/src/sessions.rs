@@ -1,4 +1,5 @@
-//! Helpers for tests that claim rows directly, without a relay.
+//! Helpers for tests that claim outbox rows directly, without a relay. A claim is a Postgres transaction that fetches a
+//! batch of pending rows and later marks them as published.
 
 use std::time::Duration;
 

@@ -7,7 +7,8 @@ use anyhow::Context;
 
 const MAX_COLUMNS: usize = 120;
 
-/// A rule that forbids `texts` in each file whose path contains one of the strings in `inside` and none in `except`.
+/// A rule that forbids the strings in `texts`. It applies to a file if the path contains a string from `inside`, and no
+/// string from `except`.
 struct Forbidden {
     texts: &'static [&'static str],
     inside: &'static [&'static str],

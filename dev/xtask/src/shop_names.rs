@@ -7,7 +7,7 @@ const PRODUCT_CRATES: [&str; 5] = ["brew-outbox", "inbox", "messaging", "outbox"
 const GENERIC_NAMES: &str = "DecodeError Envelope EventId OutboxId PROGRESS_PARTITIONS Place PlaceError \
                              dead_letter header is_name progress self topic";
 
-/// Paths that reach the shop's types and topics without starting at `events::`.
+/// Rust paths that refer to the shop's types and topics but do not start with `events::`.
 const INDIRECT_NAMES: [&str; 5] =
     ["NewEvent::of", "topic::ALL", "topic::INVENTORY", "topic::ORDERS", "topic::PAYMENTS"];
 

@@ -1,4 +1,5 @@
-//! Measures what Brew's table and `outbox_append` cost a writer, against a plain six-column outbox.
+//! Measures how much Brew's outbox table and `outbox_append` slow a writer down, compared with a plain six-column
+//! outbox.
 
 use serde::Serialize;
 
@@ -24,10 +25,12 @@ const WRITES: [&str; 3] = [
     "select outbox_append",
 ];
 
-/// The rounds are many and short, because a machine's speed drifts by more than the differences to be measured.
+/// The benchmark runs many short rounds, because over a long round the machine's speed would drift by more than the
+/// differences being measured.
 const ROUNDS_PER_REPEAT: u32 = 5;
 
-/// The median of the rounds' baseline rates, and the medians of their ratios.
+/// The transaction rate with the plain outbox, and the rates of the other two ways to write as fractions of that rate.
+/// Each value is the median over all rounds.
 #[derive(Serialize)]
 pub(crate) struct AppendCost {
     pub(crate) plain_per_second: f64,
@@ -35,7 +38,8 @@ pub(crate) struct AppendCost {
     pub(crate) append_share: f64,
 }
 
-/// Runs four pgbench clients, whose transactions each update one row and write one event. `part` names the database.
+/// Runs four pgbench clients, whose transactions each update one row and write one event. They use the database of the
+/// benchmark scenario `part`.
 pub(super) async fn measure(env: &Environment, args: &Args, part: Part) -> anyhow::Result<AppendCost> {
     let (client, folder) = (create_outbox(env, part).await?, tempfile::tempdir()?);
     client.batch_execute(&format!("{TABLES} {PLAIN_OUTBOX}")).await?;

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tenths_function_returns_equal_rates_for_a_steady_drain_and_falling_rates_for_a_slowing_one() {
+    fn rate_per_tenth_of_the_backlog_is_constant_for_a_steady_drain_and_falls_for_a_slowing_one() {
         let sample = |seconds: f64, events| Sample { seconds, events };
         let steady: Vec<_> = (0..=20).map(|at| sample(f64::from(at), i64::from(at) * 50)).collect();
         assert_eq!(tenths(&steady), [50.0; 10]);

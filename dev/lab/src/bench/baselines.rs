@@ -17,8 +17,7 @@ use super::{
     seed::{self, aggregates, payload},
 };
 
-/// The textbook table and index for a polled outbox, plus the other columns into which the `seed` module inserts
-/// values.
+/// The textbook table and index for a polled outbox, plus the extra columns that the `seed` module fills.
 const TABLE: &str = "
     create table outbox (
         id           bigserial   not null,
@@ -112,8 +111,8 @@ pub(crate) struct Produce<'e> {
 }
 
 impl<'e> Produce<'e> {
-    /// Connects to Kafka and warms up the broker with `WARMUPS` unmeasured rounds of `events` records each. The JVM of
-    /// a new broker has then JIT-compiled the code that handles produce requests.
+    /// Connects to Kafka and warms up the broker with `WARMUPS` unmeasured rounds of `events` records each. The warm-up
+    /// lets a new broker's JVM compile the code that handles produce requests.
     pub(crate) async fn open(env: &'e Environment, events: u64) -> anyhow::Result<Self> {
         let meter_client = env.create_database(Part::Produce).await?;
         let topic = env.create_topic(Part::Produce).await?;

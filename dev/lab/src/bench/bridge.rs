@@ -1,5 +1,6 @@
-//! Measures what a bridge costs an application's writers, beside Debezium on the same table. Also measures how long
-//! writers wait while a table with a large backlog is bridged.
+//! Measures how much a bridge slows an application's writers down, compared with Debezium on the same table. A bridge
+//! is a trigger that copies each new row of the application's own outbox table to Brew's outbox. Also measures how long
+//! writers wait while a bridge is installed on a table with a large backlog.
 
 use std::{path::Path, time::Duration};
 
@@ -57,7 +58,7 @@ struct Bench<'e> {
     ends: Ends,
     /// The folder for the pgbench script and Kafka Connect's files.
     folder: &'e Path,
-    /// The URL for Brew's commands, which names the outbox's schema.
+    /// The database URL for Brew's commands. Its `schema` parameter selects the schema that holds Brew's outbox.
     outbox_url: String,
 }
 
@@ -94,7 +95,7 @@ impl Bench<'_> {
         Ok(tokio::fs::write(self.file("script"), TRANSACTION.replace("TOPIC", topic)).await?)
     }
 
-    /// Empties the writers' table, runs them for `duration`, and returns their transactions per second.
+    /// Empties the `events` table, runs the writers for `duration`, and returns their transactions per second.
     async fn write(&self, duration: Duration) -> anyhow::Result<f64> {
         for statement in ["truncate events", "vacuum orders", "checkpoint"] {
             self.client.batch_execute(statement).await?;
@@ -112,7 +113,8 @@ impl Bench<'_> {
         Ok(rate)
     }
 
-    /// Waits until the topic has one record for each row of the writers' table, in addition to `before` records.
+    /// Waits until the topic has gained one record for each row of the `events` table. `before` is the number of
+    /// records that the topic started with.
     async fn until_delivered(&self, before: i64) -> anyhow::Result<()> {
         let rows: i64 = self.client.query_one("select count(*) from events", &[]).await?.try_get(0)?;
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -132,7 +134,8 @@ impl Bench<'_> {
         .await
     }
 
-    /// Returns the writers' rates with the trigger alone, and with a running publisher too.
+    /// Returns two transaction rates of the writers: with only the bridge's trigger, and with a publisher running as
+    /// well.
     async fn with_bridge(&self, duration: Duration) -> anyhow::Result<(f64, f64)> {
         self.bridge(&["--debezium", &self.file("connector")]).await?;
         let (before, alone) = (self.ends.sum().await?, self.write(duration).await?);
@@ -155,8 +158,9 @@ impl Bench<'_> {
         Ok(rate)
     }
 
-    /// Bridges a table with `rows` pending rows and no index for them, while a writer inserts a row every 10 ms.
-    /// Returns the command's duration in seconds, and the longest insert in milliseconds.
+    /// Installs a bridge on a table while a writer inserts a row every 10 ms. The table starts with `rows` pending
+    /// rows, and has no index for finding them. Returns the `bridge` command's duration in seconds, and the longest
+    /// insert in milliseconds.
     async fn bridge_backlog(&self, rows: u64) -> anyhow::Result<(f64, f64)> {
         note("  bridging a backlog");
         let fill = format!(

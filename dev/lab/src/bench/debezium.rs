@@ -11,8 +11,8 @@ use crate::{local::free_port, service_process::ServiceProcess};
 const CONVERTERS: &str = "key.converter=org.apache.kafka.connect.storage.StringConverter
                           value.converter=org.apache.kafka.connect.storage.StringConverter";
 
-/// Writes the files `connector` and `worker` to `folder`, with `connector` and `worker` as additional properties. The
-/// connector reads the database of the benchmark scenario `part`.
+/// Writes two properties files, named `connector` and `worker`, to `folder`. The arguments of the same names hold extra
+/// properties for each file. The connector reads the database of the benchmark scenario `part`.
 pub(super) async fn configure(
     env: &Environment,
     part: Part,
@@ -41,7 +41,7 @@ pub(super) async fn configure(
     Ok(tokio::fs::write(folder.join("worker"), worker).await?)
 }
 
-/// Creates the replication slot, so that no event is missed, and starts the worker that `folder` configures.
+/// Creates the replication slot, so that no event is missed, and starts a worker with the properties files in `folder`.
 pub(super) async fn start(client: &Client, jars: &Path, folder: &Path) -> anyhow::Result<ServiceProcess> {
     client.batch_execute("select pg_create_logical_replication_slot(current_database(), 'pgoutput')").await?;
     tokio::fs::write(folder.join("offsets"), "").await?;

@@ -30,8 +30,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// If a drain makes no progress for this time, the missing events count as lost.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the measurement continues after the last record has reached Kafka, so that it includes the marking of the
-/// last batch.
+/// How long the measurement continues after the last record has reached Kafka, so that it includes marking the last
+/// batch as published.
 const LAST_MARKS_WAIT: Duration = Duration::from_millis(100);
 
 /// The number of events that had reached Kafka `seconds` after the drain started.
@@ -83,7 +83,8 @@ impl<'e> Drain<'e> {
         Self::with_relay(env, part, create_outbox(env, part).await?, start, warmup).await
     }
 
-    /// Starts any relay with `start`, and lets it publish `warmup` events from the outbox that `client` uses.
+    /// Calls `start` to start a relay, which need not be Brew's. Lets the relay publish `warmup` events from the outbox
+    /// in the database of `client`.
     pub(crate) async fn with_relay(
         env: &'e Environment,
         part: Part,
@@ -153,7 +154,7 @@ impl<'e> Drain<'e> {
         Ok(count_pending(&self.client).await? == 0)
     }
 
-    /// Measures the latency of the same relay, which the rounds have warmed up.
+    /// Measures the relay's latency. Call this after the drain rounds, which warm the relay up.
     pub(crate) async fn measure_latency(&mut self, args: &Args) -> anyhow::Result<Latency> {
         self.resume().await?;
         vacuum_and_checkpoint(&self.client).await?;
@@ -179,8 +180,9 @@ impl<'e> Drain<'e> {
 }
 
 /// Returns the publisher settings that select CDC or exactly-once delivery, if the benchmark scenario `part` measures
-/// one of them. They also raise the idle-in-transaction and keepalive timeouts. The benchmark suspends the publisher
-/// between rounds, and it must not lose its exactly-once lanes or its replication connection meanwhile.
+/// one of them. The settings also raise the idle-in-transaction and keepalive timeouts, because the benchmark suspends
+/// the publisher between rounds. While suspended, the publisher must not lose its replication connection or its
+/// ownership of the exactly-once shards.
 fn mode_settings(part: Part) -> Vec<(&'static str, String)> {
     let mode = match part {
         Part::Cdc => ("BREW__SOURCES__BENCH__MODE", "cdc".to_owned()),
@@ -300,7 +302,7 @@ impl Until<'_> {
     }
 }
 
-/// Waits up to `limit` for every row to be marked.
+/// Waits up to `limit` for every row to be marked as published.
 pub(crate) async fn wait_until_marked(client: &Client, limit: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;
     while count_pending(client).await? > 0 && Instant::now() < deadline {

@@ -1,5 +1,5 @@
-//! The Postgres and Kafka servers of a benchmark run. They are either started for the run or named by environment
-//! variables. A run touches only the databases and topics that it has created.
+//! The Postgres and Kafka servers of a benchmark run. The run either starts its own servers, or finds existing ones
+//! through environment variables. A run touches only the databases and topics that it has created.
 
 use std::time::Duration;
 
@@ -62,12 +62,13 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// Whether another relay than Brew's publishes this scenario, from a plain six-column outbox.
+    /// Whether this scenario measures a relay other than Brew's. Such a relay reads a plain six-column outbox.
     pub(crate) fn is_peer(self) -> bool {
         matches!(self, Self::GoPoller | Self::Debezium | Self::ReplicaWalPoller)
     }
 
-    /// Whether this scenario compares relays, so that its events have no event type and no headers.
+    /// Whether this scenario is part of a comparison between relays. The events of such a scenario have no event type
+    /// and no headers.
     pub(crate) fn is_comparison(self) -> bool {
         self.is_peer() || matches!(self, Self::BesidePeers | Self::ReplicaWalBrew)
     }
@@ -138,8 +139,8 @@ impl Environment {
         local::discard(&self.profile).await
     }
 
-    /// Announces the benchmark `name`, and drops the databases of the earlier ones. They would fill the disk, above all
-    /// with the WAL that a replication slot retains.
+    /// Prints the `name` of the next benchmark, and drops the databases of the earlier benchmarks. Keeping those
+    /// databases would fill the disk, mostly with WAL retained by replication slots.
     pub(crate) async fn begin(&self, name: &str) -> anyhow::Result<()> {
         note(format_args!("{name} ..."));
         self.drop_databases().await
@@ -160,7 +161,8 @@ impl Environment {
     pub(crate) async fn use_replica_wal_level(&mut self) -> anyhow::Result<bool> {
         let Some(server) = self.state.postgres_process() else { return Ok(false) };
         let admin = operations::connect(self.state.postgres_url()?).await?;
-        // Postgres would refuse to start with a logical replication slot.
+        // Dropping the databases also drops their logical replication slots. Postgres would refuse to start at this
+        // `wal_level` if such a slot existed.
         self.drop_databases().await?;
         admin.batch_execute("alter system set wal_level = replica").await?;
         admin.batch_execute("checkpoint").await?;

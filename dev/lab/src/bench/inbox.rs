@@ -15,7 +15,7 @@ use super::{
 /// The default batch size of the library's consumer.
 const BATCH: i64 = 100;
 
-/// The accepted ids per second of one connection, including the commit of each batch.
+/// The number of ids that one connection accepts per second. The measured time includes the commit of each batch.
 #[derive(Serialize)]
 pub(crate) struct InboxRates {
     /// The number of ids that the Rust inbox and the SQL function each had before the measurement.
@@ -23,7 +23,8 @@ pub(crate) struct InboxRates {
     pub(crate) rust: f64,
     /// The SQL function's rate with random UUIDs, which are inserted all over the primary key's index.
     pub(crate) sql: f64,
-    /// Its rate with time-ordered UUIDs. Like the Rust inbox's outbox ids, those are inserted into one index page.
+    /// The SQL function's rate with time-ordered UUIDs. Consecutive UUIDs go into the same index page, as the Rust
+    /// inbox's outbox ids do.
     pub(crate) sql_ordered: f64,
 }
 

@@ -152,8 +152,8 @@ impl Args {
         self.only.is_empty() || self.only.contains(&measure)
     }
 
-    /// Returns `tool` if the benchmark `measure` is wanted. Without the tool, the benchmark is skipped, unless `--only`
-    /// has selected it.
+    /// Returns the path of the `tool` that the benchmark `measure` needs, or `None` if the benchmark should not run. A
+    /// missing tool is an error if `--only` has selected the benchmark. Without `--only`, the benchmark is skipped.
     fn tool_for<'t>(
         &self,
         measure: Measure,
@@ -246,7 +246,8 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         env.begin("backlog").await?;
         figures.backlog = Some(backlog::measure(env, args, events).await?);
     }
-    // This comes last, because the other benchmarks need logical decoding.
+    // Run the `wal_level=replica` benchmarks last, because that level disables logical decoding, which other benchmarks
+    // need.
     if let Some(poller) = replica_wal_poller
         && env.use_replica_wal_level().await?
     {

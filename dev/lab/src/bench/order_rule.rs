@@ -8,8 +8,7 @@ use std::collections::HashMap;
 /// Checks a topic against the ordering rule, one record at a time.
 #[derive(Default)]
 pub(crate) struct OrderRule {
-    /// Maps each record key to the partition of the first record with that key, and to the highest outbox id seen for
-    /// it.
+    /// For each record key, the partition of its first record and its highest outbox id so far.
     aggregates: HashMap<Vec<u8>, (i32, i64)>,
 }
 

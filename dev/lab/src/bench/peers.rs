@@ -23,11 +23,13 @@ pub(super) const PLAIN_OUTBOX: &str = "
                          published_at timestamptz);
     create index on outbox (id) where published_at is null";
 
-/// Debezium's warm-up, as a multiple of the others'. Its CPU use keeps falling while the JVM compiles its code.
+/// Debezium gets this many times more warm-up events than the other relays, because its CPU use keeps falling while the
+/// JVM compiles its code.
 const JVM_WARMUP_FACTOR: u64 = 16;
 
-/// Debezium's settings for the plain outbox. Its default poll interval of 500 ms would dominate its latency. It
-/// must ignore the logical decoding messages with which the benchmark flushes the WAL, because they have no topic.
+/// Debezium's settings for the plain outbox. Its default poll interval of 500 ms would dominate its latency. The
+/// benchmark flushes the WAL by emitting logical decoding messages. Debezium must ignore these messages, because they
+/// have no topic.
 const CONNECTOR: &str = "
     table.include.list=public.outbox
     poll.interval.ms=5
@@ -52,7 +54,8 @@ pub(crate) struct Contender {
     pub(crate) latency: Option<Latency>,
 }
 
-/// Measures Brew and the poller in alternating rounds. `parts` names the scenario of each.
+/// Measures Brew and the poller in alternating rounds. `parts` holds Brew's benchmark scenario, followed by the
+/// poller's.
 pub(super) async fn pollers(
     env: &Environment,
     args: &Args,
@@ -77,7 +80,8 @@ pub(super) async fn pollers(
     Ok(vec![finish("Brew", brew, args).await?, finish("Go poller", poller, args).await?])
 }
 
-/// Measures Debezium alone. In alternating rounds, it would have to read the WAL of the other relays too.
+/// Measures Debezium alone. If its rounds alternated with those of the other relays, it would have to read their WAL
+/// too.
 pub(super) async fn debezium(env: &Environment, args: &Args, jars: &Path) -> anyhow::Result<Contender> {
     let (client, folder) = (env.create_database(Part::Debezium).await?, tempfile::tempdir()?);
     let publication = "create publication dbz_publication for table outbox with (publish = 'insert')";

@@ -27,7 +27,7 @@ use super::{
     traced::Traced,
 };
 
-/// The columns of a [`row`].
+/// The headers of the table columns that [`row`] fills.
 const RATE_COLUMNS: [&str; 11] = [
     "",
     "events/s",

@@ -1,4 +1,5 @@
-//! Measures what one publisher costs with many outboxes in one database, each in its own schema.
+//! Measures the resource use of one publisher that serves many outboxes. The outboxes share one database, and each has
+//! its own schema.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -27,12 +28,13 @@ use super::{
 use crate::output::note;
 
 const URL_SETTING: &str = "BREW__SOURCES__BENCH__URL";
-/// The default of `--events` gives 500 outboxes.
+/// The number of outboxes is `--events` divided by this number, which gives 500 by default.
 const EVENTS_PER_OUTBOX: u64 = 400;
 /// One outbox in this many is active.
 const ACTIVE_ONE_IN: u64 = 50;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
-/// The time from a publisher's start to the measurement. The publisher closes an unused connection after ten seconds.
+/// How long to wait between starting a publisher and measuring it. This must exceed the ten seconds after which the
+/// publisher closes an unused connection.
 const SETTLE: Duration = Duration::from_secs(15);
 
 const CONNECTIONS: &str = "
@@ -44,7 +46,7 @@ pub(crate) struct TenantRun {
     /// The number of outboxes that receive 100 events per second each.
     pub(crate) active: u64,
     pub(crate) publisher_cores: f64,
-    /// This includes the writers' sessions.
+    /// The average number of cores that Postgres used, including for the writers' sessions.
     pub(crate) postgres_cores: Option<f64>,
     /// The highest number of the publisher's connections, sampled every second.
     pub(crate) connections: i64,
@@ -55,7 +57,8 @@ pub(crate) struct TenantRun {
 /// The records that were read from Kafka, each with the time at which it was read.
 type Arrivals = Arc<Mutex<Vec<(Received, Instant)>>>;
 
-/// Measures one idle outbox, 50 idle ones, and 500 of which ten are active.
+/// Measures three cases. By default, they are one idle outbox, 50 idle outboxes, and 500 outboxes of which ten are
+/// active.
 pub(super) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Checked<Vec<TenantRun>>> {
     let (client, topic) = (env.create_database(Part::Tenants).await?, env.create_topic(Part::Tenants).await?);
     let all = args.events.div_ceil(EVENTS_PER_OUTBOX);

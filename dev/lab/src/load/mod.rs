@@ -175,8 +175,8 @@ async fn await_consumers(state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Places the orders of `plan` and measures how fast they are accepted. If `state` gives access to the servers, it also
-/// waits for the orders to finish, and measures their completion and resource use.
+/// Places the orders of `plan` and measures how fast they are accepted. If `state` is given, this function also waits
+/// for the orders to finish, and measures their completion and resource use.
 pub(crate) async fn measure(
     plan: Plan,
     server: &Server,

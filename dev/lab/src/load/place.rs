@@ -157,7 +157,7 @@ fn retry_hint(status: &Status) -> Option<Duration> {
 ///
 /// A server that is shutting down sends an HTTP/2 GOAWAY frame, and does not process a request that was still on its
 /// way. The official gRPC clients resend such a request once without reporting an error ("transparent retries" in gRFC
-/// A6). tonic leaves that to its caller.
+/// A6). With tonic, the caller has to resend it.
 fn never_reached_the_service(status: &Status) -> bool {
     std::iter::successors(std::error::Error::source(status), |error| error.source()).any(|error| {
         let is_goaway =

@@ -28,8 +28,9 @@ pub(crate) async fn usable() -> Result<(), String> {
 
 /// Starts one service, waits until it is healthy, and returns its host ports.
 ///
-/// Each entry of `ports` is a container port and the environment variable that sets its host port in the compose file.
-/// A container port that Docker already publishes keeps its host port. Any other gets a free host port.
+/// Each entry of `ports` pairs a container port with the name of an environment variable. The compose file reads the
+/// host port from that variable. If Docker already publishes the container port, the host port stays the same.
+/// Otherwise, a free host port is chosen.
 pub(crate) async fn up<const N: usize>(
     profile: &Profile,
     service: &str,

@@ -125,7 +125,7 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     command.args(["-c", "unix_socket_directories=", "-c", "max_connections=300"]);
     // Allow 100 replication slots, because many tests run at once and each can use one.
     command.args(["-c", "max_replication_slots=100", "-c", "max_wal_senders=100"]);
-    // The command line would override a `wal_level` that was chosen with ALTER SYSTEM.
+    // Set `wal_level` only if ALTER SYSTEM has not set it, because a command-line value would override that setting.
     if !std::fs::read_to_string(data.join("postgresql.auto.conf")).is_ok_and(|set| set.contains("wal_level"))
     {
         command.args(["-c", "wal_level=logical"]);

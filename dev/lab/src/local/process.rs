@@ -47,7 +47,8 @@ impl Process {
         start_time(self.pid) == Some(self.began)
     }
 
-    /// Calls `probe` until it succeeds. Fails after 60 s, or if the process exits. The error names `server` and `log`.
+    /// Calls `probe` until it succeeds. Fails after 60 s, or if the process exits. The error message includes `server`
+    /// and the path of `log`.
     pub(crate) async fn wait_until_ready<T>(
         &self,
         server: &str,
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn start_time_from_ps_function_returns_a_time_for_a_live_process_and_none_after_it_exits() {
+    fn ps_reports_the_start_time_of_a_process_only_until_the_process_exits() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let pid = i32::try_from(child.id()).unwrap();
         assert!(start_time_from_ps(pid).is_some());

@@ -83,14 +83,14 @@ impl State {
         profile.read_state()
     }
 
-    /// Returns the servers that `DATABASE_URL` and `KAFKA_BROKERS` name, or else those in the state file. Fails if
-    /// neither names any servers.
+    /// Returns the servers at `DATABASE_URL` and `KAFKA_BROKERS` if both are set, and otherwise the servers in the
+    /// state file. Fails if there is no state file either.
     pub fn running(profile: &Profile) -> anyhow::Result<Self> {
         Self::found(profile)?.context(Addresses::NOT_RUNNING)
     }
 
-    /// Returns the servers that `DATABASE_URL` and `KAFKA_BROKERS` name, or else those in the state file. The variables
-    /// take precedence, because the state file may be left over from an earlier experiment.
+    /// Returns the servers at `DATABASE_URL` and `KAFKA_BROKERS` if both are set, and otherwise the servers in the
+    /// state file. The variables take precedence, because the state file may be left over from an earlier experiment.
     pub fn found(profile: &Profile) -> anyhow::Result<Option<Self>> {
         let here = Self::load(profile)?;
         let Some(given) = Self::given() else { return Ok(here) };
@@ -142,7 +142,7 @@ impl State {
         self.jaeger.as_ref().context("Jaeger is not running; run `brewctl local up --jaeger`")
     }
 
-    /// Whether neither Postgres nor Kafka is an external server, named by an environment variable.
+    /// Returns false if Postgres or Kafka is an external server, whose address comes from an environment variable.
     pub(crate) fn is_local(&self) -> bool {
         !matches!(self.postgres, Some(Postgres { how: PostgresKind::Given, .. }))
             && !matches!(self.kafka, Some(Kafka { how: KafkaKind::Given, .. }))

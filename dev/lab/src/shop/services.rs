@@ -15,7 +15,8 @@ use crate::{
     steps,
 };
 
-/// The number of publisher replicas. It is more than one, so that they have to share the shards.
+/// The number of publisher replicas. It is more than one, so that the replicas have to divide each outbox's shards
+/// between them.
 const PUBLISHERS: usize = 2;
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(60);
 

@@ -75,8 +75,8 @@ pub(crate) async fn chaos_kill_publisher(
 ) -> anyhow::Result<Run> {
     let mut publisher = publisher(state, delivery)?;
     publisher.env("BREW_FAULT_INJECTION", "after-ack-before-mark");
-    // Let one claim lock all 64 shards, so that the first batch has the requested size. No other publisher is running
-    // that would need a share of them.
+    // Let one batch take rows from all 64 shards of the outbox, so that the first batch has the requested size. No
+    // other publisher is running, so no shards need to be left for one.
     publisher.env("BREW__RELAY__MAX_SHARDS", "64");
     publisher.args(["--batch-size", &batch_size.to_string()]);
     run(&mut publisher, echo).await

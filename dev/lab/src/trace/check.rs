@@ -26,7 +26,7 @@ pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     problems
 }
 
-/// Checks that there is exactly one root span, and no orphan: a span whose parent is missing.
+/// Checks that there is exactly one root span, and that no span's parent is missing.
 fn shape(spans: &[Span]) -> Vec<String> {
     let mut problems = Vec::new();
     let ids: BTreeSet<&str> = spans.iter().map(|span| span.id.as_str()).collect();
