@@ -25,8 +25,8 @@ impl Database {
         Ok(Self { name, url: url.to_owned() })
     }
 
-    /// If the URL names a pattern of schemas, returns the outbox of each matching schema, named `NAME/SCHEMA`.
-    /// Otherwise returns this database.
+    /// If the URL has a schema pattern, such as `?schema=tenant_*`, returns one `Database` for each matching schema
+    /// that has an outbox. Each is named `NAME/SCHEMA`. Otherwise returns this database.
     pub async fn expand(self) -> Result<Vec<Self>> {
         let Some(pattern) = ConnectionString::schema_pattern(&self.url) else { return Ok(vec![self]) };
         let outbox = |schema: String| {

@@ -69,8 +69,8 @@ pub async fn all_subscriptions(databases: &Databases, kafka: &KafkaOptions) -> R
     subscriptions(databases, &topics(kafka).await?, Filter::default()).await
 }
 
-/// Returns a subscription for each of the dead letter [`topics`] that passes `filter` and is named after a consumer in
-/// `databases`.
+/// Returns the subscriptions that the dead letter [`topics`] belong to. A topic is skipped unless it passes `filter`
+/// and its name contains the name of a consumer in `databases`.
 pub async fn subscriptions(
     databases: &Databases,
     topics: &[String],
@@ -112,7 +112,7 @@ pub async fn inbox_consumers(databases: &Databases) -> Result<Vec<(Database, Str
     Ok(found)
 }
 
-/// Returns those of `topics` in which the Kafka consumer group `name` has committed an offset.
+/// Returns the subset of `topics` in which the Kafka consumer group `name` has committed an offset.
 pub async fn consumed_topics(kafka: &KafkaOptions, name: &str, topics: &[String]) -> Result<Vec<String>> {
     let committed = Group::new(kafka, name)?.committed(topics).await?.offsets;
     let consumed = committed.iter().filter(|(_, _, offset)| *offset > 0).map(|(topic, ..)| topic.to_owned());
@@ -218,7 +218,7 @@ impl Queue {
         Ok(expired)
     }
 
-    /// Removes the block that an expired dead letter, one that Kafka has deleted, still places on its aggregate.
+    /// Stops an expired dead letter from blocking its aggregate. A dead letter is expired if Kafka has deleted it.
     /// `position` is one of the positions that [`Self::expired`] returns.
     pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
         Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
@@ -243,8 +243,8 @@ impl Queue {
     }
 }
 
-/// Returns the envelope of a dead letter's event. The id of another producer's event is taken from the headers that
-/// Debezium and CloudEvents use.
+/// Returns the envelope of a dead letter's event. If Brew did not publish the event, its id is read from the `event-id`
+/// header, the CloudEvents id header or Debezium's `id` header.
 fn envelope(DeadLetter { received, .. }: &DeadLetter) -> Option<Envelope> {
     let by_header = |name| inbox::envelope_by_event_id(name, |name| received.header(name), None).ok();
     let foreign = || [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID].into_iter().find_map(by_header);

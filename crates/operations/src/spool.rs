@@ -79,9 +79,8 @@ impl<F: Serialize + DeserializeOwned> Spool<F> {
     }
 }
 
-/// Runs `read`, and stores the rows and records that it sends to its channel in `spools`, which holds one or more
-/// [`Spool`]s. `add` stores each item, and runs on a blocking thread. Returns the filled `spools` and the result of
-/// `read`.
+/// Runs `read`, which sends rows and records to a channel. On a blocking thread, `add` stores each of those items in
+/// `spools`, which holds one or more [`Spool`]s. Returns the filled `spools` and the result of `read`.
 pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
     mut spools: S,
     add: fn(&mut S, &F) -> Result<()>,
@@ -102,7 +101,7 @@ pub(crate) async fn fill<F: Send + 'static, S: Send + 'static, T>(
     Ok((spooling.await??, read?))
 }
 
-/// Sends a database row or Kafka record to the thread that [`fill`] has started to store it.
+/// Sends a database row or Kafka record to the thread on which [`fill`] stores them.
 pub(crate) async fn send<F>(facts: &mpsc::Sender<F>, fact: F) -> Result<()> {
     facts.send(fact).await.map_err(|_| Error::Unfinished("the temporary file was closed".to_owned()))
 }

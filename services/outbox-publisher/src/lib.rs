@@ -1,8 +1,8 @@
 //! The commands of `outbox-publisher`, which runs the relay as a process for one or more outboxes.
 //!
 //! [`publish_all`] is the default command. [`migrate_with`], [`bridge()`], [`await_schema`], [`setup_cdc()`] and
-//! [`doctor()`] prepare and check the databases. A **source** is one outbox that the [`settings`](mod@crate::settings)
-//! name.
+//! [`doctor()`] prepare and check the databases. A **source** is an outbox that is configured in the
+//! [`settings`](mod@crate::settings).
 
 pub mod settings;
 

@@ -94,7 +94,7 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
     if settings.sources.is_empty() {
         print_line(format_args!("no schema matches the pattern; create the schema first"));
     }
-    // One outbox that cannot be migrated must not keep the others on their old schema.
+    // Continue after a failure, so that one broken outbox does not prevent the others from being migrated.
     let mut failures = Vec::new();
     for (name, source) in &settings.sources {
         match migrate_source(&settings, name, source, options).await {
@@ -113,8 +113,9 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
     Err(Error::of_source(name, &format!("{why}{others}")))
 }
 
-/// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns the schema
-/// differences that prevent the adoption and the alternatives to it, or an empty list on success.
+/// Migrates one source's outbox, after adopting its existing table if `--adopt` is given. Returns an empty list on
+/// success. If the table cannot be adopted, returns the schema differences that prevent it, followed by suggested
+/// `bridge` commands.
 async fn migrate_source(
     settings: &Settings,
     name: &str,
@@ -154,7 +155,8 @@ async fn migrate_source(
     Ok(Vec::new())
 }
 
-/// Prints a warning for each table of the application that the schema of `source` hides, or would hide once it exists.
+/// Prints a warning for each application table that a Brew table of the same name hides in a role's search path. Brew's
+/// schema, which is set in the URL of `source`, need not exist yet.
 pub(crate) async fn warn_of_hidden_tables(
     client: &Client,
     source: &SourceSettings,
@@ -184,8 +186,8 @@ pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
     source.url.expose_secret().parse::<ConnectionString>().ok()?.get("schema").map(str::to_owned)
 }
 
-/// Waits until the outbox of every source has this version's schema. It does not wait for a pattern of schemas, because
-/// one broken tenant would then keep the publisher from starting for all.
+/// Waits until the outbox of every source has this version's schema. Sources with a schema pattern, such as `tenant_*`,
+/// are skipped. Otherwise one broken tenant would keep the publisher from starting for all tenants.
 ///
 /// # Errors
 /// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.

@@ -15,7 +15,8 @@ use crate::error::Error;
 /// The name of the source that `DATABASE_URL` sets.
 pub(crate) const DEFAULT_SOURCE: &str = "default";
 
-/// The publisher's settings, except for the keys that were added after version 1.0.0. [`AllSettings`] has those too.
+/// The publisher's settings, except for the keys that were added after version 1.0.0. [`AllSettings`] includes the
+/// newer keys.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -54,7 +55,8 @@ impl Settings {
         }
     }
 
-    /// Replaces each source that names a pattern of schemas with one source for each schema that matches now.
+    /// Expands each source whose URL has a schema pattern, such as `tenant_*`, into one source per currently matching
+    /// schema.
     pub(crate) async fn expand_patterns(mut self, which: Schemas) -> Result<Self, Error> {
         let mut sources = BTreeMap::new();
         for (name, source) in &self.sources {
@@ -86,9 +88,9 @@ impl Settings {
 pub struct AllSettings {
     /// The settings that version 1.0.0 already had.
     pub base: Settings,
-    /// The partition count that each topic must have: the shop's topics, and those in `kafka.topic_partitions`.
+    /// The partition count that each topic must have: the shop's topics, and the topics in `kafka.topic_partitions`.
     pub topic_partitions: BTreeMap<String, usize>,
-    /// The headers to write, as `relay.cloudevents` selects them.
+    /// Whether records also get the CloudEvents headers, from `relay.cloudevents`.
     pub format: RecordFormat,
     /// The maximum number of connections to one database, from `relay.max_connections`.
     pub max_connections: usize,
@@ -103,7 +105,7 @@ impl From<Settings> for AllSettings {
     }
 }
 
-/// The settings of one outbox, or of the outboxes in a pattern of schemas.
+/// The settings of one outbox, or of all outboxes whose schemas match a pattern such as `tenant_*`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SourceSettings {
@@ -131,7 +133,8 @@ impl SourceSettings {
         ConnectionString::schema_pattern(self.url.expose_secret()).is_some()
     }
 
-    /// Lists the outboxes of this source, which is called `name`. For a pattern, these are named `NAME/SCHEMA`.
+    /// Lists the outboxes of this source, which is called `name`. If the URL has a schema pattern, each outbox is named
+    /// `NAME/SCHEMA`.
     pub(crate) async fn expand(
         &self,
         name: &str,
@@ -232,7 +235,7 @@ fn invalid(name: &str, why: impl std::fmt::Display) -> settings::Error {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn default_toml_has_the_same_values_as_the_relay_crates_default_options() {
+    fn default_toml_matches_the_default_options_of_the_relay_crate() {
         assert_eq!(super::load(None).unwrap().upkeep, relay::UpkeepOptions::default());
         assert_eq!(super::load(None).unwrap().relay, relay::Options::default());
         assert_eq!(

@@ -74,9 +74,9 @@ pub struct Event {
 pub struct Verdict {
     /// The consumer's name.
     pub consumer: String,
-    /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. A discard is
-    /// recognised by the position of the event's Kafka record. If the event is in the inbox but its record was not
-    /// found, the outcome is therefore `applied or discarded`.
+    /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. The inbox has
+    /// both applied and discarded events, and telling them apart needs the position of the event's Kafka record. If the
+    /// event is in the inbox but its record was not found, the outcome is `applied or discarded`.
     pub outcome: &'static str,
     /// Why the consumer dead-lettered the event, if it did.
     pub reason: Option<String>,

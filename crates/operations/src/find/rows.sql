@@ -1,6 +1,6 @@
 -- Selects the newest $5 rows whose aggregate id is $1, whose id is $2 or whose event id is $3. Only rows with an id of
--- at least $4 are scanned. An older row is found only where an index exists: by its id, or because it is parked or is
--- held behind a failed row of its aggregate.
+-- at least $4 are scanned. An older row is found only through an index. Indexes cover the id, the parked rows, and the
+-- rows that wait behind a failed row of their aggregate.
 with matches as (
     select id, created_at from outbox where id >= $4 and (aggregate_id = $1 or event_id = $3)
      union

@@ -12,20 +12,21 @@ use crate::{
     dead_letters::{self, Queue, Subscription},
 };
 
-/// What shows that a consumer reads a topic.
+/// The evidence that a consumer reads a topic.
 #[derive(Clone, Copy)]
 enum Evidence<'k> {
-    /// It has a dead letter topic in this Kafka cluster.
+    /// The consumer has a dead letter topic in this Kafka cluster.
     DeadLetters(&'k KafkaOptions),
-    /// The consumer group of the same name has committed offsets.
+    /// A Kafka consumer group with the consumer's name has committed offsets in the topic.
     Offsets,
-    /// Nothing does, but its group may have another name. Only the events in its inbox get a verdict.
+    /// There is no evidence, but the consumer may still read the topic under another group name. An outcome is reported
+    /// only for the events in the consumer's inbox.
     InboxOnly,
 }
 
-/// Returns a row if an event is in a consumer's inbox, by its outbox id or by an event id alone. Discarding a dead
-/// letter also adds its event to the inbox, so the `discarded` column distinguishes a discarded event from an applied
-/// one.
+/// Returns a row if an event is in a consumer's inbox. The inbox stores either the event's outbox id and event id, or
+/// only an event id. Discarding a dead letter also adds its event to the inbox, so the `discarded` column distinguishes
+/// a discarded event from an applied one.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
                     where topic = $4 and origin = any ($5) and action = 'discard') as discarded
@@ -58,7 +59,8 @@ pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mu
     Ok(())
 }
 
-/// Adds the verdict of one consumer to each event of its topic.
+/// Finds what the subscription's consumer did with each event of the subscription's topic, and adds that outcome to the
+/// event.
 async fn add_verdicts(
     subscription: &Subscription,
     evidence: Evidence<'_>,
@@ -69,7 +71,8 @@ async fn add_verdicts(
     }
     let (client, mut queue) = (subscription.database.open().await?, None);
     for event in events.iter_mut().filter(|event| event.topic == subscription.topic) {
-        // A consumer of a bridged table may use the table's own id.
+        // If a bridge copied the event from an application's own outbox table, the `id` header has the event's id in
+        // that table. The consumer may have stored that id instead of Brew's event id.
         let headers: serde_json::Value = serde_json::from_str(&event.headers).unwrap_or_default();
         let bridged_id = headers[header::ID].as_str().map(inbox::event_uuid);
         let stored = client

@@ -67,7 +67,8 @@ pub async fn existing_databases(url: &str) -> Result<Vec<String>> {
     Ok(connect(url).await?.query_one(find, &[&DATABASES.as_slice()]).await?.try_get(0)?)
 }
 
-/// Waits up to `limit` until a service has passed its restore check, in which it compares its database with Kafka.
+/// Waits up to `limit` until a service has passed its restore check. In that check, the service compares its database
+/// with Kafka, to find events that were lost in a database restore.
 pub async fn await_restore_check(client: &Client, limit: Duration) -> Result<()> {
     let deadline = Instant::now() + limit;
     while client.query_opt("select from restore_check where restore_check_passed()", &[]).await?.is_none() {

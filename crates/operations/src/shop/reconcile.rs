@@ -1,4 +1,5 @@
-//! Reports the result of the services' restore checks, and compares the databases with each other.
+//! Reports the result of the services' restore checks, and compares the databases with each other. In a restore check,
+//! a service compares its database with Kafka, to find events that were lost in a database restore.
 
 use std::{
     pin::pin,
@@ -38,7 +39,8 @@ pub struct Item {
     pub detail: String,
 }
 
-/// A database to compare with. Its `query` lists the orders that the database being checked must also contain.
+/// A database to compare with. `query` lists orders that this database refers to. The database being checked must
+/// contain them too.
 struct Peer {
     database: &'static str,
     query: &'static str,
@@ -148,9 +150,9 @@ async fn items(client: &Client, sql: &str) -> Result<Vec<Item>> {
     rows.iter().map(item).collect()
 }
 
-/// Returns the orders that `peer` refers to and that the `target` database lacks. An order in progress is never
-/// reported as missing, because `target` stores an order before `peer` learns of it, and this function reads `peer`
-/// first.
+/// Returns the orders that `peer` refers to and that the `target` database lacks. `target` stores an order before
+/// `peer` learns of it, and this function reads `peer` first. An order in progress is therefore never reported as
+/// missing.
 async fn find_missing(servers: &Servers, peer: &Peer, client: &Client, target: &Target) -> Result<Vec<Item>> {
     let other = servers.open(peer.database).await?;
     let mut chunks = pin!(other.query_raw(peer.query, [0; 0]).await?.try_chunks(10_000));

@@ -9,8 +9,9 @@ use serde_json::Value as Json;
 
 use super::BridgeError;
 
-/// The options outside the router that a bridge either reproduces, or that do not affect the records. A trailing dot
-/// covers all options with that prefix.
+/// The accepted connector options, apart from the options of Debezium's outbox event router. Each one is either
+/// reproduced by a bridge or has no effect on the records. A name that ends in a dot is a prefix, and matches every
+/// option that starts with it.
 const KNOWN: &str = "
     name connector.class tasks.max plugin.name topic.prefix transforms key.converter value.converter header.converter
     key.converter.schemas.enable value.converter.schemas.enable header.converter.schemas.enable
@@ -31,7 +32,7 @@ const KNOWN_IN_ROUTER: &str = "
 /// The options of a Postgres connector whose only transformation is the outbox event router.
 pub(super) struct Connector {
     options: BTreeMap<String, String>,
-    /// `transforms.NAME.`, which starts each of the router's options.
+    /// The prefix of the router's options, `transforms.NAME.`.
     router_prefix: String,
 }
 
@@ -61,7 +62,8 @@ impl Connector {
             None => is_listed(KNOWN, name),
         };
         let unknown = connector.options.iter().filter(|(name, _)| !is_known(name));
-        // A line that continues a password without a backslash is parsed as an option, so a name may be a secret.
+        // If a password continues on a second line without a backslash, that line is parsed as an option name. The
+        // error therefore shows only names that look like real options.
         let is_option =
             |name: &str, value: &str| !value.is_empty() && (name.contains('.') || name == "predicates");
         let unknown: Vec<&str> = unknown
@@ -70,7 +72,8 @@ impl Connector {
         if !unknown.is_empty() {
             return Err(refuse(&unknown.join("`, `"), "cannot be reproduced by a bridge"));
         }
-        // A placeholder such as ${env:SLOT} would hide the slot, and the outbox would not be paused.
+        // Brew pauses its outbox for the handover from Debezium only if it finds the connector's replication slot. It
+        // could not find the slot if the name were a placeholder such as ${env:SLOT}.
         if !connector.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             return Err(refuse(
                 "slot.name",
@@ -100,7 +103,8 @@ impl Connector {
             .ok_or_else(|| refuse("table.include.list", "does not name exactly one table, so add --table"))
     }
 
-    /// Fails if the connector would capture the outbox's tables in `schema`. The router would stop at their first row.
+    /// Fails if the connector would capture Brew's own tables in `schema`. Debezium's router would stop at the first
+    /// row from one of those tables.
     pub(super) fn check_capture(&self, schema: &str) -> Result<(), BridgeError> {
         let includes = |option: &str, name: &str| {
             let Some(list) = self.get(option) else { return Ok(true) };

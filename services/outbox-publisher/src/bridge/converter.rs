@@ -1,4 +1,4 @@
-//! Builds the SQL expressions that give a column the bytes that a Kafka Connect converter would write.
+//! Builds SQL expressions that serialize a column's value as a Kafka Connect converter would.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ impl Column {
         })
     }
 
-    /// Returns the condition under which the router does not treat this payload as empty.
+    /// Returns an SQL condition that is false or null if Debezium's outbox router would treat this payload as empty.
     pub(super) fn is_not_blank(&self) -> String {
         match self.type_name.as_str() {
             "text" | "varchar" => format!(r"{}::text ~ '[^\u0001-\u0020]'", self.name),
@@ -78,7 +78,7 @@ pub(super) enum Converter {
 }
 
 impl Converter {
-    /// Returns the converter that `option`, such as `key.converter`, names.
+    /// Returns the converter that is configured in `option`, for example in `key.converter`.
     pub(super) fn of(connector: &Connector, option: &str) -> Result<Self, BridgeError> {
         let schemas = format!("{option}.schemas.enable");
         let has_schemas = !connector.get(&schemas).is_some_and(|value| value.eq_ignore_ascii_case("false"));
@@ -122,8 +122,8 @@ impl Converter {
         }
     }
 
-    /// Returns an expression for `column` as the record's value, with `table.expand.json.payload` set. An object
-    /// becomes compact JSON, and anything else is converted as it is without the option.
+    /// Returns an expression for `column` as the record's value, with `table.expand.json.payload` set. A JSON object is
+    /// written in compact form. The option has no effect on any other value.
     pub(super) fn expanded_value(self, column: &Column, keeps_nulls: bool) -> Result<String, BridgeError> {
         let (name, unexpanded) = (&column.name, self.value(column)?);
         if self == Self::String {
@@ -150,8 +150,8 @@ fn unsupported(column: &Column) -> BridgeError {
 }
 
 /// Returns an expression for the text of `json`, with the escapes that Kafka's JSON converter writes. That converter
-/// uses upper-case hexadecimal digits, and writes a character beyond U+FFFF as a surrogate pair. A key with other bytes
-/// would move to another partition.
+/// uses upper-case hexadecimal digits, and writes a character beyond U+FFFF as a surrogate pair. The bytes must match
+/// exactly, or a key could hash to another partition.
 fn like_jackson(json: &str) -> String {
     format!(
         r"(select case when brew_json !~ '\\u|[\U00010000-\U0010FFFF]' then brew_json else (
@@ -166,7 +166,8 @@ fn like_jackson(json: &str) -> String {
     )
 }
 
-/// Quotes `text` as an SQL string literal. A bridge's functions pin `standard_conforming_strings`.
+/// Quotes `text` as an SQL string literal. Backslashes need no escaping, because a bridge's SQL functions turn
+/// `standard_conforming_strings` on.
 pub(super) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

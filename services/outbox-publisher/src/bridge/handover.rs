@@ -1,6 +1,6 @@
 //! The steps of a handover from a running Debezium connector.
 //!
-//! Brew must not publish until the connector has sent every row that was committed before the trigger existed.
+//! Brew must not publish until the connector has sent every row that was committed before the bridge's trigger existed.
 //! Otherwise a newer event could overtake one of those rows.
 
 use tokio_postgres::{Client, types::Type};
@@ -8,7 +8,7 @@ use tokio_postgres::{Client, types::Type};
 use super::{BridgeError, connector::Connector};
 use crate::output::print_line;
 
-/// Prints what the operator must do once the trigger is committed.
+/// Prints what the operator must do once the bridge's trigger has been created.
 pub(super) async fn print_steps(client: &Client, connector: &Connector) -> Result<(), BridgeError> {
     let compression = connector.get("producer.override.compression.type").unwrap_or("none");
     print_line(format_args!(
@@ -31,7 +31,7 @@ pub(super) async fn print_steps(client: &Client, connector: &Connector) -> Resul
     Ok(())
 }
 
-/// Returns the steps of the handover. `lsn` is a WAL position after the trigger's commit.
+/// Returns the steps of the handover. `lsn` is a WAL position after the commit that created the bridge's trigger.
 pub(super) fn steps(connector: &Connector, lsn: &str) -> String {
     let slot = connector.slot();
     format!(

@@ -1,4 +1,5 @@
-//! `outbox-publisher bridge`: creates, tries out or removes the bridge of an application's own outbox table.
+//! `outbox-publisher bridge`: creates, previews or removes a bridge. A **bridge** is a trigger on an application's own
+//! outbox table. It appends each new row of that table to Brew's outbox.
 
 mod connector;
 mod converter;
@@ -103,7 +104,8 @@ pub enum BridgeError {
     /// `--source` does not select one of the listed sources.
     #[error("--source must be one of {0}")]
     Source(String),
-    /// The connector's file cannot be read, or has options that a bridge cannot reproduce. The text names them.
+    /// The connector's file cannot be read, or has options that a bridge cannot reproduce. The message names those
+    /// options.
     #[error("--debezium: {0}")]
     Connector(String),
     /// The table or the mapping is unsuitable, or a statement failed.

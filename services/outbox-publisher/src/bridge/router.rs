@@ -1,6 +1,8 @@
-//! Translates the options of Debezium's outbox event router to a bridge's mapping.
+//! Translates the options of Debezium's outbox event router to a bridge's mapping. A mapping is the set of SQL
+//! expressions that compute a record's key, topic, value and headers from a row.
 //!
-//! The rules follow `EventRouterDelegate.java` in Debezium 3.7. `make test-debezium` compares the records.
+//! The rules follow `EventRouterDelegate.java` in Debezium 3.7. `make test-debezium` compares Brew's records with
+//! Debezium's.
 
 use events::header;
 use outbox::bridge::Mapping;

@@ -1,5 +1,5 @@
-//! The checks with which `doctor` finds out whether an outbox is being published. They report a paused outbox, a
-//! broken bridge, a topic to which Kafka's ACLs deny writes, a parked row, and a row that stays pending.
+//! The `doctor` checks that detect whether an outbox is being published. These checks report a paused outbox, a broken
+//! bridge, a topic to which Kafka's ACLs deny writes, a parked row, and a row that stays pending.
 
 use std::time::Duration;
 

@@ -15,7 +15,8 @@ use outbox::shared::Schemas;
 use crate::settings::{self, Settings, SourceSettings};
 use report::Report;
 
-/// Checks the settings from `file` and the environment, and then the Postgres and Kafka servers that the settings name.
+/// Checks the settings from `file` and the environment, and then the Postgres and Kafka servers that are configured
+/// there.
 ///
 /// The topics of recent outbox rows are always checked, and `topics` names more topics to check. Prints the result of
 /// each check, and returns the number of problems.
@@ -46,7 +47,8 @@ pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize
     report.problem_count()
 }
 
-/// Checks each outbox of a pattern of schemas. Reports only their warnings and problems, and one summary.
+/// Checks every outbox whose schema matches the source's pattern, such as `tenant_*`. Reports only warnings and
+/// problems, followed by one summary line.
 async fn check_tenants(
     settings: &Settings,
     name: &str,

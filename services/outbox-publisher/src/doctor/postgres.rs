@@ -20,7 +20,8 @@ pub(super) const CONNECTION_FIX: &str = "check the database URL, its login and p
 const OUTBOX_SCHEMA: &str = "
     select nspname::text from pg_namespace n join pg_class c on relnamespace = n.oid where c.oid = 'outbox'::regclass";
 
-/// Lists the roles that own the outbox or one of its partitions, and whose privileges the current role lacks.
+/// Lists the owners of the outbox table and its partitions. An owner is left out if the current role has that owner's
+/// privileges.
 const OTHER_OWNERS: &str = "
     select format('%s, the owner of %s', relowner::regrole, min(relname))
       from pg_class
@@ -67,8 +68,8 @@ pub(super) async fn check(
     }
 }
 
-/// Checks that a worker could publish, by running a claim that locks no shard. Returns `false` if it has reported a
-/// problem.
+/// Checks that a relay worker could publish, by running a worker's transaction (a claim) with an empty list of shards.
+/// Returns `false` if a problem was reported.
 ///
 /// Workers connect with `url`, whose login can differ from the one in `direct_url`. The earlier checks used
 /// `direct_url`, so this function checks the privileges and row-level security again for `url`.

@@ -29,8 +29,8 @@ pub(super) struct Report {
     pub(super) subject: String,
     /// While this is set, checks that pass are not recorded.
     pub(super) is_brief: bool,
-    /// Whether `doctor` has waited in vain for a row to be published. It does that only once, however many outboxes
-    /// are stuck.
+    /// Whether `doctor` has already timed out while waiting for a row to be published. After one timeout, it does not
+    /// wait for the rows of other stuck outboxes.
     pub(super) has_waited: bool,
     findings: Vec<Finding>,
 }

@@ -25,8 +25,8 @@ const MISSING_GRANTS: &str = "
      where oid in (to_regproc('outbox_source_name'), to_regproc('outbox_check_size'))
        and not has_function_privilege(oid, 'execute')";
 
-/// Lists each table of the outbox whose row-level security applies to the current role, with the statement that exempts
-/// the role.
+/// Lists the outbox's tables on which row-level security applies to the current role. The `fix` column has a statement
+/// that exempts the role.
 const ROW_SECURITY: &str = "
     select oid::regclass::text as name,
            case when pg_has_role(relowner, 'usage')
@@ -105,7 +105,8 @@ pub(super) async fn sees_every_row(client: &Client, report: &mut Report) -> Resu
     Ok(tables.is_empty())
 }
 
-/// Mentions an outbox in another schema, because `migrate` would install a second one beside it.
+/// Returns the fix for a search path that has no outbox. If another schema has an outbox, the fix names that schema,
+/// because running `migrate` would install a second outbox.
 async fn no_outbox_fix(client: &Client) -> Result<String, Error> {
     let own = texts(client, "select unnest(current_schemas(false))::text").await?;
     let all = matching_schemas(client, "*", Schemas::WithOutbox).await?;

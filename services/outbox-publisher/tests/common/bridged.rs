@@ -46,7 +46,8 @@ impl Bridged {
         outbox::connect_to_primary(&self.url).await.unwrap()
     }
 
-    /// Runs `outbox-publisher` with `arguments`, which a shell splits. Returns its output, as an error if it fails.
+    /// Runs `outbox-publisher`, using a shell to split `arguments`. Returns the program's output: as `Ok` if it
+    /// succeeds, and as `Err` otherwise.
     pub(crate) async fn run(&self, arguments: &str) -> Result<String, String> {
         let script = self.script(arguments);
         let settings = [("DATABASE_URL", self.url.as_str()), ("KAFKA_BROKERS", &testkit::kafka().brokers)];
@@ -55,7 +56,7 @@ impl Bridged {
         if run.status.success() { Ok(output) } else { Err(output + &String::from_utf8_lossy(&run.stderr)) }
     }
 
-    /// Starts `outbox-publisher` with `arguments`, which a shell splits.
+    /// Starts `outbox-publisher`, using a shell to split `arguments`.
     pub(crate) fn start(&self, arguments: &str) -> Service {
         let settings = [("DATABASE_URL", self.url.as_str()), ("KAFKA_BROKERS", &testkit::kafka().brokers)];
         Service::start("sh", &["-c", &self.script(arguments), PROGRAM], &settings)
@@ -123,7 +124,8 @@ impl Bridged {
         found
     }
 
-    /// Asserts that `records` have every event of [`Self::write_until`], with first occurrences in commit order.
+    /// Asserts that `records` contain every event that [`Self::write_until`] wrote. Apart from duplicates, each
+    /// aggregate's events must be in commit order.
     pub(crate) async fn assert_complete_and_ordered(&self, records: &[Received]) {
         let rows = self.database.client().await.query("select id, version from orders", &[]).await.unwrap();
         let expected = rows.iter().map(|row| (row.get(0), (1..=row.get(1)).collect())).collect();

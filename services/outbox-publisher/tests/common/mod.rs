@@ -8,7 +8,7 @@ use testkit::{History, Service, TestDatabase, history, run_to_end};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_outbox-publisher");
 
-/// The publishers' batch size. It is small, so that each publisher runs many claims and contends with the other
+/// The publishers' batch size. It is small, so that each publisher runs many batches and contends with the other
 /// publishers.
 const BATCH: &str = "40";
 
@@ -26,8 +26,8 @@ pub(crate) struct Stage {
 impl Stage {
     /// Creates a `Stage` whose publishers use exactly-once delivery.
     pub(crate) async fn exactly_once(kafka: KafkaOptions) -> Self {
-        // Give the outbox a unique name. The lanes' Kafka transactional ids contain that name, so tests with the same
-        // name would fence each other's producers.
+        // Give the outbox a unique name. The publishers' Kafka transactional ids contain that name, so tests with the
+        // same name would fence each other's producers.
         let source = format!("shop-{}", uuid::Uuid::new_v4().simple());
         testkit::progress_topic(&kafka, &source).await;
         let topic = testkit::topic(&kafka, None).await;
@@ -138,8 +138,8 @@ impl Stage {
         self.assert_delivered().await
     }
 
-    /// Asserts that every row is marked and that its event is in the topic, in order per aggregate. These assertions
-    /// must hold after any injected fault.
+    /// Asserts that every row is marked as published and that its event is in the topic, in order per aggregate. These
+    /// assertions must hold after any injected fault.
     pub(crate) async fn assert_delivered(&self) -> History {
         let records =
             messaging::read_all(&self.kafka, &self.topic, std::time::Duration::from_secs(60)).await.unwrap();
@@ -203,13 +203,15 @@ pub(crate) async fn crash_at(
     let (delivery, cdc) = (stage.delivery, stage.cdc);
     let case = format!("{point} after {passes_before}, {replicas} replica(s), {delivery}, cdc: {cdc}");
     let points = format!("{point}={passes_before}*off->return");
-    // A polling replica that stands by would never reach its fail point. With `max_shards` below 64, it does not stand
-    // by. The batch size already limits its claims to fewer shards than that.
+    // By default, a polling replica can stay idle while another publishes, and would never reach its fail point.
+    // Setting `max_shards` below 64 prevents this. The limit of 63 changes nothing else, because the small batch size
+    // already limits each batch to fewer shards.
     let settings = [("FAILPOINTS", points.as_str()), ("BREW__RELAY__MAX_SHARDS", "63")];
     let victim = tokio::spawn(stage.publisher(&settings).ended());
     if delivery == "exactly-once" || cdc {
-        // Wait until the publisher that will crash holds a lane or the CDC leader lock. Otherwise the other publishers
-        // could take all the work, and this publisher would never reach its fail point.
+        // Wait until the publisher that will crash holds the CDC leader lock or the lock of an exactly-once lane (a
+        // quarter of the shards). Otherwise the other publishers could take all the work, and this publisher would
+        // never reach its fail point.
         stage.append(400, 50).await;
         let locks = "select count(*) from pg_locks where locktype = 'advisory'
                         and database = (select oid from pg_database where datname = current_database())";

@@ -42,7 +42,7 @@ fn id_and_content(record: &Received) -> (String, Content) {
 }
 
 #[tokio::test]
-async fn debezium_and_brews_publisher_send_the_same_records_for_the_same_rows() {
+async fn debezium_and_brew_send_the_same_records_for_the_same_rows() {
     let stage = Stage::polling(testkit::kafka()).await;
     let client = stage.database.client().await;
     outbox::setup_stream(&client).await.unwrap();

@@ -8,7 +8,8 @@ pub(crate) fn deploy_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/debezium").join(name)
 }
 
-/// The options that every bridged connector in these tests has. `name` is also the name of its slot.
+/// Returns the connector options that all bridge tests share. `name` is the name of both the connector and its
+/// replication slot.
 pub(crate) fn connector_properties(name: &str, table: &str) -> String {
     format!(
         "name={name}
@@ -52,7 +53,8 @@ pub(crate) struct Connect {
 }
 
 impl Connect {
-    /// Starts a worker with new offsets. `worker_options` are added to deploy/debezium/worker.properties.
+    /// Starts a Kafka Connect worker that has no stored offsets. `worker_options` are added to
+    /// deploy/debezium/worker.properties.
     pub(crate) fn start(database: &TestDatabase, connectors: &[PathBuf], worker_options: &str) -> Self {
         let jars =
             std::env::var("DEBEZIUM_JARS").expect("DEBEZIUM_JARS: run this test with `make test-debezium`");

@@ -42,7 +42,7 @@ async fn handover_from_debezium_and_back_under_load_loses_and_reorders_nothing()
         until("the slot to be dropped", async || application.batch_execute(queries[1]).await.ok()).await;
         fixture.until_written(200).await;
 
-        // The way back.
+        // Hand the table back to Debezium.
         create_slots(&fixture.database, &["handover"]).await;
         fixture.until_written(50).await;
         fixture.run(&format!("{bridge} --remove")).await.unwrap();

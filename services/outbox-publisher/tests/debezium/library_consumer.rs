@@ -1,4 +1,4 @@
-//! The library's `Consumer` reads the real Debezium's records.
+//! Tests that `brew_outbox::Consumer` can read records from a real Debezium connector.
 
 use brew_outbox::{Consumer, Message, consumer::each, sea_orm::ConnectionTrait};
 

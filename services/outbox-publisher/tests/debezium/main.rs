@@ -1,5 +1,5 @@
-//! Tests that run the real Debezium. Run them with `make test-debezium`. They need Java, the jars of
-//! deploy/debezium/pom.xml in the folder that `DEBEZIUM_JARS` names, and a `PYTHON` with confluent-kafka.
+//! Tests that run the real Debezium. Run them with `make test-debezium`. They need Java. `DEBEZIUM_JARS` must be a
+//! folder with the jars from deploy/debezium/pom.xml, and `PYTHON` must be an interpreter that has confluent-kafka.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod brew_outbox;

@@ -127,7 +127,7 @@ impl Case {
     }
 }
 
-/// Reads the topics whose names start with `prefix`, with a client that Brew did not write.
+/// Reads the topics whose names start with `prefix`, with a Python Kafka client that is independent of Brew.
 async fn read(prefix: &str) -> Vec<Json> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/debezium/read_topics.py");
     let python = std::env::var("PYTHON").expect("PYTHON: run this test with `make test-debezium`");
@@ -143,7 +143,8 @@ async fn bridge_and_debezium_send_the_same_records_with_every_supported_converte
     let files = CASES.map(|case| folder.path().join(case.name));
     for (number, (case, file)) in CASES.iter().zip(&files).enumerate() {
         std::fs::write(file, case.properties(&prefix)).unwrap();
-        // Give every other connector to Brew as the JSON of Connect's REST API.
+        // Pass half of the configurations to Brew as properties files, and the other half in the JSON format of Kafka
+        // Connect's REST API.
         let config = java_properties::read(case.properties(&prefix).as_bytes()).unwrap();
         std::fs::write(file.with_extension("json"), json!({"name": case.name, "config": config}).to_string())
             .unwrap();

@@ -11,8 +11,8 @@ use testkit::{Server, Service};
 
 const ACTIVE_SLOTS: &str =
     "select count(*) from pg_replication_slots where active and database = current_database()";
-/// Selects the LSN that the CDC leader stored after its last sweep. In a sweep, the leader reads pending rows from the
-/// table instead of the WAL.
+/// Selects the LSN that the CDC publisher stored after its last sweep. In a sweep, the publisher reads pending rows
+/// from the table instead of the WAL.
 const SWEPT_LSN: &str = "select coalesce(swept_lsn - '0/0'::pg_lsn, 0)::bigint from outbox_stream";
 
 async fn until_streaming(stage: &Stage) {

@@ -40,8 +40,8 @@ async fn cdc_loses_no_event_if_the_broker_crashes() {
 async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     let publishers = two_publishers(&stage).await;
     broker.kill().await;
-    // Wait until no claim is open. Each publisher must mark the rows that Kafka acknowledged before the crash, and must
-    // then release its shard locks while the broker is down.
+    // Wait until no publisher has an open Postgres transaction. Each publisher must mark the rows that Kafka
+    // acknowledged before the crash, and must then release its shard locks while the broker is down.
     let claims = "select count(*) from pg_stat_activity where datname = current_database()
                    and application_name = 'brew-relay' and state = 'idle in transaction'";
     testkit::until("the claims to end", async || (stage.number(claims).await == 0).then_some(())).await;
@@ -52,7 +52,7 @@ async fn kill_and_restart(mut broker: Broker, stage: Stage) {
 /// Fault injection delays each batch for 50 ms after its Kafka transaction commits and before its rows are marked, so
 /// that the broker is likely to be killed between these two steps.
 #[tokio::test]
-async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_between_kafka_commit_and_mark() {
+async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_before_sent_rows_are_marked_published() {
     let mut broker = Broker::start().await;
     let stage = Stage::exactly_once(broker.options()).await;
     let slow = [("FAILPOINTS", "relay-all-acked=delay(50)")];
@@ -175,7 +175,7 @@ async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
 /// success for records that no broker stored. A publisher replaces its producer after each timeout, so the test sets a
 /// short send deadline to get many new producers. Every marked row must be in the topic.
 #[tokio::test]
-async fn every_marked_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_sync_replicas() {
+async fn every_published_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_sync_replicas() {
     let broker = Broker::start().await;
     let second = broker.second().await;
     let topic = testkit::topic_on_two(&broker.options()).await;

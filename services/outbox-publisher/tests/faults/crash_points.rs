@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Upper limits on how often a publisher passes a fail point before it crashes. `MAX_RECORDS` applies to fail points
-/// that are reached once per record, and `MAX_BATCHES` to those that are reached once per batch. A batch has 40
+/// that are reached once per record, and `MAX_BATCHES` to fail points that are reached once per batch. A batch has 40
 /// records, so both limits put the crash within the first five batches.
 const MAX_RECORDS: u32 = 200;
 const MAX_BATCHES: u32 = 5;
@@ -38,7 +38,8 @@ async fn exactly_once_and_cdc_lose_no_event_if_a_publisher_crashes_at_a_random_m
                 let stage = Stage::exactly_once(testkit::kafka()).await;
                 let at = (point, passes(&mut rng, point));
                 crash_at(&stage, at, replicas, Repeats::None).await;
-                // Skip this fail point in CDC mode, because a publisher runs no claims while it reads from the WAL.
+                // Skip this fail point in CDC mode, because it follows a query for pending rows. A publisher does not
+                // run that query while it reads the WAL.
                 if point != "relay-claimed" {
                     let repeats = if point == "relay-all-acked" { repeats } else { Repeats::Any };
                     let at = (point, passes(&mut rng, point));

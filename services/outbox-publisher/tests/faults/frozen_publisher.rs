@@ -14,14 +14,15 @@ use crate::{
 /// After SIGCONT, the first publisher sends its stale batch, but cannot mark the rows. The stale records are
 /// duplicates, and the first copies of all events are still in order. The publisher then resumes normal work.
 #[tokio::test]
-async fn publisher_frozen_during_a_claim_causes_duplicates_but_no_loss_or_reordering() {
+async fn publisher_frozen_while_holding_shard_locks_causes_duplicates_but_no_loss_or_reordering() {
     let mut rng = seeded_rng("frozen");
     for _ in 0..rounds() {
         let stage = Stage::polling(testkit::kafka()).await;
         stage.append(1000, 50).await;
         let points = format!("relay-claimed={}*off->1*delay(2000)->off", rng.u32(0..10));
         let frozen = stage.publisher(&[&SHORT_TIMEOUTS[..], &[("FAILPOINTS", &points)]].concat());
-        // Wait until the fail point is delaying a claim. That claim is the only transaction that stays idle for 600 ms.
+        // Wait until the fail point is delaying the transaction that has locked the shards. No other transaction stays
+        // idle for 600 ms.
         let in_claim = "select count(*) from pg_stat_activity
                          where datname = current_database() and application_name = 'brew-relay'
                            and state = 'idle in transaction'
@@ -43,8 +44,8 @@ async fn publisher_frozen_during_a_claim_causes_duplicates_but_no_loss_or_reorde
     }
 }
 
-/// With the default settings, Postgres ends a frozen polling publisher's claim after 10 seconds, which is a third of
-/// `idle_in_transaction_timeout_ms`. The test accepts 9 to 19 seconds, so it fails if Postgres waits for the full 30
+/// With the default settings, Postgres ends a frozen polling publisher's transaction after 10 seconds, which is a third
+/// of `idle_in_transaction_timeout_ms`. The test accepts 9 to 19 seconds, so it fails if Postgres waits for the full 30
 /// seconds of that setting.
 #[tokio::test]
 async fn second_publisher_takes_over_the_shards_of_a_frozen_publisher_after_9_to_19_seconds() {

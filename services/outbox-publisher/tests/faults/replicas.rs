@@ -32,7 +32,8 @@ async fn adding_and_removing_publisher_replicas_under_load_causes_no_duplicates(
 }
 
 /// One aggregate has the first 20,000 events. The 3,000 events of 1,000 other aggregates must not wait for that
-/// backlog, unless they are in the same shard. A shard's rows are sent in id order, so those events do wait.
+/// backlog, unless they are in the same shard. Events in the same shard do wait, because a shard's rows are sent in id
+/// order.
 #[tokio::test]
 async fn backlog_of_20000_rows_of_one_aggregate_does_not_block_the_other_shards() {
     let stage = Stage::polling(testkit::kafka()).await;

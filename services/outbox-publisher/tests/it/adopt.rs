@@ -61,8 +61,8 @@ async fn adopt_keeps_a_million_rows_intact_despite_concurrent_writers_and_an_int
         })
         .await;
         drop(interrupted);
-        // Update one row and delete another that the interrupted adoption has already copied. The second adoption must
-        // pick up both changes.
+        // Update one row and delete another. The interrupted adoption has already copied both rows. The second adoption
+        // must pick up both changes.
         let changes =
             "update outbox set published_at = now() where id = 1000; delete from outbox where id = 2000";
         client.batch_execute(changes).await.unwrap();

@@ -233,7 +233,7 @@ async fn cdc_ignores_the_stored_lsns_of_an_outbox_that_was_copied_from_another_s
 /// With `--exit-when-drained`, the publisher of a paused outbox exits although rows are pending. After the outbox is
 /// resumed, the next run publishes those rows.
 #[tokio::test]
-async fn cdc_publisher_run_with_the_exit_when_drained_flag_exits_if_the_outbox_is_paused() {
+async fn exit_when_drained_flag_stops_a_cdc_publisher_if_the_outbox_is_paused() {
     let stage = Stage::cdc(testkit::kafka()).await;
     stage.append(100, 10).await;
     let mut client = stage.database.client().await;
@@ -249,7 +249,7 @@ async fn cdc_publisher_run_with_the_exit_when_drained_flag_exits_if_the_outbox_i
 /// CDC parks an oversized row as polling does, and the aggregate's later rows wait. After an operator discards the
 /// parked row, the waiting rows are published before any newer rows.
 #[tokio::test]
-async fn cdc_publishes_an_aggregates_later_rows_in_order_after_its_parked_row_is_discarded() {
+async fn cdc_publishes_blocked_rows_in_order_after_the_parked_row_ahead_of_them_is_discarded() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[("BREW__KAFKA__MAX_MESSAGE_BYTES", "3000")]);
     until_streaming(&stage).await;

@@ -1,5 +1,5 @@
-//! Tests of the replication connection that CDC mode opens. Postgres can refuse it even if it accepts an ordinary
-//! connection.
+//! Tests of the replication connection that CDC mode opens. Postgres can refuse a replication connection while
+//! accepting ordinary connections.
 
 use nix::sys::signal::Signal;
 use testkit::{Server, Service, TestDatabase, free_address, http_get, run_to_end, until};

@@ -45,7 +45,7 @@ async fn cdc_keeps_events_in_order_if_the_publication_briefly_omits_the_outbox_t
 }
 
 #[tokio::test]
-async fn cdc_publishes_a_row_whose_published_at_an_operator_resets_to_null() {
+async fn cdc_publishes_a_row_after_its_published_at_column_is_reset_to_null() {
     let (stage, publisher) = started().await;
     let reset = format!(
         "insert into outbox (aggregate_id, topic, payload, published_at) values ('a', '{}', '1', now());
@@ -108,7 +108,7 @@ async fn cdc_does_not_send_an_event_while_its_commit_waits_for_synchronous_repli
 }
 
 #[tokio::test]
-async fn cdc_publisher_run_with_the_exit_when_drained_flag_advances_the_replication_slot() {
+async fn cdc_publisher_advances_the_replication_slot_when_run_with_the_exit_when_drained_flag() {
     let stage = Stage::cdc(testkit::kafka()).await;
     for _ in 0..2 {
         stage.append(100, 10).await;
@@ -158,8 +158,8 @@ async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set(
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
-    // For the first rows that a new publisher reads from the WAL, it queries the table to check that they are still
-    // pending. Publish some rows now, so that the row under test is handled without that query.
+    // A new publisher queries the table to check that its first rows from the WAL are still pending. Publish some rows
+    // now, so that the row under test is handled without that query.
     stage.append(100, 10).await;
     stage.until_published().await;
     let old = format!(

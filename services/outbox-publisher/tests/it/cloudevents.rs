@@ -1,4 +1,5 @@
-//! The setting `relay.cloudevents`. `make test-consumers` also reads such a record with the CloudEvents SDK.
+//! Tests of the setting `relay.cloudevents`, which adds CloudEvents headers to each record. `make test-consumers` also
+//! reads such a record with the CloudEvents SDK.
 
 use crate::common::Stage;
 

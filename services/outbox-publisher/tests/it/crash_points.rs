@@ -51,7 +51,7 @@ async fn publisher_sends_a_batch_again_if_the_transaction_that_marks_it_rolls_ba
 
 /// The publisher is killed during its commit. Postgres completes the commit, so nothing is sent again.
 #[tokio::test]
-async fn killing_the_publisher_while_its_claim_is_committing_causes_no_duplicates() {
+async fn killing_the_publisher_during_its_postgres_commit_causes_no_duplicates() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
     on_first_commit(&stage, "pg_advisory_xact_lock(7)").await;

@@ -1,5 +1,5 @@
 //! Tests of exactly-once delivery when a publisher freezes, when it cannot reach Kafka, and when Kafka fences its
-//! producer. Also tests the progress topic, in which each lane records the rows that it has sent.
+//! producer. Also tests the progress topic, in which publishers record the rows that they have sent.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn exactly_once_publisher_sends_no_duplicates_when_it_resumes_after_being_
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// Another Kafka producer repeatedly connects with the lanes' transactional ids, which fences the publisher's
+/// Another Kafka producer repeatedly connects with the publisher's transactional ids, which fences the publisher's
 /// producers. Each time, the publisher's Kafka transaction fails, and the publisher reconnects with the same
 /// transactional id.
 #[tokio::test]
@@ -61,8 +61,8 @@ async fn exactly_once_publisher_reconnects_without_duplicates_after_kafka_fences
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// A publisher that can reach Postgres but not Kafka must release its lanes, or in CDC mode the leader lock. Another
-/// replica may be able to reach both servers.
+/// A publisher that can reach Postgres but not Kafka must release its exactly-once locks, or in CDC mode the leader
+/// lock. Another replica may be able to reach both servers.
 #[tokio::test]
 async fn publisher_that_cannot_reach_kafka_lets_another_replica_publish_the_outbox() {
     let kafka = testkit::kafka();

@@ -136,7 +136,7 @@ async fn row_level_security_stops_publishing_until_the_fix_that_doctor_prints_is
             testkit::stream(&stage.database).await;
         }
         // Row-level security applies to a table's owner only if it is forced. The test case with an empty `policy` does
-        // not force it, so that case publishes as the writer role instead of the owner.
+        // not force it. That case therefore publishes as the writer role instead of the owner.
         let url = if policy.is_empty() { &writer.url } else { &owner.url };
         let role = hardened.writer_role();
         let secure = format!(

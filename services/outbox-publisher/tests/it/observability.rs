@@ -6,7 +6,7 @@ use crate::common::{PROGRAM, terminate};
 
 /// Also checks that `/metrics` reports failed records by topic, and the usage of the `NOTIFY` queue.
 #[tokio::test]
-async fn publisher_sends_the_rows_creation_time_in_the_outbox_created_at_header() {
+async fn publisher_sends_the_creation_time_of_a_row_in_the_outbox_created_at_header() {
     let (kafka, admin) = (testkit::kafka(), free_address());
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

@@ -1,5 +1,5 @@
 //! Tests in which another tool, such as an ORM, drops or empties the outbox's tables. `doctor` must report the damage,
-//! and `migrate` must restore the tables and their bookkeeping rows, such as those in `outbox_shard`.
+//! and `migrate` must restore the tables and their bookkeeping rows, such as the rows of `outbox_shard`.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ async fn migrate_repairs_an_outbox_of_any_release_after_its_tables_are_truncated
 }
 
 #[tokio::test]
-async fn publisher_is_unready_until_migrate_restores_deleted_shard_control_or_watermark_rows() {
+async fn publisher_is_unready_until_migrate_restores_rows_deleted_from_its_bookkeeping_tables() {
     for table in ["outbox_shard", "outbox_control", "outbox_bound"] {
         let stage = Stage::polling(testkit::kafka()).await;
         let admin = testkit::free_address();
@@ -119,7 +119,7 @@ async fn rows_behind_a_parked_row_stay_blocked_after_migrate_rebuilds_the_outbox
 }
 
 #[tokio::test]
-async fn table_that_replaced_brews_outbox_is_adopted_once_the_sql_that_migrate_prints_is_run() {
+async fn migrate_adopts_a_table_that_replaced_the_brew_outbox_after_its_suggested_sql_is_run() {
     let database = testkit::database(outbox::migrations("shop")).await;
     database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
     assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");

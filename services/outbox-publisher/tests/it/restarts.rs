@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn publisher_crash_between_ack_and_mark_duplicates_the_batch_and_loses_no_event() {
+async fn publisher_resends_a_batch_and_loses_no_event_if_it_crashes_right_after_the_kafka_ack() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 40).await;

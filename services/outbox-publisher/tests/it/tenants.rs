@@ -1,4 +1,5 @@
-//! One source names a pattern of schemas, and each schema has its own outbox.
+//! Tests in which the database URL has a schema pattern, such as `?schema=t_*`. Each matching schema belongs to one
+//! tenant and has its own outbox.
 
 use testkit::{Service, TestDatabase, free_address, http_get, until};
 
@@ -28,7 +29,8 @@ impl Tenants {
         Self { database, url, topic, admin: free_address() }
     }
 
-    /// Starts a publisher that has one connection for publishing.
+    /// Starts a publisher with a limit of five connections. Four are reserved for other work, which leaves one for
+    /// publishing.
     async fn publisher(&self) -> Service {
         self.publisher_with_connections("5").await
     }
@@ -65,12 +67,12 @@ impl Tenants {
 }
 
 #[tokio::test]
-async fn publisher_follows_tenants_that_are_added_and_removed() {
+async fn running_publisher_detects_added_and_removed_tenant_schemas() {
     let tenants = Tenants::new(1).await;
     let publisher = tenants.publisher().await;
     tenants.publish_one("t_1").await;
 
-    // `tx2` matches the pattern only if `_` is taken for a wildcard.
+    // `tx2` must not match the pattern `t_*`. It would match if `_` were treated as a LIKE wildcard.
     let odd = "\"t_\"\"Ö'\\\t-c role=x&\"";
     tenants.database.execute(&format!("create schema {odd}; create schema tx2")).await;
     run(&tenants.url, "migrate").await.unwrap();
@@ -137,7 +139,7 @@ async fn locked_broken_and_busy_outboxes_do_not_stop_the_others_or_exceed_the_co
 }
 
 #[tokio::test]
-async fn event_that_commits_late_in_a_sleeping_outbox_is_published() {
+async fn idle_outbox_publishes_an_event_that_commits_after_a_newer_event() {
     let tenants = Tenants::new(2).await;
     let publisher = tenants.publisher().await;
     let watching = "select count(*) from pg_stat_activity
@@ -160,7 +162,7 @@ async fn event_that_commits_late_in_a_sleeping_outbox_is_published() {
 }
 
 #[tokio::test]
-async fn one_off_commands_accept_a_pattern_or_say_why_they_cannot() {
+async fn one_off_commands_accept_a_schema_pattern_or_report_why_they_cannot() {
     let tenants = Tenants::new(2).await;
     tenants.database.execute(&format!("{}; {}", tenants.append_sql("t_1"), tenants.append_sql("t_2"))).await;
     for command in ["await-schema", "--exit-when-drained"] {
@@ -173,7 +175,7 @@ async fn one_off_commands_accept_a_pattern_or_say_why_they_cannot() {
 }
 
 #[tokio::test]
-async fn idle_outboxes_give_up_the_connections_that_they_published_on() {
+async fn publisher_closes_the_connections_of_idle_outboxes() {
     let tenants = Tenants::new(16).await;
     let append: Vec<String> = (1..=16).map(|n| tenants.append_sql(&format!("t_{n}"))).collect();
     tenants.database.execute(&append.join(";")).await;

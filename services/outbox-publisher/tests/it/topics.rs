@@ -1,4 +1,5 @@
-//! The settings with which a publisher takes over another relay's topics: its partitioner, and topic creation.
+//! Tests of two settings that help a publisher take over another relay's topics: the choice of partitioner, and
+//! automatic topic creation.
 
 use messaging::Partitioner;
 
@@ -10,7 +11,7 @@ async fn every_mode() -> [Stage; 3] {
 }
 
 #[tokio::test]
-async fn publisher_can_keep_the_partitions_of_librdkafkas_default_partitioner_in_every_mode() {
+async fn publisher_can_use_the_default_librdkafka_partitioner_in_every_mode() {
     for stage in every_mode().await {
         let publisher = stage.publisher(&[("BREW__KAFKA__CLIENT__PARTITIONER", "consistent_random")]);
         stage.append(300, 300).await;

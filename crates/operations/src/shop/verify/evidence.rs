@@ -1,4 +1,4 @@
-//! The database rows and Kafka records, called facts, against which the invariants are checked.
+//! The database rows and Kafka records against which the invariants are checked. Each row or record is called a fact.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,8 +150,8 @@ impl Fact {
     }
 }
 
-/// Whether rows and records are grouped by event id or by aggregate id. Those with the same id are loaded into memory
-/// and checked together.
+/// Whether rows and records are grouped by event id or by aggregate id. Rows and records with the same id are loaded
+/// into memory and checked together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grouping {
     ByEvent,

@@ -1,4 +1,4 @@
-//! Pairs each marked outbox row with its Kafka records, and reports the rows that are missing or out of order.
+//! Pairs each published outbox row with its Kafka records, and reports the rows that are missing or out of order.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,7 +20,7 @@ use crate::{
 /// A report lists at most this many missing rows, and at most this many out-of-order rows.
 const MAX_EXAMPLES: usize = 10_000;
 
-/// The outbox rows and Kafka records of a subset of the events that is small enough to fit into memory.
+/// The outbox rows and Kafka records of some of the events. A bucket is small enough to fit into memory.
 #[derive(Default)]
 struct Bucket {
     rows: Vec<Row>,
@@ -39,7 +39,7 @@ impl Extend<Fact> for Bucket {
     }
 }
 
-/// The earliest record of an event that Kafka still has. The order of the fields matters: the derived `Ord` groups the
+/// An event's earliest record that is still in Kafka. The order of the fields matters: the derived `Ord` groups the
 /// records by aggregate and then sorts them by offset.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct FirstCopy {
@@ -90,8 +90,8 @@ pub(super) fn compare(
     })?;
 
     // 2. Decide for each row without a record whether it is missing or cannot be checked. Retention may explain the
-    // absence only if the row is older than the records that its partition still has. Step 1 has found the oldest of
-    // those in each partition.
+    // absence only if the row is older than the records that its partition still has. Step 1 has found the oldest
+    // remaining record of each partition.
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];

@@ -1,7 +1,8 @@
-//! Checks that every marked row of an outbox is in Kafka, with the same key and value.
+//! Checks that every marked row of an outbox is in Kafka, with the same key and value. A row is marked if its
+//! `published_at` is set.
 //!
-//! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so the
-//! record of every row that it reads has already been sent. It therefore stays correct while publishers are running.
+//! A row is marked only after Kafka has its record. The check reads the rows first and the topics afterwards, so each
+//! row's record is in Kafka before the topics are read. The check therefore stays correct while publishers are running.
 //! `sources` reads the rows and the records, `retention` decides which records Kafka may have removed, and `compare`
 //! builds the report.
 

@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 /// The signs that retention or compaction has removed records from one Kafka partition.
 pub(super) struct Partition {
-    /// True if Kafka has deleted records from the topic, and this partition has no record left that predates the rows
-    /// being checked. Retention may then have deleted the records of some of those rows too.
+    /// True if retention may have deleted the records of some of the rows being checked. This requires two things:
+    /// Kafka has deleted records from the topic, and this partition has no record left that predates those rows.
     may_have_expired: bool,
     /// True if the topic is compacted and some of this partition's offsets have no record.
     may_be_compacted: bool,
@@ -18,16 +18,16 @@ impl Partition {
         Self { may_have_expired, may_be_compacted, first_mark: None }
     }
 
-    /// Notes that the partition still has the Kafka record of a row that was marked at `published_at`.
+    /// Notes that the partition still has the Kafka record of a row that was published at `published_at`.
     pub(super) fn retains(&mut self, published_at: SystemTime) {
         self.first_mark = Some(self.first_mark.map_or(published_at, |first| first.min(published_at)));
     }
 
     /// Returns whether retention or compaction may have removed the record of a row that was created at `created_at`.
     ///
-    /// Retention deletes the lowest offsets first. If the row was created after another row was marked, its record has
-    /// a higher offset than that row's record. It therefore cannot have expired while Kafka still has the other record.
-    /// `first_mark` is the earliest such marking time. Both times come from the database's clock.
+    /// Retention deletes the lowest offsets first. If row B was created after row A was marked as published, B's record
+    /// has a higher offset than A's. B's record therefore cannot have expired while Kafka still has A's. `first_mark`
+    /// is the earliest `published_at` of any such row A. Both times come from the database's clock.
     pub(super) fn may_have_removed(&self, created_at: SystemTime) -> bool {
         self.may_be_compacted
             || (self.may_have_expired && self.first_mark.is_none_or(|mark| created_at <= mark))

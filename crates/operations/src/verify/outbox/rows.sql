@@ -1,4 +1,4 @@
--- Selects the rows that were marked from time $2 until time $3, for topic $1 or, if $1 is null, for all topics.
+-- Selects the rows that were published from time $2 until time $3, for topic $1 or, if $1 is null, for all topics.
 -- `digest` is the SHA-256 of the value that the row's Kafka record must have.
 with adoption as (
     select to_jsonb(control) ->> 'keep_through_id' as kept,
@@ -12,8 +12,9 @@ select id, event_id, topic, aggregate_id, least(created_at, published_at) as cre
                then decode(payload #>> '{}', 'base64')
            else convert_to(payload::text, 'UTF8')
        end) as digest,
-       -- $4 is when Brew's schema was installed. An adopted table's previous relay had stopped by then, so an adopted
-       -- row with an earlier `published_at` was marked by that relay.
+       -- $4 is when Brew's schema was installed. If Brew adopted an existing table, that table's previous relay had
+       -- stopped before the installation. An adopted row with an earlier `published_at` was therefore published by that
+       -- relay.
        (published_at < $4 and (id <= (select kept::bigint from adoption) or (select released from adoption))) is true
            as before_adoption
   from outbox

@@ -1,4 +1,4 @@
-//! Reads the marked outbox rows and then the Kafka records of their topics, and sends each one to a channel.
+//! Reads the published outbox rows and then the Kafka records of their topics, and sends each one to a channel.
 
 use std::{
     collections::BTreeMap,
@@ -23,8 +23,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Reading a topic starts this much earlier than the `created_at` of its oldest outbox row. The margin is needed
-/// because a record's timestamp comes from the publisher's clock, which may be behind the database's clock.
+/// A topic is read from the `created_at` of its oldest outbox row, minus this margin. The margin is needed because a
+/// record's timestamp comes from the publisher's clock, which may be behind the database's clock.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 const TOPICS: &str = "
@@ -185,7 +185,7 @@ async fn read_records(
     Ok(partitions.collect())
 }
 
-/// The range of offsets, in each partition of a topic, that can hold the records of the rows being checked.
+/// The offsets to read in each partition of a topic. They cover the records of all rows being checked.
 struct ReadRange {
     from: Offsets,
     to: Offsets,

@@ -1,4 +1,5 @@
-//! The options of `outbox-publisher bridge`, its refusals, and its copy of the pending rows.
+//! Tests of the options of `outbox-publisher bridge`, of the input that it rejects, and of how it copies a table's
+//! pending rows to Brew's outbox.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::{BRIDGE_POLLED, Bridged, DEBEZIUM_TABLE, POLLED_TABLE, ids};
 const BREW_SCHEMAS: &str = "select count(*) from pg_namespace where nspname = 'brew'";
 
 #[tokio::test]
-async fn an_interrupted_copy_can_be_repeated_while_writers_continue() {
+async fn bridge_command_finishes_an_interrupted_copy_of_pending_rows_while_writers_keep_inserting() {
     let backlog = "insert into events (key) select n % 7 from generate_series(1, 40000) n";
     let (fixture, stop) = (Bridged::new(&format!("{POLLED_TABLE}{backlog}")).await, CancellationToken::new());
     let client = fixture.database.client().await;
@@ -39,7 +40,7 @@ async fn an_interrupted_copy_can_be_repeated_while_writers_continue() {
 }
 
 #[tokio::test]
-async fn dry_run_and_sql_change_nothing_and_the_script_creates_a_bridge_that_remove_drops() {
+async fn bridge_can_be_previewed_without_changes_then_installed_from_its_sql_script_and_removed() {
     let rows = r#"insert into events (key, body) values ('k', '{"a":1}'), (null, '{}')"#;
     let fixture = Bridged::new(&format!("{POLLED_TABLE}{rows}")).await;
     let samples = fixture.run(&format!("{BRIDGE_POLLED} --dry-run")).await.unwrap();
@@ -61,7 +62,7 @@ async fn dry_run_and_sql_change_nothing_and_the_script_creates_a_bridge_that_rem
 }
 
 #[tokio::test]
-async fn an_invalid_argument_is_named_before_anything_changes() {
+async fn bridge_command_names_an_invalid_argument_and_changes_nothing() {
     let fixture = Bridged::new(&format!("{POLLED_TABLE} insert into events (key) values ('k')")).await;
     for (old, new, error) in [
         ("--table events", "--table 'no such'", "--table no such: the database has no such table"),
@@ -81,7 +82,7 @@ async fn an_invalid_argument_is_named_before_anything_changes() {
 }
 
 #[tokio::test]
-async fn an_outbox_that_has_had_events_needs_enable_binary_for_other_payloads_than_jsonb() {
+async fn bridging_non_jsonb_payloads_into_a_used_outbox_requires_enabling_binary_payloads() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run("migrate").await.unwrap();
     fixture.execute("select brew.outbox_append('k', 'TOPIC', '{}')").await;
@@ -100,7 +101,7 @@ async fn an_outbox_that_has_had_events_needs_enable_binary_for_other_payloads_th
 }
 
 #[tokio::test]
-async fn connector_options_are_refused_by_name_or_quoted_as_literals() {
+async fn bridge_command_rejects_unsupported_debezium_options_and_escapes_accepted_values() {
     const CONNECTOR: &str = r"
         database.password = hunter2
         table.include.list: public\\.outbox
@@ -160,7 +161,7 @@ async fn connector_options_are_refused_by_name_or_quoted_as_literals() {
 }
 
 #[tokio::test]
-async fn migrate_bridge_and_doctor_warn_if_brews_schema_hides_the_applications_table() {
+async fn commands_warn_if_the_brew_schema_hides_an_application_table_in_the_search_path() {
     let fixture = Bridged::new(DEBEZIUM_TABLE).await;
     for hides in [false, true] {
         for command in ["migrate", super::BRIDGE_DEBEZIUM_TABLE, "doctor"] {

@@ -1,9 +1,9 @@
-//! A bridge parks the rows that it cannot map, and `doctor` reports a bridge that no longer works.
+//! A bridge parks each row that it cannot convert to an event. `doctor` reports a bridge that no longer works.
 
 use super::{BRIDGE_POLLED, Bridged, POLLED_TABLE, ids};
 
 #[tokio::test]
-async fn rows_that_cannot_be_mapped_are_parked_and_a_corrected_mapping_publishes_them_in_order() {
+async fn bridge_parks_rows_that_it_cannot_convert_and_publishes_them_in_order_once_reconfigured() {
     for mode in [outbox::Mode::Polling, outbox::Mode::Cdc] {
         let fixture = Bridged::new(POLLED_TABLE).await;
         fixture.run(&format!("{BRIDGE_POLLED} --type \"1 / (body ->> 'divisor')::integer\"")).await.unwrap();
@@ -50,10 +50,11 @@ async fn rows_that_cannot_be_mapped_are_parked_and_a_corrected_mapping_publishes
 }
 
 #[tokio::test]
-async fn doctor_reports_a_broken_bridge_and_running_the_command_again_loses_no_event() {
+async fn doctor_reports_a_broken_bridge_and_reinstalling_the_bridge_loses_no_event() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(BRIDGE_POLLED).await.unwrap();
-    // One session writes throughout, as a connection pool would. Its cached plans must follow each change.
+    // Use one session for all inserts, as a connection pool would. The session's cached query plans must not go stale
+    // when the table changes.
     let (writer, mut command, mut table) =
         (fixture.database.client().await, BRIDGE_POLLED.to_owned(), "events");
     for (change, problem, (old, new)) in [
@@ -86,7 +87,8 @@ async fn doctor_reports_a_broken_bridge_and_running_the_command_again_loses_no_e
     assert_eq!(ids(&records), (1..=10).collect::<Vec<_>>());
     assert!(records.iter().all(|record| record.payload == b"{}"));
 
-    // After the rename, the trigger could not apply --done to its row.
+    // One row was inserted just after the table was renamed. The trigger could not set that row's `sent_at` (the --done
+    // assignment), so the row still looks pending.
     assert!(fixture.run(&command).await.unwrap().contains("at least 1 row(s) are still pending"));
 
     fixture.execute("create table child () inherits (journal)").await;
@@ -101,7 +103,7 @@ async fn doctor_reports_a_broken_bridge_and_running_the_command_again_loses_no_e
 }
 
 #[tokio::test]
-async fn a_parked_row_whose_saved_columns_no_longer_exist_stays_parked_instead_of_becoming_a_tombstone() {
+async fn bridge_does_not_send_a_parked_row_as_a_tombstone_after_its_payload_column_is_renamed() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(BRIDGE_POLLED).await.unwrap();
     fixture.execute("alter table events rename body to data; insert into events (key) values ('k')").await;

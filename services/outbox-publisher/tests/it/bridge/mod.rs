@@ -1,4 +1,4 @@
-//! Tests of `outbox-publisher bridge`. `make test-debezium` has those that need the real Debezium.
+//! Tests of `outbox-publisher bridge`. `make test-debezium` runs the bridge tests that need a real Debezium connector.
 
 #[path = "../../common/bridged.rs"]
 mod bridged;
@@ -9,7 +9,7 @@ mod writers;
 
 use bridged::{Bridged, DEBEZIUM_TABLE};
 
-/// A table whose old relay set `sent_at`.
+/// An application's own outbox table. Its previous relay set `sent_at` on each row that it had sent.
 const POLLED_TABLE: &str = "
     create table events (id serial primary key, key text, topic text default 'TOPIC', body jsonb default '{}',
                          sent_at timestamptz);";

@@ -1,4 +1,5 @@
-//! One command bridges each of the outbox tables that common libraries and tutorials create.
+//! Tests `outbox-publisher bridge` on the outbox tables of common libraries and tutorials. Each table needs only one
+//! command.
 
 use super::Bridged;
 
@@ -83,7 +84,8 @@ const SHAPES: [Shape; 8] = [
                       --pending 'published_at is null' --order-by created_at --done 'published_at = now()'"#,
         is_jsonb: true,
     },
-    // The six-column table with a serial id, timestamp(3), swapped columns and an extra column
+    // A variant of the six-column table that `migrate --adopt` accepts, with a serial id, timestamp(3), swapped columns
+    // and an extra column
     Shape {
         table: "outbox (id serial primary key, topic text, aggregate_id text, payload jsonb, event_type text,
                         created_at timestamp(3) default now(), published_at timestamp(3))",
@@ -107,7 +109,7 @@ impl Shape {
 }
 
 #[tokio::test]
-async fn one_command_bridges_each_known_table_with_its_pending_rows() {
+async fn bridge_publishes_pending_and_new_rows_from_the_outbox_tables_of_common_libraries() {
     for shape in SHAPES {
         let fixture = Bridged::new(&format!("create table {}", shape.table)).await;
         for (number, is_sent) in [(1, true), (3, false), (2, false)] {
@@ -122,7 +124,8 @@ async fn one_command_bridges_each_known_table_with_its_pending_rows() {
         let command = format!("bridge {}", shape.arguments.replace('\n', " "));
         fixture.run(&command).await.unwrap();
         shape.insert(&fixture, 4, false).await;
-        // A second run must find nothing to copy, because --done was applied to the old rows and to the new one.
+        // A second run must find nothing to copy, because the bridge has marked the old rows and the new row as sent,
+        // using the --done argument.
         fixture.run(&command).await.unwrap();
 
         let records = fixture.drain().await;

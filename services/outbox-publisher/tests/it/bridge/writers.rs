@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 use super::{BRIDGE_DEBEZIUM_TABLE, BRIDGE_POLLED, Bridged, DEBEZIUM_TABLE, POLLED_TABLE, ids};
 
 #[tokio::test]
-async fn writers_that_insert_the_event_before_they_lock_the_business_row_keep_their_order() {
+async fn bridge_keeps_commit_order_if_writers_insert_the_event_before_locking_the_business_row() {
     let (fixture, stop) = (Bridged::new(DEBEZIUM_TABLE).await, CancellationToken::new());
     fixture.run(BRIDGE_DEBEZIUM_TABLE).await.unwrap();
     tokio::join!(fixture.write_until(&stop), async {
@@ -17,7 +17,7 @@ async fn writers_that_insert_the_event_before_they_lock_the_business_row_keep_th
 }
 
 #[tokio::test]
-async fn done_option_lets_concurrent_serializable_writers_commit_even_if_they_update_or_delete_their_rows() {
+async fn bridge_causes_no_serialization_failures_when_it_marks_or_deletes_rows_of_concurrent_writers() {
     for command in [BRIDGE_POLLED.to_owned(), BRIDGE_POLLED.replace("'sent_at = now()'", "delete")] {
         // After ANALYZE, the planner would prefer a sequential scan of this small table.
         let fixture =
@@ -56,7 +56,7 @@ async fn done_option_lets_concurrent_serializable_writers_commit_even_if_they_up
 }
 
 #[tokio::test]
-async fn a_writer_needs_no_new_grant_and_its_session_settings_do_not_change_the_event() {
+async fn bridge_needs_no_new_grant_for_a_writer_and_ignores_its_session_settings() {
     let mut fixture = Bridged::new("").await;
     let name = fixture.database.name().to_owned();
     fixture
@@ -121,14 +121,15 @@ async fn bridge_publishes_exactly_the_committed_pending_rows_however_they_were_i
     copy.finish().await.unwrap();
     assert_eq!(ids(&fixture.drain().await), [1, 2, 3, 4, 5, 6]);
 
-    // One advisory lock per aggregate would exhaust the lock table.
+    // Insert 20,000 aggregates in one transaction. Taking an advisory lock for each would exhaust the Postgres lock
+    // table.
     fixture.execute("insert into events (id, key) select n, n from generate_series(1, 20000) n").await;
     assert_eq!(fixture.database.number("select count(*) from brew.outbox").await, 20_006);
     assert_eq!(fixture.database.number("select count(*) from events where sent_at is null").await, 0);
 }
 
 #[tokio::test]
-async fn only_an_event_above_the_size_limit_fails_its_writer() {
+async fn insert_into_a_bridged_table_fails_only_if_the_event_exceeds_the_size_limit() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     let client = fixture.database.client().await;
     for (payload, fits, limit) in
@@ -143,7 +144,8 @@ async fn only_an_event_above_the_size_limit_fails_its_writer() {
     let sizes: Vec<usize> = fixture.drain().await.iter().map(|record| record.payload.len()).collect();
     assert_eq!(sizes, [950_002, 700_000]);
 
-    // An event that is parked saves its whole source row, however large the row's other columns are.
+    // This row has no key, so the bridge parks its event. The whole source row is saved in Brew's outbox, even if the
+    // row is above the size limit.
     fixture
         .execute("alter table events add notes text; insert into events (notes) values (repeat('é', 600000))")
         .await;

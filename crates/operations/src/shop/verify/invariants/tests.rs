@@ -1,4 +1,4 @@
-//! Tests that consistent shop data passes every invariant, and that each invariant detects the faults it exists for.
+//! Tests that consistent shop data passes every invariant, and that each simulated bug breaks the expected invariant.
 
 use super::super::evidence::{Order, Row, Stock};
 use super::*;
