@@ -10,7 +10,7 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// How long a batch of events that is being applied may take to finish at shutdown.
+    /// How long the current batch of events may take to finish at shutdown.
     pub drain_grace_ms: u64,
     /// The HTTP listener for health checks and metrics.
     pub admin: AdminOptions,
@@ -26,7 +26,7 @@ pub struct Settings {
     pub inbox: inbox::Options,
     /// Topic names.
     pub topics: Topics,
-    /// Whether the service notifies publishers after it commits an outbox row.
+    /// Whether the service wakes outbox publishers in other processes after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
 }
 

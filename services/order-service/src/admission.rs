@@ -1,11 +1,12 @@
 //! Backpressure: decides whether `PlaceOrder` may accept another order, given how many orders are still open.
 //!
 //! An order is **open** until it is completed or cancelled. A **census** is one query that counts the open orders. The
-//! counts come from the database, so all replicas agree.
+//! counts come from the database, so all replicas agree. The **pipeline** is the path that an order's events take
+//! through the outboxes, Kafka and the other services.
 //!
-//! * While the pipeline is running, the limit on open orders is the number of orders that finished within the last
-//!   `max_backlog` (a duration), but at least `MIN_BACKLOG`. By Little's law, a new order that is accepted at this
-//!   limit takes about `max_backlog` to finish.
+//! * While the pipeline is running, the limit on open orders follows the throughput. It equals the number of orders
+//!   that finished within the last `max_backlog` (a duration), but is at least `MIN_BACKLOG`. By Little's law, a new
+//!   order that is accepted at this limit takes about `max_backlog` to finish.
 //! * While the pipeline is stalled, as in a broker outage, refusing orders would not help it recover. Only the fixed
 //!   limit `max_open` applies.
 
@@ -26,17 +27,17 @@ use tonic::Status;
 
 use crate::store::open_orders::{self, Census};
 
-/// The limit on open orders follows the recent throughput, but throughput never lowers it below this number. An idle
-/// shop, whose throughput is zero, can therefore accept a burst of orders.
+/// The lower bound of the throughput-based limit on open orders. An idle shop, whose throughput is zero, can therefore
+/// accept a burst of orders.
 const MIN_BACKLOG: i64 = 1000;
 /// The pipeline counts as stalled if no order was confirmed or completed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The pipeline is considered running if more orders than this have finished since the open orders were last counted. A
-/// smaller number is no evidence, because customers can cancel orders even during an outage.
+/// few finished orders prove nothing, because customers can cancel orders even during an outage.
 const MAX_CANCELLED_BY_CUSTOMERS: i64 = 20;
 const CENSUS_INTERVAL: Duration = Duration::from_millis(250);
-/// Saves queries at low load. While fewer than `MIN_BACKLOG / 2` orders are open, the query that counts them is skipped
-/// until this many new orders have been placed, or until `Admission::quota` reaches zero.
+/// Saves queries at low load. While fewer than `MIN_BACKLOG / 2` orders are open, they are recounted only after this
+/// many new orders, or when `Admission::quota` reaches zero.
 const CENSUS_AFTER_ORDERS: i64 = 100;
 
 /// Builds a `RESOURCE_EXHAUSTED` status that tells the client to retry after `retry_after`. The delay is sent in the
@@ -60,8 +61,8 @@ pub(crate) struct Limits {
 #[derive(Clone)]
 pub(crate) struct Admission {
     limits: Limits,
-    /// How many more orders this replica may accept. Each placed order decrements it, and it is recomputed whenever the
-    /// open orders are counted.
+    /// How many more orders this replica may accept. Each placed order decrements the quota, and each count of the open
+    /// orders recomputes it.
     quota: Arc<AtomicI64>,
 }
 
@@ -114,8 +115,8 @@ impl Admission {
 struct History {
     last: Census,
     progressed_at: Option<Instant>,
-    /// One entry for each recent count of the open orders: its time, and how many orders had finished since the
-    /// previous count.
+    /// One entry for each recent count of the open orders. An entry holds the time of the count, and the number of
+    /// orders that finished since the previous count.
     finished: VecDeque<(Instant, i64)>,
 }
 
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_limits_open_orders_to_four_to_six_seconds_of_throughput_under_overload() {
+    fn overloaded_service_limits_its_backlog_to_about_five_seconds_of_work() {
         for capacity in [400, 8000] {
             let mut shop = Model::new(0);
             assert!(shop.run(120, 3 * capacity, capacity) > 0);
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_rejects_no_order_during_an_outage_if_customers_cancel_eight_per_second() {
+    fn orders_are_still_accepted_during_an_outage_while_a_few_customers_cancel() {
         assert_eq!(Model::new(0).run(60, 400, 8), 0);
     }
 

@@ -2,8 +2,8 @@
 //!
 //! Each `PlaceOrder` call joins a queue and waits for a database connection. If at least `MIN_BATCH` orders are queued
 //! when a call gets a connection, that call places all of them in one transaction. Otherwise it places only its own
-//! order, so batching adds no delay at low load. If the shared transaction fails or skips an order, the call that
-//! queued the order tries again in a separate transaction. The idempotency key makes that retry safe.
+//! order, so batching adds no delay at low load. If the shared transaction fails or skips an order, that order's own
+//! call retries it in a separate transaction. The idempotency key makes that retry safe.
 
 use std::{
     collections::BTreeMap,
@@ -110,8 +110,9 @@ impl GroupCommit {
         (ticket, result)
     }
 
-    /// Removes and returns the whole queue if it has at least `MIN_BATCH` orders, and otherwise only the order with
-    /// `ticket`. Returns an empty batch if another `PlaceOrder` call has already taken the order with `ticket`.
+    /// Removes orders from the queue and returns them. Takes all orders if at least `MIN_BATCH` are queued, and
+    /// otherwise only the order with `ticket`. Returns an empty batch if another `PlaceOrder` call has already taken
+    /// the order with `ticket`.
     fn take_batch(&self, ticket: u64) -> Vec<Waiting> {
         let waiting = &mut self.queue().waiting;
         match waiting.iter().position(|one| one.ticket == ticket) {

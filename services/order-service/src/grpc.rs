@@ -30,7 +30,8 @@ use crate::{
 
 const DEFAULT_PAGE: i32 = 20;
 const MAX_PAGE: i32 = 100;
-/// How long `CancelOrder` waits for the restore check to pass, for example just after the service has started.
+/// How long `CancelOrder` waits for the restore check to pass, for example just after the service has started. The
+/// restore check detects whether the database has lost transactions, and rebuilds them from Kafka.
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// The implementation of the gRPC `OrderService`.
@@ -43,7 +44,7 @@ pub(crate) struct Orders {
     pub(crate) group_commit: GroupCommit,
     pub(crate) watched: WatchedOrders,
     pub(crate) shutdown: CancellationToken,
-    /// Wakes the publishers after each commit that appended an event.
+    /// Wakes the outbox publishers after each commit that appended an event to the outbox.
     pub(crate) wake: Wake,
     /// Limits concurrent gRPC calls to `grpc.max_calls`.
     pub(crate) call_permits: Semaphore,
@@ -192,8 +193,8 @@ impl OrderService for Orders {
     }
 }
 
-/// Sends `order` and then each later version of it. Stops when the order is final, the client disconnects or the
-/// service shuts down.
+/// Streams `order` to the client, followed by each later version of it. Stops when the order reaches a final status,
+/// the client disconnects or the service shuts down.
 async fn watch(
     (db, gate): (DatabaseConnection, Arc<Gate>),
     order: Order,

@@ -1,4 +1,5 @@
-//! Starts the service's tasks: the gRPC server, the background processing of orders and the optional relay.
+//! Starts the service's tasks: the gRPC server, the background processing of orders and the optional relay, which
+//! publishes the outbox to Kafka.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,8 +29,8 @@ use crate::{
     watches::WatchedOrders,
 };
 
-/// Runs the service until `shutdown`, then finishes the gRPC calls in progress. The caller passes a bound `listener`,
-/// so that it can bind port 0 and learn which port was assigned.
+/// Runs the service until `shutdown`, then finishes the gRPC calls in progress. The caller binds `listener` itself,
+/// which lets it use port 0 and learn the assigned port.
 ///
 /// # Errors
 /// Returns an error if a setting is invalid, the admin port is in use or a task fails.
@@ -116,7 +117,7 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), Error> 
         },
         options,
         mode: Mode::Forever,
-        // The relay's health is kept out of the service's readiness, because orders are accepted while Kafka is down.
+        // The relay's health does not affect the service's readiness, because orders are accepted while Kafka is down.
         health: Health::default(),
         observer: None,
         wake: service.new_events.clone(),
@@ -126,8 +127,9 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), Error> 
     Ok(())
 }
 
-/// Starts the restore check, the task that cancels overdue orders, the consumer and the gauges. Returns the restore
-/// check.
+/// Starts the restore check, the consumer, the gauges and the task that cancels overdue orders. The restore check
+/// detects whether the database has lost transactions, and rebuilds them from Kafka. Returns a handle for waiting until
+/// the check has passed.
 async fn start_background(
     service: &mut Service,
     settings: &Settings,

@@ -29,9 +29,9 @@ pub struct Settings {
     pub orders: Orders,
     /// Topic names.
     pub topics: Topics,
-    /// Whether the service notifies publishers after it commits an outbox row.
+    /// Whether the service wakes outbox publishers in other processes after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
-    /// The in-process relay.
+    /// The in-process relay, which publishes the outbox to Kafka.
     pub relay: RelaySettings,
 }
 
@@ -65,7 +65,7 @@ pub struct Grpc {
     pub max_calls: usize,
     /// Maximum number of open `WatchOrder` streams. Further streams get `RESOURCE_EXHAUSTED`.
     pub max_watches: usize,
-    /// How often the orders with an open `WatchOrder` stream are polled for changes.
+    /// How often the service polls the database for changes to send on open `WatchOrder` streams.
     pub watch_interval_ms: NonZeroU64,
 }
 
@@ -106,10 +106,11 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
 pub struct AllSettings {
     /// The settings that already existed in the first release.
     pub base: Settings,
-    /// `orders.max_wait_ms`: the longest that an order stays pending while the pipeline is stalled.
+    /// `orders.max_wait_ms`: the maximum time that an order stays pending while events are not flowing between the
+    /// services.
     pub max_wait_ms: u64,
-    /// `orders.max_backlog_ms`: while the pipeline is running, new orders are refused if finishing the open orders
-    /// would take longer than this.
+    /// `orders.max_backlog_ms`: new orders are refused if finishing the open orders would take longer than this. The
+    /// limit applies only while events are flowing between the services.
     pub max_backlog_ms: u64,
     /// `orders.max_open`: new orders are refused once this many orders are pending or confirmed, even during an outage.
     pub max_open: u64,

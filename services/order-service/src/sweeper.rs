@@ -1,10 +1,10 @@
-//! Cancels orders whose stock or payment result is overdue. Time during which the pipeline was stalled does not count
-//! towards an order's deadline.
+//! Cancels orders whose stock or payment result is overdue. The pipeline is **stalled** while events are not flowing
+//! between the services. The duration of a stall does not count towards an order's deadline.
 //!
-//! A **probe** checks that events flow: it waits until the other services have consumed the order events written so
-//! far, and this service has applied their replies. Probes run continuously. An overdue order is cancelled only once a
-//! probe has succeeded after the order's deadline, or once the order is `max_wait` old. The first successful probe
-//! after a stall extends the deadlines by the length of the stall.
+//! A **probe** checks that events flow. It waits until the other services have consumed all order events written so
+//! far. It then waits until this service has applied their replies. Probes run continuously. An overdue order is
+//! cancelled only if a probe has succeeded since the order's deadline, or if the order's age has reached `max_wait`.
+//! The first successful probe after a stall extends the deadlines by the length of the stall.
 
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Waits for the restore check, then runs two loops until `shutdown`. One checks that events flow through the
-    /// pipeline, and the other cancels overdue orders. Failures are logged and retried.
+    /// Waits until the database has been checked for lost transactions, then runs two loops until `shutdown`. One loop
+    /// checks that events flow through the pipeline, and the other cancels overdue orders. Failures are logged and
+    /// retried.
     pub(crate) async fn run(
         self,
         service: Service,
@@ -50,8 +51,8 @@ impl Sweeper {
     }
 
     /// Repeatedly checks that events flow through the pipeline, and records each success. The loop needs no sleep after
-    /// a success, because each check takes about a second: the other services report which events they have processed
-    /// once a second, and the check waits for their next reports.
+    /// a success, because each check takes about a second. A check waits for the other services to report which events
+    /// they have processed, and they report once a second.
     async fn probe_pipeline(&self, mut probe: Probe) {
         loop {
             let round = async {

@@ -1,4 +1,4 @@
-//! Notifies the `WatchOrder` streams of changes. One query polls the orders of all streams.
+//! Notifies the `WatchOrder` streams of changes. A single query polls all watched orders.
 
 use std::{
     collections::BTreeMap,

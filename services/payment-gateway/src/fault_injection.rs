@@ -24,9 +24,9 @@ pub(crate) enum Fault {
 const RANDOM_FAULTS: [Fault; 6] =
     [Fault::Slow, Fault::Hang, Fault::LoseReply, Fault::FailBefore, Fault::FailAfter, Fault::TooManyRequests];
 
-/// Chooses the fault for one attempt at a request. `attempt` starts at 1. A fault that the payment token selects
-/// affects only the first attempt with each idempotency key, so that a retry succeeds. Of all other attempts, `percent`
-/// per cent get a fault. A hash of `key` and `attempt` decides which attempts and which faults.
+/// Chooses the fault for one attempt at a request. `attempt` starts at 1. Some payment tokens select a fault. Such a
+/// fault affects only the first attempt with each idempotency key, so that a retry succeeds. Every other attempt has a
+/// `percent` per cent chance of a fault. A hash of `key` and `attempt` decides whether a fault occurs, and which one.
 pub(crate) fn decide(token: &str, key: &str, attempt: i64, percent: u64) -> Fault {
     if attempt == 1 {
         let selected = match token {

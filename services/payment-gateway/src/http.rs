@@ -1,7 +1,7 @@
 //! The simulated provider's HTTP API.
 //!
 //! `POST /v1/{authorize|capture|void|refund}` performs an operation and requires an `Idempotency-Key` header.
-//! `GET /v1/references/{reference}` lists the authorizations for a reference, which is the order id in Brew's requests.
+//! `GET /v1/references/{reference}` lists the authorizations for a reference. Brew uses the order id as the reference.
 
 use std::{sync::Arc, time::Duration};
 

@@ -36,8 +36,7 @@ pub fn migrations() -> Vec<Migration> {
     )]
 }
 
-/// Serves until `shutdown`. The caller passes a bound `listener`, so that it can bind port 0 and learn which port was
-/// assigned.
+/// Serves until `shutdown`. The caller binds `listener` itself, which lets it use port 0 and learn the assigned port.
 ///
 /// # Errors
 /// Returns an error if the database settings are invalid or a task fails.

@@ -6,9 +6,9 @@ use sha2::{Digest, Sha256};
 
 use crate::rules::{Answer, Authorization, Change, Payload, decide};
 
-/// Stores a response, its change to the authorization, and its ledger entry. Stores nothing and returns no row if the
-/// idempotency key already has a response, or if authorization $5 no longer has the status $6 that the response was
-/// based on.
+/// Stores the response to a request, the resulting change to the authorization, and the ledger entry. Stores nothing
+/// and returns no row if the idempotency key already has a response. The same applies if the status of authorization $5
+/// has changed since the caller read it as $6.
 const RECORD: &str = "
     with answered as (
         insert into answers (idempotency_key, fingerprint, status, body)

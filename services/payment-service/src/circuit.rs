@@ -1,10 +1,10 @@
 //! A circuit breaker and an adaptive concurrency limit for provider calls.
 //!
-//! A response is **definite** if it shows whether the operation ran. The concurrency limit grows by one with each
-//! definite response, up to `gateway.workers`. It shrinks by a quarter with each call that times out or gets an
-//! inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an overloaded provider
-//! gets few. After `circuit_failures` consecutive calls without a definite response, the circuit opens. It then admits
-//! one trial call every `circuit_open_ms`, until a call gets a definite response.
+//! A response is **definite** if it shows whether the provider performed the operation. The concurrency limit grows by
+//! one with each definite response, up to `gateway.workers`. It shrinks by a quarter with each call that times out or
+//! gets an inconclusive response. A slow but healthy provider therefore gets many concurrent calls, and an overloaded
+//! provider gets few. After `circuit_failures` consecutive calls without a definite response, the circuit opens. It
+//! then admits one trial call every `circuit_open_ms`, until a call gets a definite response.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{settings, store::calls::Pick};
 
-/// The concurrency limit starts here and never falls below it, unless `gateway.workers` is lower.
+/// The initial and minimum value of the concurrency limit, unless `gateway.workers` is lower.
 const MIN_CONCURRENCY: usize = 16;
 
 pub(crate) struct Circuit {
@@ -38,7 +38,7 @@ impl Circuit {
         }
     }
 
-    /// Returns how to pick the next provider calls and how many may start now, or `None` if no call may start.
+    /// Decides which provider calls to prefer next, and how many may start now. Returns `None` if no call may start.
     pub(crate) fn admit(&mut self, in_flight: usize) -> Option<(Pick, usize)> {
         let free = self.concurrency.checked_sub(in_flight).filter(|free| *free > 0)?;
         let Some(next_trial) = &mut self.next_trial else { return Some((Pick::LongestDue, free)) };

@@ -79,8 +79,8 @@ impl Gateway {
     }
 
     /// Sends `call`, unless the provider has executed it already. The idempotency key normally prevents a second
-    /// execution. After a restore (`ask_provider`), or once the key may have expired, the payment is first looked up at
-    /// the provider to see whether the operation has already run.
+    /// execution. The key is not enough after a database restore (`ask_provider` is set), or if the provider may have
+    /// expired it. In those cases, this method first queries the provider to see whether the operation has already run.
     pub(crate) async fn execute(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
         let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
         if !ask_provider && !key_may_have_expired {
@@ -127,8 +127,8 @@ impl Gateway {
         }
     }
 
-    /// Sends `request` in the current trace. `template` names the span: it is the request's path, with placeholders
-    /// instead of ids.
+    /// Sends `request` in the current trace. `template` is the request's path with placeholders instead of ids, and is
+    /// used in the span's name.
     async fn send(
         &self,
         method: &'static str,
@@ -147,8 +147,8 @@ impl Gateway {
         sent
     }
 
-    /// Fetches from the provider the authorization that `call` refers to. If `call` has no authorization id, fetches
-    /// the order's newest authorization with the same amount and currency.
+    /// Queries the provider for the authorization that `call` refers to. If `call` has no authorization id, fetches the
+    /// order's newest authorization with the same amount and currency.
     async fn look_up(&self, call: &Call) -> Result<Option<Authorization>, String> {
         let request = self.client.get(format!("{}/v1/references/{}", self.url, call.order_id));
         let answer = self.send("GET", "/v1/references/{reference}", request).await;
@@ -195,8 +195,8 @@ fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
         }
         (409, _) if error == "in_flight" => Answer::Unclear(error),
         (403, _) => Answer::Denied(format!("{status}: {error}")),
-        // Retry after these statuses, because they do not show whether the operation ran. They can come from wrong
-        // credentials or from a proxy, for example.
+        // Retry after these statuses, because they do not show whether the operation ran. For example, wrong
+        // credentials or a proxy can cause these statuses.
         (401 | 408 | 425 | 429 | 500..=599, _) => Answer::Unclear(format!("{status}: {error}")),
         _ if error.is_empty() => Answer::Unclear(status.to_string()),
         _ => Answer::Unexpected(format!("{status}: {error}")),

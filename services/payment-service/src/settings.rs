@@ -28,7 +28,7 @@ pub struct Settings {
     pub gateway: Gateway,
     /// Topic names.
     pub topics: Topics,
-    /// Whether the service notifies publishers after it commits an outbox row.
+    /// Whether the service wakes outbox publishers in other processes after it commits an outbox row.
     pub outbox: outbox::WakeOptions,
 }
 
@@ -58,8 +58,8 @@ pub struct Gateway {
     pub retry_max_ms: u64,
     /// How long the provider retains an idempotency key.
     pub key_retention_ms: u64,
-    /// The circuit breaker opens after this many consecutive provider calls get no response that shows whether the
-    /// operation ran.
+    /// The circuit breaker opens after this many consecutive failed provider calls. A call counts as failed if it is
+    /// unknown whether the operation ran.
     pub circuit_failures: u32,
     /// How long the circuit breaker stays open before it lets one call through to test the provider.
     pub circuit_open_ms: u64,

@@ -1,8 +1,8 @@
-//! Sends the provider calls that are stored in `gateway_calls`. Each payment-service replica runs one `Worker` for
-//! this, which is unrelated to the relay's workers.
+//! Sends the provider calls that are stored in `gateway_calls`. Each payment-service replica runs one `Worker` to send
+//! them. The `Worker` is unrelated to the workers of the outbox relay.
 //!
-//! The `Worker` leases the calls that are due in batches, sends them concurrently, and stores the responses in batches.
-//! A call holds no database connection while it waits for the provider.
+//! The `Worker` leases batches of calls that are due, sends the calls concurrently, and stores the responses in
+//! batches. A call holds no database connection while it waits for the provider.
 
 use std::{
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
@@ -45,7 +45,7 @@ const GATHER_PER_CALL: Duration = Duration::from_millis(2);
 const GATHER_MAX: Duration = Duration::from_millis(50);
 
 /// Maximum number of concurrent transactions that store responses. A locked payment or a dead connection blocks only
-/// one of them.
+/// one of these transactions.
 const MAX_STORES: usize = 3;
 
 type InFlight = JoinSet<(Call, Answer)>;
@@ -65,8 +65,8 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Returns whether provider calls are overdue for sending although the circuit breaker is closed. Such a delay is
-    /// this service's fault and not the provider's. order-service then treats the pipeline as stalled, and does not
-    /// cancel orders for timing out.
+    /// this service's fault and not the provider's. While this returns true, order-service assumes that events are not
+    /// flowing, and suspends order timeouts.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
         let is_open = self.circuit().is_open();
         Ok(!is_open && with_timeout(calls::is_backlogged(&self.db)).await?)
@@ -146,8 +146,9 @@ impl Worker {
                 Answer::Denied(_) | Answer::NotNeeded => {}
             }
         }
-        // Try to store all definite responses (those that show whether the operation ran) in one transaction. If that
-        // fails, store them one by one, so that an invalid or locked payment does not block the others.
+        // A response is definite if the provider executed or refused the operation. Try to store all definite responses
+        // in one transaction. If that fails, store them one by one, so that an invalid or locked payment does not block
+        // the others.
         if definite.len() > 1 && with_timeout(self.settle(&definite)).await.is_ok() {
             answers.retain(|(_, answer)| !matches!(answer, Answer::Settled(_)));
         }
@@ -234,8 +235,8 @@ async fn execute_call(gateway: Gateway, leased: Leased) -> (Call, Answer) {
     (leased.call, answer)
 }
 
-/// Collects responses so that one transaction can store them. Returns `first` and the responses that arrive within
-/// `GATHER_PER_CALL` times the number of calls in flight, or within `GATHER_MAX` if that is shorter.
+/// Collects responses so that one transaction can store them. Waits `GATHER_PER_CALL` for each call in flight, but at
+/// most `GATHER_MAX` in total. Returns `first` and the responses that arrived during the wait.
 async fn gather(first: (Call, Answer), in_flight: &mut InFlight) -> Result<Vec<(Call, Answer)>, JoinError> {
     let until = Instant::now() + GATHER_MAX.min(GATHER_PER_CALL * in_flight.len() as u32);
     let mut answers = vec![first];

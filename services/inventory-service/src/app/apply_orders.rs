@@ -18,11 +18,11 @@ use crate::{
 };
 
 /// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting stock events to the
-/// outbox, for `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
+/// outbox, addressed to `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
-/// Every batch takes its locks in the same order, so that batches do not deadlock: the inbox's tables
-/// `dead_letter_waits` and `processed_outbox_ids`, then existing reservations by order id, new reservations by order
-/// id, and the stock by SKU.
+/// To avoid deadlocks, every batch takes its locks in the same sequence. It first locks rows in the inbox tables
+/// `dead_letter_waits` and `processed_outbox_ids`. It then locks the existing reservations and inserts the new ones,
+/// both sorted by order id. It locks the stock last, sorted by SKU.
 ///
 /// There is one exception. If a concurrent change to the stock invalidates the first attempt, this function tries again
 /// and locks the stock before it inserts the new reservations. That second attempt can deadlock with another batch that
@@ -46,8 +46,8 @@ pub async fn apply_orders(
 }
 
 /// Makes one attempt to apply `batch` in a transaction. Rolls back and returns `None` if a concurrent change to the
-/// stock has altered which orders can be reserved. That cannot happen with `lock_first`, which locks the stock before
-/// reading it.
+/// stock has altered which orders can be reserved. If `lock_first` is set, the stock is locked before it is read, so
+/// the result is never `None`.
 async fn apply_once(
     db: &DatabaseConnection,
     consumer: &str,
@@ -71,9 +71,9 @@ async fn apply_once(
     Ok(Some(accepted))
 }
 
-/// Applies events that the inbox has accepted as new. Returns the number of events appended to the outbox, or `None` if
-/// a concurrent change to the stock has altered which orders can be reserved. That cannot happen with `lock_first`,
-/// which locks the stock before reading it.
+/// Applies events that the inbox has accepted as new. Returns the number of events appended to the outbox. Returns
+/// `None` if a concurrent change to the stock has altered which orders can be reserved. If `lock_first` is set, the
+/// stock is locked before it is read, so the result is never `None`.
 pub(crate) async fn apply(
     tx: &DatabaseTransaction,
     topic: &str,
@@ -92,7 +92,8 @@ pub(crate) async fn apply(
     }
     // The stock is locked as late as possible, because a lock on a popular SKU blocks every other batch until the
     // commit. Unless `lock_first` is set, the reservations above were computed from stock levels that were read without
-    // a lock. Compute the reservations again from the locked levels, and give up if they differ.
+    // a lock. Compute the reservations again from the locked levels, and abandon this attempt if the two results
+    // differ.
     let levels = stock::lock(tx, &skus).await?;
     let rechecked = decide_with(levels.clone())?;
     if rechecked.reservations != reservations {

@@ -1,4 +1,4 @@
-//! Adds stock, once per idempotency key.
+//! Adds stock. A repeated request with the same idempotency key adds nothing.
 
 use events::Sku;
 use sea_orm::{DatabaseConnection, TransactionTrait};

@@ -63,7 +63,7 @@ pub struct Reservation {
     pub lines: Vec<ReservedLine>,
 }
 
-/// The error for a confirmation of an order whose stock was never reserved.
+/// An order was confirmed although its stock was never reserved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{order_id} is confirmed, but its reservation is {}", .status.as_str())]
 pub struct NotReserved {
@@ -102,8 +102,8 @@ impl Reservation {
         }
     }
 
-    /// Applies `event`, a stock event that inventory-service published earlier, to recover a change that a database
-    /// restore has lost. Returns the amount to add to each SKU's stock level, or `None` if the reservation already
+    /// Recovers a change that was lost in a database restore. `event` is the stock event that this service published
+    /// for the change. Returns the amount to add to each SKU's stock level, or `None` if the reservation already
     /// reflects the event.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Levels> {
         let (status, version, lines, sign) = match event {

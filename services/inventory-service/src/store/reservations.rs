@@ -68,8 +68,9 @@ pub(crate) async fn lock(tx: &DatabaseTransaction, orders: BTreeSet<OrderId>) ->
     Ok(found)
 }
 
-/// Stores the reservations of `after` that are new or differ from `before`, which is the result of [`lock`]. Returns
-/// false if another transaction has inserted one of the new reservations meanwhile. The caller must then roll back.
+/// Stores each reservation in `after` that is new or differs from its entry in `before`. `before` must be the result of
+/// [`lock`]. Returns false if another transaction has inserted one of the new reservations meanwhile. The caller must
+/// then roll back.
 pub(crate) async fn save(
     tx: &DatabaseTransaction,
     before: &Reservations,

@@ -22,7 +22,7 @@ async fn consumer_applies_events_from_two_outboxes_that_use_the_same_outbox_ids(
     assert_eq!(inventory.effects().await, (40, 40, 40));
 }
 
-/// A database that is restored from a backup assigns already used outbox ids to new events.
+/// After a restore from a backup, the database gives new events the same outbox ids as earlier events.
 #[tokio::test]
 async fn consumer_applies_new_events_whose_outbox_ids_were_reused_after_a_restore() {
     let inventory = Inventory::new().await;

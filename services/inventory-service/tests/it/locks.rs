@@ -75,7 +75,7 @@ async fn concurrent_batches_that_list_orders_and_skus_in_opposite_sequence_do_no
     assert_eq!(inventory.database.number(released).await, ROUNDS * 2);
 }
 
-/// A batch first reads the stock without a lock, so it must check the levels again once it has locked them. The test
+/// A batch first reads the stock without a lock, so it must check the stock levels again after locking them. The test
 /// places 20 orders for one panettone each. Five are in stock, so exactly five orders may be reserved.
 #[tokio::test]
 async fn concurrent_batches_do_not_reserve_more_items_than_are_in_stock() {
@@ -96,8 +96,8 @@ async fn consumer_retries_the_whole_batch_after_postgres_aborts_it_for_a_deadloc
     let inventory = Inventory::new().await;
     let mut operator = inventory.database.client().await;
     let tx = operator.transaction().await.unwrap();
-    // Postgres aborts the transaction that detects the deadlock first. Make that the consumer's: it checks after the
-    // default of one second, and the operator's session only after 60 seconds.
+    // Postgres aborts the transaction that detects the deadlock first. The consumer checks for deadlocks after the
+    // default of one second. Delay the operator's check to 60 seconds, so that the consumer is aborted.
     tx.batch_execute("set local deadlock_timeout = '60s'").await.unwrap();
     tx.batch_execute("select from stock where sku = 'mocha' for update").await.unwrap();
 

@@ -1,5 +1,5 @@
-//! Redriving dead letters. A redriven event takes effect once, however often it is redriven. With the setting
-//! `consumer.dead_letter_aggregates_wait`, the events of its aggregate also stay in order.
+//! Tests redriving, which sends dead letters back to their original topic. An event takes effect once, however often it
+//! is redriven. With the setting `consumer.dead_letter_aggregates_wait`, each aggregate's events also stay in order.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,7 +22,8 @@ impl Inventory {
         self.database.client().await.batch_execute(sql).await.unwrap();
     }
 
-    /// Consumes to the end of the topic, with the setting that makes a dead letter block its aggregate's later events.
+    /// Consumes to the end of the topic with `dead_letter_aggregates_wait` on. A dead letter then blocks the later
+    /// events of its aggregate.
     async fn consume_in_order(&self) -> Counts {
         let mut settings = self.settings("a");
         settings.consumer.dead_letter_aggregates_wait = true;
@@ -99,7 +100,8 @@ async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redriv
     let inventory = Inventory::new().await;
     inventory.reject_order_13().await;
     inventory.send(&[order(13, &[("latte", 1)]), confirmed(), order(16, &[("latte", 1)])]).await;
-    // Order 16 is applied. The creation of order 13 fails, so it and the confirmation behind it become dead letters.
+    // Order 16 is applied. Order 13's `order.created` fails and becomes a dead letter. Its `order.confirmed` is
+    // blocked, and becomes a dead letter too.
     assert_eq!(inventory.consume_in_order().await, (1, 0, 2));
     let dead = inventory.read_dead_letters().await;
     let reasons: Vec<&str> = dead.iter().map(|record| record.reason.as_str()).collect();
@@ -111,8 +113,8 @@ async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redriv
     assert_eq!(inventory.consume_in_order().await, (0, 0, 2));
     assert_eq!((inventory.waiting().await, inventory.read_dead_letters().await.len()), (2, 2));
 
-    // Order 13's cancellation arrives between the two redriven records, and must not be applied before the second
-    // record, the confirmation.
+    // Order 13's cancellation arrives after its redriven creation and before its redriven confirmation. The
+    // cancellation must not be applied before the confirmation.
     inventory.accept_order_13().await;
     let dead = inventory.read_dead_letters().await;
     redrive_all(&[&dead[0]]).await;

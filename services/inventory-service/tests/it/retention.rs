@@ -1,4 +1,4 @@
-//! The inbox must retain an event's id for longer than the event can be redelivered.
+//! The inbox must not prune an event's id while Kafka can still redeliver the event.
 
 use std::{sync::Arc, time::Duration};
 
@@ -50,8 +50,8 @@ async fn topic_retention_lookup_returns_the_sum_of_retention_ms_and_segment_ms()
     assert!(retentions(&testkit::kafka(), &missing, Duration::from_secs(20)).await.is_err());
 }
 
-/// While the broker is down, the service cannot learn how long the topics can redeliver an event, so it cannot safely
-/// prune any inbox row. The gRPC API needs no broker, so the service still starts.
+/// While the broker is down, the service cannot read the topics' retention. It does not know which events can still be
+/// redelivered, so it must not prune any inbox row. The gRPC API needs no broker, so the service still starts.
 #[tokio::test]
 async fn service_starts_and_prunes_no_inbox_rows_while_the_broker_is_down() {
     let inventory = Inventory::new().await;

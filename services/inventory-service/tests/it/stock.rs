@@ -19,7 +19,7 @@ async fn order_reserves_none_of_its_lines_if_one_sku_is_short_of_stock() {
 }
 
 #[tokio::test]
-async fn each_order_results_in_a_stock_event_that_continues_the_orders_trace() {
+async fn each_order_results_in_a_stock_event_in_the_same_trace() {
     let inventory = Inventory::new().await;
     inventory
         .send(&[order(1, &[("latte", 1)]), order(2, &[("panettone", 6)]), order(3, &[("tea", 1)])])

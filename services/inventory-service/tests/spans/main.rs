@@ -28,8 +28,8 @@ struct Created {
     span: SpanId,
 }
 
-/// Builds an order record with a new trace id and the W3C trace flags `flags`. Also returns the ids in its
-/// `traceparent` header.
+/// Builds an order record with a new trace id and the W3C trace flags `flags`. Also returns the trace id and span id
+/// from the record's `traceparent` header.
 fn traced(number: i64, flags: &str) -> (Order, Created) {
     let (trace, span) = (Uuid::new_v4().simple().to_string(), &Uuid::new_v4().simple().to_string()[..16]);
     let order = order(number, &[("latte", 1)])
@@ -116,8 +116,8 @@ async fn spans_of_a_consumed_event_have_the_expected_names_kinds_parents_links_a
         "success has no error.type"
     );
 
-    // The outbox row and the Kafka record both carry exactly the context of the `create` span, which covers appending
-    // the stock event to the outbox.
+    // The `create` span represents appending the stock event to the outbox. The outbox row and the Kafka record must
+    // both carry that span's trace context.
     let context = &create.span_context;
     let parent = format!("00-{}-{}-01", context.trace_id(), context.span_id());
     let row = outbox_traceparent(&inventory).await;
@@ -200,7 +200,7 @@ async fn event_with_a_missing_or_malformed_traceparent_is_applied_in_a_new_trace
 }
 
 #[tokio::test]
-async fn unsampled_event_records_no_spans_and_its_outbox_row_stays_unsampled() {
+async fn unsampled_event_produces_no_spans_and_the_resulting_outbox_row_is_unsampled_too() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let (order, created) = traced(1, "00");
@@ -212,7 +212,7 @@ async fn unsampled_event_records_no_spans_and_its_outbox_row_stays_unsampled() {
 }
 
 #[tokio::test]
-async fn span_that_sends_a_dead_letter_belongs_to_the_trace_of_the_failed_record() {
+async fn sending_a_dead_letter_creates_a_span_in_the_trace_of_the_failed_record() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let (order, created) = traced(1, "01");
@@ -226,7 +226,7 @@ async fn span_that_sends_a_dead_letter_belongs_to_the_trace_of_the_failed_record
 }
 
 #[tokio::test]
-async fn idle_consumer_and_relay_create_no_root_spans_except_of_kind_server_or_consumer() {
+async fn only_server_and_consumer_spans_may_start_a_trace_while_the_service_is_idle() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     // The consumer joins its group and finds no records. The relay then polls an empty outbox.

@@ -16,10 +16,10 @@ use crate::{
 };
 
 /// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting order events to the
-/// outbox, for `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
+/// outbox, addressed to `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
-/// Every batch takes its locks in the same order, so two batches cannot deadlock: first the inbox's tables
-/// `dead_letter_waits` and `processed_outbox_ids`, then the orders by id.
+/// Two batches cannot deadlock, because every batch takes its locks in the same sequence. It first locks rows in the
+/// inbox tables `dead_letter_waits` and `processed_outbox_ids`, and then locks the orders, sorted by id.
 ///
 /// # Errors
 /// Returns an error if a query fails, if an event names an unknown order, or if a payment's amount differs from the

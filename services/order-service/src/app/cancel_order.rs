@@ -39,8 +39,8 @@ pub(crate) async fn cancel_order_as(
     {
         database::audit::record(&tx, operator, "cancel", &id.to_string()).await?;
     }
-    // Write `order.cancelled` in the trace of the original `PlaceOrder` call, not in the trace of this `CancelOrder`
-    // call. The span that writes the event gets a link to the `CancelOrder` span.
+    // The `order.cancelled` event continues the trace of the original `PlaceOrder` call, not the trace of this
+    // `CancelOrder` call. The span that writes the event gets a link to the `CancelOrder` span.
     let trace = locked.trace.clone();
     let cause = "cancel_requested".to_owned();
     let transitions = Transitions { order_id: id, steps, cause, event_id: None, trace };

@@ -24,8 +24,8 @@ pub async fn expire_orders(db: &DatabaseConnection, topic: &str) -> Result<usize
     expire_unless_stalled(Fence::Optional, db, topic, Duration::ZERO).await
 }
 
-/// Cancels up to [`BATCH`] overdue pending orders, and returns their number. While the pipeline is stalled, an overdue
-/// order is not cancelled until it is `max_wait` old.
+/// Cancels up to [`BATCH`] overdue pending orders, and returns how many it cancelled. While events are not flowing
+/// between the services, an overdue order is cancelled only when its age reaches `max_wait`.
 pub(crate) async fn expire_unless_stalled(
     fence: Fence,
     db: &DatabaseConnection,

@@ -1,4 +1,5 @@
-//! Places an order. The order, its lines and its outbox event are stored in one transaction, once per idempotency key.
+//! Places an order. The order, its lines and its outbox event are stored in one transaction. A repeated request with
+//! the same idempotency key stores nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,8 +30,8 @@ pub struct Placed {
 /// Returns [`Error::KeyReused`] if the idempotency key was used with a different body, and [`Error::Invalid`] if a SKU
 /// is not on the menu. Also returns an error if a query fails.
 ///
-/// Nothing is stored after an error, unless the connection was lost during the commit. The order may then have been
-/// stored or not, and the caller should repeat the request with the same idempotency key.
+/// Nothing is stored after an error, unless the connection was lost during the commit. In that case the outcome is
+/// unknown, and the caller should repeat the request with the same idempotency key.
 pub async fn place_order(
     db: &DatabaseConnection,
     topic: &str,
@@ -41,8 +42,8 @@ pub async fn place_order(
     let tx = db.begin().await?;
     let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
     // Different customers may use the same idempotency key, but the key column is unique across all customers. The key
-    // is stored unchanged for the first customer who uses it. For any other customer, it is stored with the customer's
-    // name appended.
+    // is stored unchanged for the first customer who uses it. For any other customer, the customer's name is appended
+    // to the stored key.
     for key in [new.idempotency_key(), &new.customer_scoped_key()] {
         if let Ok(order) = priced.clone() {
             let placing = Placing { order, key, fingerprint: new.fingerprint(), trace: &trace };

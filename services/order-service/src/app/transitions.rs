@@ -61,8 +61,8 @@ pub(super) async fn save_transitions(
     Ok(())
 }
 
-/// Records the metrics for status changes and for the time that an order took to reach a final status. This runs before
-/// the commit, so a transaction that is rolled back and retried is counted twice.
+/// Records two metrics: the number of status changes, and how long each order took to reach a final status. This runs
+/// before the commit, so a transaction that is rolled back and retried is counted twice.
 fn record_metrics(history: &[HistoryRow<'_>], before: &BTreeMap<OrderId, Locked>) {
     for row in history.iter().filter(|row| row.step.from != row.step.to) {
         let status = [KeyValue::new("status", row.step.to.as_str())];

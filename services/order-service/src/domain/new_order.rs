@@ -95,7 +95,8 @@ impl NewOrder {
     }
 
     /// Returns the idempotency key with the customer's name appended. This form is stored when another customer has
-    /// already used the same key. It contains a space, so it cannot collide with a key that a client sends.
+    /// already used the same key. The result cannot collide with a client's key, because it contains a space, which
+    /// clients may not use.
     pub(crate) fn customer_scoped_key(&self) -> String {
         format!("{} {}", self.idempotency_key, self.customer)
     }
@@ -105,8 +106,8 @@ impl NewOrder {
     }
 
     /// Returns whether this request has the same body as the request that placed `order`. `fingerprint` is the hash of
-    /// that earlier request. The hash depends on the sequence of the lines, so this request's lines are first sorted
-    /// like those of `order`.
+    /// that earlier request. The hash depends on the sequence of the lines, so this request's lines are first put in
+    /// the same sequence as the lines of `order`.
     pub(crate) fn repeats(&self, order: &Order, fingerprint: &[u8]) -> bool {
         let mut sorted = self.clone();
         sorted.lines.sort_by_key(|line| order.lines.iter().position(|stored| stored.sku == line.sku));

@@ -173,8 +173,8 @@ impl Saga {
         Ok(steps)
     }
 
-    /// Applies `event`, an order event that order-service published earlier, to recover a transition that a database
-    /// restore has lost. Returns `None` if that transition is not possible from the order's current status.
+    /// Recovers a transition that was lost in a database restore. `event` is the order event that this service
+    /// published for the transition. Returns `None` if that transition is not possible from the order's current status.
     pub(crate) fn adopt(&mut self, event: &Event) -> Option<Step> {
         let (to, version, stock, payment) = match (self.status, event) {
             (OrderStatus::Pending, Event::OrderConfirmed(event)) => {
@@ -195,7 +195,7 @@ impl Saga {
         Some(self.go(to, |_| event.clone()))
     }
 
-    /// Records the stock or payment state that `event` reports, unless the recorded state is more advanced. A repeated
+    /// Stores the stock or payment state from `event`, unless the order already has a more advanced state. A repeated
     /// or late event therefore cannot move the state backwards.
     fn note(&mut self, event: &Event) {
         let (stock, payment) = match event {

@@ -19,13 +19,13 @@ const CENSUS: &str = "
 #[derive(Clone, Copy, Default, FromQueryResult)]
 pub(crate) struct Census {
     pub(crate) open: i64,
-    /// A checksum of the confirmed orders' ids. It changes when an order enters or leaves the status `confirmed`, which
-    /// is taken as a sign that the pipeline is running.
+    /// A checksum of the confirmed orders' ids. It changes when an order enters or leaves the status `confirmed`. A
+    /// changed checksum shows that events are flowing between the services.
     pub(crate) confirmed_checksum: i64,
     /// The number of open orders that were created in the last minute. Only these count as backlog, because older
     /// orders may be waiting for an operator and do not delay new orders.
     pub(crate) recent: i64,
-    /// The number of open orders that already existed when the open orders were last counted.
+    /// The number of orders that were open at the previous count and are still open.
     pub(crate) still_open: i64,
     pub(crate) newest_id: i64,
 }

@@ -47,8 +47,8 @@ impl Related<order_lines::Entity> for Entity {
 impl ActiveModelBehavior for ActiveModel {}
 
 /// Inserts a batch of orders and their lines. The deadline `answer_due_at` comes from the database's clock, because the
-/// query for overdue orders uses that clock too. The `not exists` clause filters out a repeated request before it takes
-/// an order number from the sequence, which `on conflict` alone would not prevent. The orders are inserted sorted by
+/// query for overdue orders uses that clock too. The `not exists` clause filters out repeated requests. With
+/// `on conflict` alone, each repeat would use up an order number from the sequence. The orders are inserted sorted by
 /// idempotency key, so that two batches cannot deadlock.
 const INSERT: &str = "
     with new as (

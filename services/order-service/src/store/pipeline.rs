@@ -1,4 +1,5 @@
-//! Table `pipeline_probe`, which records when `sweeper.rs` last confirmed that events flow through all services.
+//! Table `pipeline_probe`, which records when `sweeper.rs` last confirmed that events flow through the pipeline. The
+//! pipeline consists of all services, their outboxes and Kafka.
 
 use std::time::Duration;
 
@@ -6,9 +7,9 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
 
 use super::statement;
 
-/// Extends the deadlines of pending orders by the time that they waited through a pipeline stall. A stall is a gap of
-/// more than five seconds between two calls of [`record_flowing`]. This query and the Kafka consumer both lock orders
-/// sorted by id, so they cannot deadlock.
+/// Extends the deadlines of pending orders by the time that each order spent waiting during a pipeline stall. A stall
+/// is a gap of more than five seconds between two calls of [`record_flowing`]. This query and the Kafka consumer both
+/// lock orders sorted by id, so they cannot deadlock.
 const EXTEND_DEADLINES: &str = "
     with stalled as (
         select id, now() - greatest(flowing_at, created_at) as stall

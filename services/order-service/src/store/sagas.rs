@@ -42,8 +42,9 @@ select h.order_id, h.version, h.from_status, h.to_status, h.cause, nullif(h.even
        as h(order_id, version, from_status, to_status, cause, event_id)";
 
 /// Returns the age in seconds of the oldest open order, with one index lookup each for pending and confirmed orders.
-/// Pending orders are indexed by their deadline, `answer_due_at`. That sorts them by age too, because the deadline is a
-/// fixed time after an order's creation. The result is approximate after a pipeline stall has extended deadlines.
+/// Pending orders are indexed by their deadline, `answer_due_at`. That index also sorts them by age, because the
+/// deadline is a fixed time after an order's creation. The result is approximate if deadlines were extended after an
+/// outage.
 const OLDEST_OPEN: &str = "
 select greatest(
        (select extract(epoch from now() - created_at) from orders
@@ -81,8 +82,8 @@ pub(crate) async fn lock(
     rows.iter().map(read_locked).collect()
 }
 
-/// Locks up to `limit` pending orders that are past their deadline. While the pipeline is stalled, an overdue order is
-/// left out until it is `max_wait` old.
+/// Locks up to `limit` pending orders that are past their deadline. While events are not flowing between the services,
+/// an overdue order is skipped until its age reaches `max_wait`.
 pub(crate) async fn lock_overdue(
     tx: &DatabaseTransaction,
     limit: i64,

@@ -1,4 +1,5 @@
-//! Tests how `PlaceOrder` behaves when many orders are open. SQL statements simulate the rest of the pipeline.
+//! Tests how `PlaceOrder` behaves when many orders are open. SQL statements change the orders in place of the pipeline
+//! (Kafka and the other services). The pipeline counts as stalled while no order makes progress.
 
 use testkit::until;
 use tonic::Code;
@@ -8,7 +9,7 @@ use crate::fixture::{Shop, order};
 const FINISH: &str = "update orders set status = 'cancelled', cancel_reason = 'requested'";
 
 #[tokio::test]
-async fn place_order_accepts_up_to_max_open_orders_while_the_pipeline_is_stalled() {
+async fn place_order_is_rejected_at_the_open_order_limit_until_some_orders_finish() {
     let shop = Shop::open_with_all(|all| all.max_open = 3).await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     for _ in 0..3 {
@@ -25,7 +26,7 @@ async fn place_order_accepts_up_to_max_open_orders_while_the_pipeline_is_stalled
 }
 
 #[tokio::test]
-async fn place_order_is_rejected_with_5000_open_orders_unless_the_pipeline_is_stalled() {
+async fn large_backlog_causes_new_orders_to_be_rejected_only_while_orders_are_being_processed() {
     let shop = Shop::open().await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     let client = shop.database.client().await;

@@ -8,8 +8,8 @@ use tokio::net::TcpListener;
 
 use crate::{fixture::order, process::PROGRAM};
 
-/// The number of orders to place. Each order has several spans, so the spans cannot all fit in the exporter's queue of
-/// `QUEUE_SIZE`.
+/// The number of orders to place. Each order has several spans, so the spans overflow the exporter's queue, which holds
+/// `QUEUE_SIZE` spans.
 const ORDERS: i64 = 120;
 const QUEUE_SIZE: &str = "16";
 

@@ -60,7 +60,7 @@ async fn place_order_returns_unavailable_during_a_postgres_outage_and_succeeds_a
 /// A table lock blocks as many `PlaceOrder` calls as `grpc.max_calls` allows. One more call is rejected immediately and
 /// stores nothing.
 #[tokio::test]
-async fn grpc_call_beyond_max_calls_is_rejected_while_the_earlier_calls_succeed() {
+async fn grpc_call_over_the_concurrency_limit_is_rejected_and_the_earlier_calls_succeed() {
     const MAX_CALLS: usize = 4;
     let shop = Shop::open_with(|settings| settings.grpc.max_calls = MAX_CALLS).await;
     let mut client = shop.database.client().await;
@@ -88,8 +88,8 @@ async fn grpc_call_beyond_max_calls_is_rejected_while_the_earlier_calls_succeed(
     assert_eq!(shop.rows().await, (five, five, five));
 }
 
-/// Opening a database connection takes longer than a gRPC call is allowed to wait for one. The calls time out, but
-/// their connection attempts must continue. Otherwise no connection would ever open under load.
+/// In this test, a database connection takes longer to open than a gRPC call may wait. The calls time out, but their
+/// connection attempts must continue. Otherwise no connection would ever open under load.
 #[tokio::test]
 async fn slow_database_connection_attempts_continue_after_their_grpc_calls_time_out() {
     let proxy = testkit::Proxy::start().await;

@@ -1,4 +1,4 @@
-//! Tests the setting `relay.in_process`, with which order-service publishes its own outbox.
+//! Tests the setting `relay.in_process`, which makes order-service publish its own outbox.
 
 use order_service::{migrations, serve, settings};
 use proto::order::v1::order_service_client::OrderServiceClient;

@@ -118,7 +118,7 @@ async fn shutdown_completes_while_a_grpc_health_watch_stream_is_open() {
 }
 
 #[tokio::test]
-async fn watch_order_rpc_is_rejected_while_the_maximum_number_of_watch_streams_is_open() {
+async fn watch_order_rpc_is_rejected_while_too_many_streams_are_open() {
     let mut shop = Shop::open_with(|settings| settings.grpc.max_watches = 1).await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let watch = || WatchOrderRequest { order_id: "order-1".to_owned() };

@@ -96,7 +96,7 @@ async fn service_exports_its_buffered_spans_even_if_graceful_shutdown_times_out(
         ("BREW__ADMIN__ADDRESS", &admin),
     ])
     .await;
-    // Leave this HTTP request unfinished, so that the graceful shutdown waits for it until it times out.
+    // Leave this HTTP request unfinished, so that the graceful shutdown waits for the request and times out.
     let mut unfinished = tokio::net::TcpStream::connect(&admin).await.unwrap();
     unfinished.write_all(b"GET /livez HTTP/1.1\r\n").await.unwrap();
     http_get(&admin, "/livez").await.unwrap();

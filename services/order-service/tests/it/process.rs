@@ -79,8 +79,8 @@ async fn migration_waiting_for_a_table_lock_times_out_and_retries_so_that_writer
     assert_eq!(database.number("select count(*) from t where more is null").await, 1);
 }
 
-/// `await-schema` starts before the migration, as it does in a Kubernetes init container. It must also accept a schema
-/// that a newer release has migrated.
+/// `await-schema` starts before the migration, as it does in a Kubernetes init container. The command must also accept
+/// a schema that was migrated by a newer release.
 #[tokio::test]
 async fn await_schema_command_exits_once_another_process_has_applied_the_migrations() {
     let database = testkit::database(Vec::new()).await;
@@ -103,8 +103,8 @@ async fn await_schema_command_exits_once_another_process_has_applied_the_migrati
         let output = run_to_end(PROGRAM, &[command], &settings).await;
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    // After a rollback, a hotfix release may add a migration whose name sorts before one that the newer release has
-    // already applied. The hotfix migration must still run.
+    // After a rollback from a newer release, a hotfix may add a migration. That migration must run, even if its name
+    // sorts before a migration that the newer release has already applied.
     let more = Migration::new("order_service_0999_hotfix", "create table hotfix ()", "drop table hotfix");
     let all = migrations().into_iter().chain([more]).collect();
     database::migrate(&database.pool().await, all).await.unwrap();

@@ -141,7 +141,7 @@ async fn concurrent_expiry_tasks_cancel_each_overdue_order_exactly_once() {
 }
 
 #[tokio::test]
-async fn order_reaches_exactly_one_final_status_when_a_cancellation_races_with_its_completion() {
+async fn order_reaches_exactly_one_final_status_when_cancellation_and_completion_race() {
     for round in 0..10 {
         let mut shop = Shop::open().await;
         shop.place(order(&[("latte", 1)])).await.unwrap();

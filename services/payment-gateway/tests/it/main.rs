@@ -133,7 +133,7 @@ async fn gateway_reports_ready_only_while_its_database_is_reachable() {
 /// The token `tok_delay_200` pauses each request after it has read the authorization and before it stores its response.
 /// All three requests therefore read the authorization before any of them changes it.
 #[tokio::test]
-async fn gateway_performs_only_one_of_two_concurrent_requests_to_capture_and_to_void() {
+async fn only_one_operation_succeeds_when_a_capture_races_with_a_void() {
     let gateway = Gateway::open().await;
     let (_, authorized) = gateway.post("authorize", "k", &authorize_body("tok_delay_200")).await;
     let body = with_id(&authorized["authorization_id"]);

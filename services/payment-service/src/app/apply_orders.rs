@@ -1,5 +1,5 @@
-//! Applies a batch of order events to the payments. The inbox, the payments and the stored provider calls change in one
-//! transaction. The task in `worker.rs` sends the calls to the provider later.
+//! Applies a batch of order events to the payments. One transaction updates the inbox and the payments, and stores any
+//! calls to the payment provider that are now needed. The task in `worker.rs` sends those calls later.
 
 use std::collections::btree_map::Entry;
 
@@ -18,9 +18,9 @@ use crate::{
 /// Applies the events in `batch` that `consumer` has not applied yet. Returns the inbox's result for each event (such
 /// as new or duplicate), in batch order.
 ///
-/// Every batch takes its locks in the same order, so two batches cannot deadlock. It first takes its locks in the inbox
-/// tables `dead_letter_waits` (the blocked aggregates) and `processed_outbox_ids`, and then locks the payments by order
-/// id.
+/// Every batch takes its locks in the same order, so two batches cannot deadlock. A batch first locks rows in the inbox
+/// tables `dead_letter_waits` (the aggregates that a dead letter blocks) and `processed_outbox_ids`. It then locks the
+/// payments, sorted by order id.
 ///
 /// # Errors
 /// Returns an error if a query fails or an event is invalid. The whole batch is then rolled back.
@@ -66,8 +66,9 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
     Ok(calls.len())
 }
 
-/// Deletes the authorization calls of cancelled orders if they have never been attempted. A provider outage makes many
-/// orders time out. Sending their calls afterwards would delay the calls of open orders, which could then time out too.
+/// Deletes each cancelled order's authorization call, if the call has never been attempted. A provider outage makes
+/// many orders time out. Sending their calls afterwards would delay the calls of open orders, which could then time out
+/// too.
 async fn withdraw_cancelled(tx: &DatabaseTransaction, mut before: Payments) -> Result<(), Error> {
     before.retain(|_, payment| payment.wasted().is_some());
     if before.is_empty() {

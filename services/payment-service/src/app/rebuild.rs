@@ -1,9 +1,11 @@
 //! Rebuilds payments from Kafka after the database was restored to an earlier state.
 //!
 //! The provider may have executed calls whose results never reached Kafka. Idempotency keys do not reliably prevent a
-//! second execution, because providers expire keys, and because Brew's first release used random keys, which a replay
-//! cannot reproduce. Every payment that the restore check rebuilds, or finds with a pending call, therefore gets the
-//! flag `ask_provider`. The service looks up a flagged payment at the provider before it sends any call for it.
+//! second execution, for two reasons. Providers expire keys. Also, Brew's first release used random keys, which cannot
+//! be reproduced by replaying the events.
+//!
+//! The rebuild therefore sets the flag `ask_provider` on every payment that it rebuilds or that has a pending call. The
+//! service looks up a flagged payment at the provider before it sends any call for it.
 
 use events::{Envelope, Event};
 use messaging::Delivery;
@@ -32,8 +34,8 @@ impl Rebuild for Rebuilder {
             return Ok(false);
         };
         store::payments::save(tx, &before, &[(order_id, payment.clone())].into()).await?;
-        // Mark the payment's unfinished provider call as done. A payment has at most one such call, and `lost`, the
-        // payment event that was recovered from Kafka, already reports its result.
+        // Mark the payment's unfinished provider call as done. A payment has at most one such call. The call's result
+        // is already known from `lost`, the payment event that was recovered from Kafka.
         store::calls::close_all(tx, order_id).await?;
         store::payments::force_lookup(tx, Some(vec![order_id.to_string()])).await?;
         if let Some(operation) = next_call {
@@ -49,8 +51,8 @@ impl Rebuild for Rebuilder {
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
         // Apply the events one at a time, so that a new payment gets the flag `ask_provider` before its cancellation is
-        // applied. The flag forces a lookup at the provider. Without it, the cancellation would delete an authorization
-        // call that the provider may have executed before the restore.
+        // applied. The flag forces a lookup at the provider. Without the flag, the cancellation would delete the
+        // authorization call, although the provider may have executed it before the restore.
         for &(envelope, event) in events {
             apply(tx, &[(envelope, event)]).await?;
             store::payments::force_lookup(tx, Some(vec![event.order_id().to_string()])).await?;

@@ -15,8 +15,8 @@ use crate::{
 };
 
 /// Applies `outcome`, which shows that the provider executed or refused `call`. Updates the payment, stores any
-/// follow-up call, and appends the payment event to the outbox for `topic`. Returns false if another attempt at the
-/// same call has already applied a response.
+/// follow-up call, and appends the payment event to the outbox for `topic`. Returns false if the response to another
+/// attempt at the same call was already applied.
 ///
 /// # Errors
 /// Returns an error if a query fails, or if the provider refused a void or a refund. Nothing is changed after an error.
@@ -32,14 +32,15 @@ pub async fn settle_call(
 /// The numbers of responses and follow-up calls that [`settle_calls`] has stored.
 pub(crate) struct Settled {
     answers: usize,
-    /// The number of void and refund calls that were stored, because their orders were cancelled while the previous
-    /// provider call was in progress.
+    /// The number of void and refund calls that were stored. Such a call is needed if the order was cancelled while the
+    /// previous provider call was in progress.
     pub(crate) new_calls: usize,
 }
 
 /// Applies the provider's responses to several calls in one transaction. For each response, it updates the payment,
-/// stores any follow-up call, and appends the payment event to the outbox. `fence` sets whether the database must have
-/// passed a restore check, or may also be one that was never checked.
+/// stores any follow-up call, and appends the payment event to the outbox. It fails until the database has been checked
+/// for transactions that were lost in a restore. `Fence::Optional` also accepts a database on which that check was
+/// never started.
 pub(crate) async fn settle_calls(
     fence: Fence,
     db: &DatabaseConnection,

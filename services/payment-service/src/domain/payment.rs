@@ -1,7 +1,7 @@
 //! The state machine of a payment.
 //!
-//! A payment has at most one provider call in progress. A cancellation that arrives during a call is recorded, and the
-//! call's effect is undone once its response arrives.
+//! A payment has at most one provider call in progress. If the order is cancelled during a call, the payment remembers
+//! the cancellation. The call's effect is undone after the provider has responded.
 
 use events::{
     Event, OrderId, PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined,
@@ -122,7 +122,7 @@ pub enum Outcome {
 /// The effects of a payment's state transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Next {
-    /// The provider call to store in `gateway_calls`, from where it is sent later.
+    /// The provider call to store in table `gateway_calls`. A background task sends it later.
     pub call: Option<Operation>,
     /// The event to append to the outbox.
     pub event: Option<Event>,
@@ -165,8 +165,8 @@ pub struct Payment {
 
 impl Payment {
     /// Creates the payment for an order that has none yet. `order.created` creates a payment that needs an
-    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. Other events return
-    /// `None`.
+    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. Any other event except
+    /// a confirmation results in `None`.
     ///
     /// # Errors
     /// Returns [`Impossible::Amount`] if the order's total is not positive, and [`Impossible::NotAuthorized`] if the
@@ -225,9 +225,9 @@ impl Payment {
         }
     }
 
-    /// Applies `event`, a payment event that payment-service published earlier, to recover a change that a database
-    /// restore has lost. Returns `None` if `stored` already reflects the event. Otherwise returns the updated payment,
-    /// and the void or refund to request if the order was cancelled meanwhile.
+    /// Recovers a change that was lost in a database restore. `event` is the payment event that this service published
+    /// for the change. Returns `None` if `stored` already reflects the event. Otherwise returns the updated payment. If
+    /// the order was cancelled meanwhile, also returns the void or refund to request.
     pub(crate) fn adopt(stored: Option<Self>, event: &Event) -> Option<(Self, Option<Operation>)> {
         let (status, version, amount) = match event {
             Event::PaymentAuthorized(e) => {

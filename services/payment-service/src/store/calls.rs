@@ -44,8 +44,8 @@ pub enum Pick {
     /// The call that has been due the longest.
     LongestDue,
     /// A call that has never been attempted, or else the call with the latest first attempt. An open circuit breaker
-    /// uses this to pick the trial call that tests whether the provider is back. If it picked the oldest call, one call
-    /// that never gets a response could make every trial fail.
+    /// picks its trial call this way, to test whether the provider is back. The oldest call would be a bad choice: if
+    /// that one call never gets a response, every trial fails.
     Newest,
 }
 
@@ -53,18 +53,20 @@ const INSERT: &str = "
 insert into gateway_calls (order_id, operation, idempotency_key, request, trace)
 select order_id, operation, idempotency_key, request, trace from jsonb_populate_recordset(null::gateway_calls, $1)";
 
-/// Deletes authorization calls that have never been attempted. Leasing a call for sending sets `first_tried_at`, which
-/// protects it from this statement. Calls whose payment has the flag `ask_provider` are also kept, because they may
-/// have been sent before a database restore.
+/// Deletes authorization calls that have never been attempted. A call that was leased for sending has `first_tried_at`
+/// set, so it is kept. Calls whose payment has the flag `ask_provider` are also kept, because they may have been sent
+/// before a database restore.
 const WITHDRAW: &str = "
 delete from gateway_calls c
  where order_id = any ($1::text[]) and operation = 'authorize' and state not in ('done', 'stuck')
    and first_tried_at is null and not (select ask_provider from payments p where p.order_id = c.order_id)
 returning order_id";
 
-/// Marks provider calls as done. It finds them by idempotency key, because after a database restore the row id of a
-/// call in flight may belong to another call. The queries that search by key write `state not in ('done', 'stuck')`
-/// instead of `state = 'pending'`, so that the planner does not scan a partial index of all pending calls.
+/// Marks provider calls as done. It finds them by idempotency key and not by row id, because a restored database may
+/// reuse the row id of a call in flight.
+///
+/// Every query that searches by key uses `state not in ('done', 'stuck')` instead of `state = 'pending'`. This keeps
+/// the planner from scanning a partial index of all pending calls.
 const FINISH: &str = "
 update gateway_calls set state = 'done', last_error = null
  where idempotency_key = any ($1::text[]) and state not in ('done', 'stuck')
@@ -82,9 +84,9 @@ update gateway_calls
 const MARK_STUCK: &str = "update gateway_calls set state = 'stuck', last_error = $2
                       where idempotency_key = $1 and state not in ('done', 'stuck')";
 
-/// Derives a provider call's idempotency key, so that replaying the same events produces the same key. `origin` is the
-/// id of the `order.created` event for an authorization, and the authorization id for the other operations. The order
-/// id alone would not be unique, because a new order database would issue the same order numbers again.
+/// Derives a provider call's idempotency key, so that replaying the same events produces the same key. For an
+/// authorization, `origin` is the id of the `order.created` event. For the other operations, it is the authorization
+/// id. The order id alone would not be unique, because a new order database would issue the same order numbers again.
 fn idempotency_key(operation: Operation, order_id: OrderId, origin: Uuid) -> String {
     format!("{}:{order_id}:{origin}", operation.as_str())
 }
@@ -165,7 +167,8 @@ pub(crate) async fn insert(tx: &DatabaseTransaction, calls: &[NewCall]) -> Resul
         .map(drop)
 }
 
-/// Deletes the authorization calls of `orders` that have never been attempted. Returns the affected orders.
+/// Deletes the authorization call of each order in `orders`, if the call has never been attempted. Returns the affected
+/// orders.
 pub(crate) async fn withdraw(tx: &DatabaseTransaction, orders: Vec<String>) -> Result<Vec<OrderId>, DbErr> {
     let rows = tx
         .query_all_raw(statement(WITHDRAW, [orders.into()]))
@@ -275,7 +278,8 @@ pub(crate) async fn is_backlogged(db: &DatabaseConnection) -> Result<bool, DbErr
     Ok(db.query_one_raw(statement(sql, [])).await?.is_some())
 }
 
-/// Deletes a call that this replica has leased but not sent. Returns false if the call has been leased again since.
+/// Deletes a call that this replica has leased but not sent. Returns false if the call has meanwhile been leased a
+/// second time.
 pub(crate) async fn withdraw_leased(tx: &DatabaseTransaction, call: &Call) -> Result<bool, DbErr> {
     let sql = "
         delete from gateway_calls where idempotency_key = $1 and state not in ('done', 'stuck') and attempts = 1";

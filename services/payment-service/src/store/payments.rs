@@ -50,7 +50,8 @@ pub(crate) async fn find(db: &impl ConnectionTrait, id: OrderId) -> Result<Optio
     row.as_ref().map(payment).transpose()
 }
 
-/// Stores the payments of `after` that are new or differ from `before`, which is the result of [`lock`].
+/// Stores each payment in `after` that is new or differs from its entry in `before`. `before` must be the result of
+/// [`lock`].
 pub(crate) async fn save(tx: &DatabaseTransaction, before: &Payments, after: &Payments) -> Result<(), DbErr> {
     let (changed, new): (Vec<&Payment>, Vec<&Payment>) = after
         .values()
@@ -96,8 +97,9 @@ fn payment(row: &QueryResult) -> Result<Payment, DbErr> {
     })
 }
 
-/// Sets `ask_provider` on the payments of `orders`, so that the service looks each payment up at the provider before it
-/// sends a call for it. If `orders` is `None`, sets the flag on every payment with a pending provider call.
+/// Sets the flag `ask_provider` on the payments of `orders`. Before the service sends a call for a flagged payment, it
+/// queries the provider for the payment's state. If `orders` is `None`, sets the flag on every payment with a pending
+/// provider call.
 pub(crate) async fn force_lookup(tx: &DatabaseTransaction, orders: Option<Vec<String>>) -> Result<(), DbErr> {
     let sql = "
         update payments set ask_provider = true

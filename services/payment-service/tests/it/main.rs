@@ -146,10 +146,10 @@ async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body(
 }
 
 /// A provider call that never gets a response becomes due again after each attempt. An open circuit breaker sends one
-/// trial call at a time to test the provider. If it always picked the unanswered call, every trial would fail, and
-/// other customers' calls would never be sent.
+/// trial call at a time to test the provider. If the breaker always picked the unanswered call, every trial would fail,
+/// and other customers' calls would never be sent.
 #[tokio::test]
-async fn open_circuit_breaker_prefers_to_test_the_provider_with_a_call_that_was_never_attempted() {
+async fn circuit_breaker_prefers_a_never_attempted_call_for_testing_the_provider() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.take(Duration::ZERO).await.unwrap();
@@ -213,7 +213,7 @@ async fn cancellation_deletes_an_authorization_call_that_was_never_attempted() {
 }
 
 #[tokio::test]
-async fn cancellation_after_an_authorization_attempt_lets_the_call_finish_and_then_voids_it() {
+async fn authorization_is_completed_and_then_voided_if_the_order_is_cancelled_after_an_attempt() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     let call = fixture.take(Duration::ZERO).await.unwrap();
@@ -260,7 +260,7 @@ async fn service_reports_ready_only_while_its_database_is_reachable() {
 }
 
 #[tokio::test]
-async fn order_created_and_cancelled_in_one_batch_schedules_no_provider_call() {
+async fn no_provider_call_is_scheduled_if_an_order_is_created_and_cancelled_in_one_batch() {
     let fixture = Fixture::open().await;
     let events = [created(500), ordered(OrderId(2), 700), cancelled()];
     let envelopes: Vec<_> = (1..).zip(&events).map(|(id, event)| envelope(id, event)).collect();

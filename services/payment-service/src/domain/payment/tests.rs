@@ -44,7 +44,7 @@ fn effects(next: Next) -> (Option<&'static str>, Option<Operation>) {
 }
 
 #[test]
-fn payment_is_captured_once_even_if_the_confirmation_and_the_response_are_repeated() {
+fn payment_is_captured_once_despite_a_repeated_order_confirmation_or_provider_response() {
     let mut payment = new_payment();
     assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.authorized"), None));
     assert_eq!(effects(payment.apply(&confirmed()).unwrap()), (None, Some(Operation::Capture)));
@@ -99,7 +99,7 @@ fn cancellation_voids_an_authorized_payment_and_refunds_a_captured_one() {
 }
 
 #[test]
-fn payment_gives_up_its_pending_authorization_call_only_if_the_order_is_cancelled() {
+fn pending_authorization_call_can_be_dropped_only_if_the_order_is_cancelled() {
     let mut payment = new_payment();
     assert_eq!(payment.wasted(), None);
     payment.withdraw();
