@@ -64,7 +64,7 @@ pub trait Rebuild: Send + Sync {
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
     /// Runs after all [`Self::adopt`] calls and before the first [`Self::replay`] call. `data_lost` is true if `adopt`
-    /// restored at least one event.
+    /// restored at least one event, or if an interrupted check had already found a loss.
     fn after_adoption(
         &self,
         tx: &DatabaseTransaction,
