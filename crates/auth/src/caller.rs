@@ -18,7 +18,7 @@ pub enum Denied {
     /// A customer's request names a different customer than the token's subject.
     #[error("customer: must be empty or the token's subject")]
     OtherCustomer,
-    /// The token is signed with an unknown key, and the issuer's key set cannot be loaded to look for it.
+    /// The token's signing key is not in the cache, and the last attempt to load the issuer's keys failed.
     #[error("the signing keys cannot be loaded; try again")]
     KeysUnavailable,
 }
@@ -52,8 +52,8 @@ impl Caller {
         &self.subject
     }
 
-    /// Returns the operator's name for the audit trail. Returns `None` for a customer, and for any caller while
-    /// authentication is off.
+    /// Returns the operator's name for the audit trail. Returns `None` if the caller is a customer or authentication is
+    /// off.
     pub fn operator_name(&self) -> Option<&str> {
         (self.is_operator && !self.subject.is_empty()).then_some(&self.subject)
     }

@@ -17,8 +17,8 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::Denied;
 
-/// The keys are reloaded when they are this old. A key that the issuer has removed is therefore accepted until the next
-/// reload that succeeds.
+/// The keys are reloaded when they are this old. If the issuer removes a key, tokens signed with it are still accepted
+/// until the next successful reload.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// A token that is signed with an unknown key triggers a reload of the keys, but only if the last reload was at least
 /// this long ago.

@@ -49,9 +49,9 @@ impl Options {
         settings::load(include_str!("../default.toml"), None, ours)
     }
 
-    /// Fails if `[auth]` or `[tls]` is set. This method exists for each service's older `settings::load` function,
-    /// which is kept for compatibility and cannot return these two tables. Silently dropping the tables would leave the
-    /// listener unprotected, so `settings::load` rejects them.
+    /// Fails if `[auth]` or `[tls]` is set. Each service keeps an older `settings::load` function for compatibility.
+    /// That function cannot return these two tables, and ignoring them would leave the listener unprotected. It
+    /// therefore calls this method to reject them.
     pub fn require_off(&self) -> Result<(), settings::Error> {
         if self.auth.is_set() || self.tls.is_set() {
             let problem = "`auth` and `tls` need `settings::load_all` and `serve_with`";

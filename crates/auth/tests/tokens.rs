@@ -53,8 +53,9 @@ async fn guard_grants_operator_rights_only_to_a_valid_token_with_the_operator_sc
     }
 }
 
+/// If a reload fails, the guard keeps using its current keys.
 #[tokio::test]
-async fn guard_follows_key_rotation_and_keeps_its_current_keys_when_a_reload_fails() {
+async fn guard_reloads_the_signing_keys_after_a_key_rotation() {
     let (old, new) = (Issuer::new("old"), Issuer::new("new"));
     let (published, current) = tokio::sync::watch::channel(String::new());
     let publish =
@@ -79,7 +80,7 @@ async fn guard_follows_key_rotation_and_keeps_its_current_keys_when_a_reload_fai
 }
 
 #[tokio::test]
-async fn guard_rejects_an_invalid_setting_with_an_error_that_names_it() {
+async fn guard_error_names_the_invalid_setting() {
     let (issuer, other) = (Issuer::new("one"), Issuer::new("other"));
     for (name, value) in [
         ("AUTH__JWKS", ""),

@@ -23,8 +23,8 @@ pub struct Access {
     pub allowed_hosts: Vec<String>,
 }
 
-/// The user or program that sent a request. A `Visitor` is created when the request's token is accepted, or if no token
-/// is needed.
+/// The user or program that sent a request. A request gets a `Visitor` only if its token is accepted or the console
+/// needs no token.
 #[derive(Clone)]
 pub(crate) struct Visitor {
     pub(crate) caller: Caller,
@@ -33,8 +33,8 @@ pub(crate) struct Visitor {
 }
 
 impl Access {
-    /// Checks these options. Fails if authentication is off outside development mode, which would leave the console
-    /// open by accident. Also fails if the shared token or an allowed host is malformed.
+    /// Checks these options. Only development mode may run without authentication, so that the console is not left open
+    /// by accident. The shared token and the allowed hosts must also be well formed.
     pub fn validate(&self) -> Result<(), Error> {
         let fits_cookie = |token: &str| {
             token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte))

@@ -1,5 +1,5 @@
-//! The crash lab, a demonstration that crashes a real publisher process and shows that each event takes effect once. It
-//! has its own database and topic.
+//! The crash lab is a demonstration. It crashes a real publisher process and shows that each event still takes effect
+//! exactly once. The lab has its own database and topic.
 
 use std::{collections::BTreeSet, os::unix::process::ExitStatusExt, time::Duration};
 
@@ -28,8 +28,8 @@ const ORDERS: i32 = 20;
 const ACKS_BEFORE_CRASH: &str = "5";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates the lab's tables. `receipts` has no unique key on purpose, so that only the inbox prevents a duplicate
-/// record from writing a second receipt.
+/// Creates the lab's tables. The consumer writes one row to `receipts` for each order. That table deliberately has no
+/// unique key, so only the inbox prevents a second receipt when a Kafka record is duplicated.
 const TABLES: &str = "
     create table run (topic text not null, steps_done int not null);
     create table orders (number int primary key);

@@ -43,8 +43,8 @@ pub(crate) async fn admit(
     let (access, headers, is_write) =
         (&console.options.access, request.headers(), !request.method().is_safe());
     let forbidden = |why| Problem::new(StatusCode::FORBIDDEN, why);
-    // Readiness probes skip the checks. Kubernetes sends the pod's IP address as the host name, so the host check would
-    // reject them.
+    // Readiness probes skip the checks. The host check would reject them, because Kubernetes sends the pod's IP address
+    // as the host name.
     if request.uri().path() == "/readyz" {
         return Ok(next.run(request).await);
     }
@@ -84,8 +84,8 @@ pub(crate) async fn admit(
 }
 
 /// Detects cross-site request forgery from the `Sec-Fetch-Site` and `Origin` headers. A browser sends at least one of
-/// them with every request that changes data. A request with neither header is allowed. It does not come from a
-/// browser, so another site cannot have forged it.
+/// them with every request that changes data. A request with neither header therefore does not come from a browser. It
+/// is allowed, because another site cannot have forged it.
 fn is_cross_site(headers: &HeaderMap, own: &Authority) -> bool {
     match (access::header(headers, "sec-fetch-site"), access::header(headers, "origin")) {
         (Some(site), _) => !matches!(site, "same-origin" | "none"),

@@ -45,7 +45,7 @@ impl Problem {
 }
 
 /// Runs `read`, which loads the data for one section of a page. Gives up after `PANEL_TIMEOUT`, so that a server that
-/// is down does not delay the rest of the page. `source` names that server or its data in the error message.
+/// is down does not delay the rest of the page. `source` describes what is being read, for the error message.
 pub(crate) async fn panel<T, E: Into<Problem>>(
     source: &str,
     read: impl Future<Output = std::result::Result<T, E>>,

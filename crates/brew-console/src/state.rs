@@ -10,8 +10,8 @@ use crate::{monitor::Monitor, options::Options};
 pub(crate) struct Console {
     pub(crate) options: Options,
     pub(crate) monitor: Monitor,
-    /// A lock that is held while dead letters are redriven or discarded, and during a crash lab step. These actions
-    /// therefore run one at a time, and a double click does not redrive a dead letter twice.
+    /// This lock is held during each redrive or discard of dead letters, and during each crash lab step. These actions
+    /// therefore run one at a time, so a double click does not redrive a dead letter twice.
     pub(crate) action: Mutex<()>,
     /// Limits the concurrent requests.
     pub(crate) requests: Arc<Semaphore>,

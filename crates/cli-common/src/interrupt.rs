@@ -4,7 +4,8 @@ use anyhow::anyhow;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Catches SIGINT and SIGTERM for a command that must clean up before it exits. The signals are caught from the moment
-/// the `Interrupt` is created. Create it before starting temporary servers, so that a signal cannot leave them behind.
+/// the `Interrupt` is created. Create it before starting temporary servers. Otherwise a signal could end the command
+/// and leave those servers running.
 pub struct Interrupt {
     interrupt: Signal,
     term: Signal,

@@ -1,5 +1,5 @@
-//! Output, command-line options and signal handling for `brewctl`. Both its operator commands and the demo and
-//! benchmark commands in `dev/lab` use this crate.
+//! Output, command-line options and signal handling for `brewctl`. The operator commands use this crate. So do the demo
+//! and benchmark commands in `dev/lab`.
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]
 
 mod compat;

@@ -72,8 +72,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if databases.is_shop()
         && let Ok(url) = std::env::var("DATABASE_URL")
     {
-        // Fail if `DATABASE_URL` is unreachable. `Target::databases` has fallen back to the shop's databases in that
-        // case. Without this check, the console would show the shop even if the URL points to the user's own outbox.
+        // Fail if `DATABASE_URL` is unreachable. `Target::databases` silently falls back to the shop's databases when
+        // it cannot connect to that URL. Without this check, a user who meant to see their own outbox would see the
+        // shop instead.
         operations::connect(&url).await.context("cannot connect to DATABASE_URL")?;
     }
     let jaeger = args.jaeger_link.or_else(|| std::env::var("JAEGER_URL").ok());

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use lab::{bench, demo, dual_write, load, local, shop, steps, trace};
 
-/// The position of the `order` command in the `--help` list. Other commands use it as their `display_order` to be
-/// listed next to `order`. clap sorts commands with equal positions by name.
+/// The position of the `order` command in the `--help` list. A command with this `display_order` is listed next to
+/// `order`. If several commands have the same position, clap sorts them by name.
 const NEXT_TO_ORDER: usize = 1;
 
 #[derive(clap::Subcommand)]

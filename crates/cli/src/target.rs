@@ -62,8 +62,8 @@ pub(crate) async fn own_databases(
     Ok(Databases::Own(all))
 }
 
-/// Detects a `DATABASE_URL` that lacks its `?schema=` parameter, by failing if any schema of the database has an
-/// outbox. Does not fail if the shop's databases are on the same server.
+/// Fails if the user seems to have left `?schema=` out of `DATABASE_URL`. The sign of this mistake is that some schema
+/// of the database has an outbox. The check always passes if the shop's databases are on the same server.
 async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     let has_shop = "select exists (select from pg_database where datname = 'order_service')";
     if let [schema, ..] = matching_schemas(client, "*", Schemas::WithOutbox).await?.as_slice()
@@ -76,8 +76,8 @@ async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Resul
 
 impl Target {
     /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists. If the file
-    /// lists none, `DATABASE_URL` is used. Without `--config`, returns the database at `DATABASE_URL` if it has Brew's
-    /// tables and is not one of the shop's. Otherwise returns the shop's databases.
+    /// lists none, `DATABASE_URL` is used. Without `--config`, the default is the shop's databases. But if
+    /// `DATABASE_URL` points to a different database that has Brew's tables, that database is returned instead.
     pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
         if self.config.is_some() {
             let sources = self.settings()?.sources.into_iter().filter(|(name, _)| name != "_");
@@ -123,8 +123,8 @@ impl Target {
     }
 
     /// Returns the Kafka options. With `--config`, the brokers come from that file, or else from `KAFKA_BROKERS`.
-    /// Without `--config`, `for_shop` decides: if it is true, the running shop's brokers take precedence over
-    /// `KAFKA_BROKERS`, and if it is false, `KAFKA_BROKERS` takes precedence.
+    /// Without `--config`, they come from the running shop or from `KAFKA_BROKERS`. If both are available, the shop's
+    /// brokers are used only when `for_shop` is true.
     pub(crate) fn kafka(&self, for_shop: bool) -> anyhow::Result<KafkaOptions> {
         let Kafka { brokers, max_message_bytes, partitions, mut client } = self.settings()?.kafka;
         let shop = Addresses::find(&self.profile)?.and_then(|addresses| addresses.brokers);

@@ -1,8 +1,8 @@
 //! Fault injection for demonstrations. A **crash point** is a place in the code where the process can be made to abort.
-//! A crash point is inactive unless the environment variable [`VARIABLE`] selects it, which is called arming it. A
+//! A crash point has an effect only if it is **armed**, that is, named in the environment variable [`VARIABLE`]. A
 //! process with an armed crash point logs a warning at start-up.
 //!
-//! Tests also use the fail points of the `fail` crate, which exist only in builds with the `seeded-bugs` feature. For
+//! Tests also use the `fail` crate's fail points. These exist only in builds with the `seeded-bugs` feature. For
 //! example, `FAILPOINTS=relay-claimed=2*off->return` aborts the process the third time it reaches the fail point
 //! `relay-claimed`.
 

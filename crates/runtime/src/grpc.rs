@@ -17,8 +17,8 @@ pub use crate::compat::ending;
 pub const MAX_REQUEST_BYTES: usize = 64 * 1024;
 /// The maximum number of concurrent HTTP/2 streams per connection. tonic sets no limit of its own.
 const MAX_STREAMS: u32 = 256;
-/// The interval between HTTP/2 keepalive pings. Without them, shutdown would wait for clients that have become
-/// unreachable.
+/// The interval between HTTP/2 keepalive pings. Without pings, a graceful shutdown would wait for clients that have
+/// become unreachable.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Creates a server builder that limits each call to `timeout`.
@@ -32,8 +32,8 @@ pub fn server(timeout: Duration) -> Server {
 
 /// Accepts connections from `listener` with `TCP_NODELAY`.
 ///
-/// tonic sets that option only on ports that it binds itself. Without it, a small response can wait up to 40 ms for the
-/// client to send the TCP acknowledgement for the previous packet.
+/// tonic sets that option only on ports that it binds itself. Without `TCP_NODELAY`, a small response can wait up to
+/// 40 ms for the client to send the TCP acknowledgement for the previous packet.
 #[must_use]
 pub fn incoming(listener: TcpListener) -> TcpIncoming {
     TcpIncoming::from(listener).with_nodelay(Some(true))

@@ -44,8 +44,9 @@ mod tests {
     use super::*;
     use crate::{Health, health::serve_admin_on};
 
+    /// The error gives the reason: either a part of the service is not ready, or the admin port does not respond.
     #[tokio::test]
-    async fn healthcheck_fails_with_the_reason_if_the_service_is_not_ready_or_its_port_is_closed() {
+    async fn healthcheck_passes_only_while_the_service_is_ready() {
         let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
         let admin = listener.local_addr().unwrap();
         let (health, shutdown) = (Health::default(), CancellationToken::new());

@@ -20,12 +20,12 @@ pub fn shutdown_token(drains: bool) -> std::io::Result<CancellationToken> {
 }
 
 /// Returns a token that is cancelled at the first SIGTERM or SIGINT, like [`shutdown_token`], and enforces a deadline.
-/// The signal starts the grace period `grace`. If the process is still running one second before that period ends, it
-/// exits with status 0. For a `grace` under 5 seconds, the margin is a fifth of `grace` instead.
+/// The signal starts the grace period `grace`. If the process is still running shortly before that period ends, it
+/// exits with status 0. The margin is one second or a fifth of `grace`, whichever is less.
 ///
-/// Draining, closing clients and flushing spans can each wait for an unreachable dependency. Abandoning these steps is
-/// safe. Postgres rolls back open transactions. Outbox rows that are not yet marked as published are sent again, and
-/// records whose offsets are not yet committed are consumed again.
+/// The deadline is needed because the process can hang on an unreachable dependency while it drains, closes clients or
+/// flushes spans. Abandoning these steps is safe. Postgres rolls back open transactions. Outbox rows that are not yet
+/// marked as published are sent again, and records whose offsets are not yet committed are consumed again.
 ///
 /// # Errors
 /// Returns an error if the signal handlers cannot be installed.

@@ -116,8 +116,9 @@ mod tests {
     #[error("broken")]
     struct Broken;
 
+    /// The supervisor also returns the failed task's error.
     #[tokio::test]
-    async fn supervisor_stops_the_other_tasks_and_returns_the_error_if_a_task_fails() {
+    async fn supervisor_stops_all_tasks_when_one_fails() {
         let token = CancellationToken::new();
         let mut tasks = Supervisor::new(token.clone());
         let waiting = token.clone();

@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 /// with user-chosen names, such as `sources.orders`.
 const TEMPLATE: &str = "_";
 
-/// Converts `value` to the types of the defaults in `pattern`, because environment variables are always strings.
-/// Returns a message for each unknown key and each value that cannot be converted.
+/// Converts each setting in `value` to the type of its default in `pattern`. This is needed because environment
+/// variables are always strings. Returns a message for each unknown key and each value that cannot be converted.
 pub(crate) fn conform(pattern: &Value, value: &mut Value) -> Vec<String> {
     let mut problems = Vec::new();
     walk("", pattern, value, &mut problems);

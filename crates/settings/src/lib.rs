@@ -56,8 +56,9 @@ fn report(problems: &[String]) -> String {
 /// sibling tables with user-chosen names, such as `sources.orders`.
 ///
 /// # Errors
-/// Returns an [`Error`] if the defaults or a file cannot be read, or if a setting is invalid. The message names keys
-/// but never values, because a value may be a secret.
+/// Returns an [`Error`] if the defaults or a file cannot be read, or if a setting is invalid. For an unknown key or a
+/// wrong type, the message omits the value, because the value may be a secret. However, `Error::Value` includes serde's
+/// message, which can quote the value.
 pub fn load<T: DeserializeOwned>(
     defaults: &str,
     file: Option<&Path>,
@@ -84,8 +85,8 @@ pub fn load<T: DeserializeOwned>(
     Ok(serde_path_to_error::deserialize(merged)?)
 }
 
-/// Returns the `BREW__` variables of `env`. A variable `NAME__FILE` holds the path of a file. It sets `NAME` to the
-/// file's contents, without trailing line breaks.
+/// Returns the `BREW__` variables of `env`. A variable of the form `NAME__FILE` holds the path of a file. It is
+/// returned as `NAME`, and its value is the file's contents without trailing line breaks.
 ///
 /// # Errors
 /// Returns an error if a file cannot be read, or if both `NAME` and `NAME__FILE` are set.
@@ -207,16 +208,18 @@ mod tests {
         assert!(!error.contains("secret"));
     }
 
+    /// Here the user-named table is `sources.orders`, and its template is `sources._`.
     #[test]
-    fn settings_section_with_a_user_chosen_name_inherits_defaults_from_the_template_section() {
+    fn user_named_table_inherits_defaults_from_its_template() {
         let loaded = load_value(&[("BREW__SOURCES__ORDERS__URL", "here")]).unwrap();
         let sources: BTreeMap<String, Value> = serde_json::from_value(loaded["sources"].clone()).unwrap();
         assert_eq!(sources.keys().collect::<Vec<_>>(), ["orders"]);
         assert_eq!(sources["orders"]["workers"], 1);
     }
 
+    /// A value that the file sets in the template `sources._` becomes the default for tables such as `sources.orders`.
     #[test]
-    fn settings_file_can_change_the_defaults_of_all_sections_with_user_chosen_names() {
+    fn settings_file_can_override_the_defaults_in_a_template() {
         let file = std::env::temp_dir().join(format!("brew-pattern-{}.toml", std::process::id()));
         std::fs::write(&file, "[sources._]\nworkers = 4\n[sources.orders]\nurl = \"x\"\n").unwrap();
         let loaded = load::<Value>(DEFAULTS, Some(&file), []);

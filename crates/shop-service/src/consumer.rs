@@ -20,8 +20,8 @@ pub trait Apply: Send + Sync + 'static {
     /// The consumer's name in the inbox and in the names of its dead-letter topics.
     const NAME: &'static str;
 
-    /// Whether the service can do its main job, such as accepting orders, before its consumer has started. If so, it
-    /// reports ready even while the broker is unreachable or the restore check is pending.
+    /// Whether the service can do its main job, such as accepting orders, before its consumer has started. If true, the
+    /// service reports that it is ready even while the broker is unreachable or the restore check is pending.
     const READY_WITHOUT_KAFKA: bool = false;
 
     /// Whether to skip an event without recording it in the inbox.
@@ -29,8 +29,8 @@ pub trait Apply: Send + Sync + 'static {
         false
     }
 
-    /// Applies new events in `tx`. Returns how many rows it stored as work for another task, such as outbox rows for
-    /// the publisher.
+    /// Applies new events in `tx`. Returns the number of new rows that another task must now process. For example, the
+    /// publisher must send new outbox rows.
     fn apply(
         &self,
         tx: &DatabaseTransaction,
@@ -61,8 +61,8 @@ impl Service {
     /// Starts the consumer and the task that prunes its inbox.
     ///
     /// # Errors
-    /// Returns an error if the inbox retention is too short for the topics' retention. The inbox would otherwise forget
-    /// an event's id while Kafka can still redeliver the event.
+    /// Returns an error if the inbox retention is too short for the topics' retention. With such a setting, the inbox
+    /// would delete an event's id while Kafka can still redeliver the event.
     pub async fn consume<A: Apply>(
         &mut self,
         Subscription { kafka, consumer, inbox, mode }: Subscription,

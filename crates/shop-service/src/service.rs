@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 pub struct Service {
     /// The connection pool.
     pub db: DatabaseConnection,
-    /// The supervisor that runs the service's tasks. If one task fails, it stops the others.
+    /// The supervisor that runs the service's tasks. If one task fails, the supervisor stops the others.
     pub tasks: Supervisor,
     /// Wakes the publishers. Call it after a commit that appended events.
     pub new_events: Wake,
@@ -21,8 +21,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// Opens the connection pool and starts the common tasks. They serve the admin port, check that the database is
-    /// reachable and, if `outbox.notify` is set, notify the publishers of new events.
+    /// Opens the connection pool and starts the common tasks. One task serves the admin port, and another checks that
+    /// the database is reachable. If `outbox.notify` is set, a third notifies the publishers of new events.
     ///
     /// # Errors
     /// Returns an error if the database settings are invalid.

@@ -48,7 +48,7 @@ pub const OUTBOX_OLDEST: Metric = gauge(
     "Age of the oldest row waiting to be published, or 0 if there is none.",
     &["source"],
 );
-/// The number of parked rows.
+/// The number of parked rows, which cannot be published until an operator intervenes.
 pub const OUTBOX_PARKED: Metric =
     gauge("brew_outbox_parked_rows", "Rows that cannot be sent until an operator intervenes.", &["source"]);
 /// The largest amount of WAL, in bytes, retained by any one replication slot in the outbox's database.
@@ -101,7 +101,7 @@ pub const RELAY_WAIT: Metric = histogram(
     "Time from the start of a row's transaction to Kafka's acknowledgement. Samples up to 100 rows per batch.",
     &["source"],
 );
-/// How long batches hold their shard locks.
+/// How long a relay batch holds its locks on the outbox's shards.
 pub const RELAY_CLAIM: Metric =
     histogram("brew_relay_claim_seconds", "Time for which a batch held its shard locks.", &["source"]);
 /// The number of consumed events, by outcome.
@@ -204,7 +204,7 @@ pub const RESTORE_CHECK: Metric = gauge(
     "1 while the service waits to compare its database with Kafka, otherwise 0.",
     &["group"],
 );
-/// The number of problems found after a database restore that no operator has acknowledged yet.
+/// The number of problems that the restore check found and that no operator has acknowledged yet.
 pub const RESTORE_FINDINGS: Metric = gauge(
     "brew_restore_findings",
     "Findings of a database restore that `brewctl reconcile` has not acknowledged.",

@@ -44,7 +44,8 @@ pub fn set_parent(span: &Span, carrier: &BTreeMap<String, String>) -> Option<Spa
 
 /// Parses the trace context from the headers in `carrier`. If they contain none, the result's span context is invalid.
 pub(crate) fn extract(carrier: &BTreeMap<String, String>) -> Context {
-    // Start from an empty context, because otherwise malformed headers would make the current span the parent.
+    // Start from an empty context. If the headers are malformed, the propagator returns its starting context, and the
+    // current span must not become the parent in that case.
     let empty = Context::new();
     global::get_text_map_propagator(|propagator| propagator.extract_with_context(&empty, &Headers(carrier)))
 }

@@ -127,8 +127,8 @@ impl trace::SpanExporter for Exporter {
                 tracing::warn!(%error, "failed to export spans; this is logged at most once a minute");
             }
         }
-        // Report success even after a failure. The SDK never retries an export. Its only reaction to an error would be
-        // to log it, which would bypass the `LOG_INTERVAL` limit.
+        // Report success even after a failure. The SDK never retries an export. It would only log every error, and so
+        // exceed the limit of one message per `LOG_INTERVAL`.
         Ok(())
     }
 

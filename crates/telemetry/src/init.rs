@@ -28,8 +28,8 @@ use crate::{
 /// The version of OpenTelemetry's semantic conventions that span names and attributes follow.
 const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.44.0";
 
-/// The log filter that is used when `RUST_LOG` is not set. It silences the Postgres replication client. That client
-/// returns its errors to Brew but also logs them all, including expected ones.
+/// The log filter that is used when `RUST_LOG` is not set. It silences the Postgres replication client, which logs even
+/// expected errors. No error is lost, because the client also returns its errors to Brew.
 const DEFAULT_FILTER: &str =
     "info,sqlx=warn,sea_orm=warn,sea_orm_migration=warn,pgwire_replication::client::tokio_client=off";
 
@@ -84,7 +84,8 @@ pub fn flush_spans() {
 ///
 /// Traces are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set.
 /// `OTEL_EXPORTER_OTLP_PROTOCOL` selects gRPC (the default) or HTTP. Without an endpoint, no trace is marked as
-/// sampled. A sampled trace would make other services export spans whose parents this process never exports.
+/// sampled. Otherwise other services would export their spans of the trace, but the parent spans from this process
+/// would be missing.
 ///
 /// # Errors
 /// Returns an error if an environment variable is invalid, or on a second call in the same process.

@@ -16,8 +16,8 @@ use crate::catalogue::Metric;
 const SECONDS: [f64; 16] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0];
 const ROWS: [f64; 11] = [1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1000.0, 2500.0, 10_000.0];
-/// The maximum number of time series for each `brew_relay_*` or `brew_outbox_*` metric. A publisher of 500 outboxes
-/// would exceed the SDK's default of 2,000.
+/// The maximum number of time series for each `brew_relay_*` or `brew_outbox_*` metric. The SDK's default of 2,000 is
+/// too low for a publisher that serves 500 outboxes.
 const RELAY_SERIES: usize = 14_000;
 
 /// Creates a counter. It records nothing if it is created before [`init`](crate::init).

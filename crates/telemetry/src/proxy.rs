@@ -9,7 +9,7 @@ pub fn client_for(url: &str) -> reqwest::ClientBuilder {
     if is_internal(url) { builder.no_proxy() } else { builder }
 }
 
-/// Whether the host of `url` is a loopback address, or has the name of a Compose or Kubernetes service.
+/// Whether the host of `url` is a loopback address, or looks like the name of a Compose or Kubernetes service.
 pub(crate) fn is_internal(url: &str) -> bool {
     let Ok(url) = reqwest::Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
@@ -23,8 +23,9 @@ pub(crate) fn is_internal(url: &str) -> bool {
 mod tests {
     use super::is_internal;
 
+    /// The internal hosts are loopback addresses, Docker Compose services and Kubernetes services.
     #[test]
-    fn http_proxy_is_bypassed_only_for_loopback_docker_compose_and_kubernetes_hosts() {
+    fn http_proxy_is_bypassed_only_for_internal_hosts() {
         for host in
             ["127.0.0.1:80", "[::1]", "localhost", "payment-gateway:8080", "jaeger.brew.svc.cluster.local."]
         {

@@ -89,8 +89,8 @@ where
     }
 }
 
-/// Measures a gRPC call. The duration is recorded when the timer is dropped, so calls that are cancelled by the client
-/// or time out on the server are measured too.
+/// Measures a gRPC call. The duration is recorded when the timer is dropped. A call is therefore measured even if the
+/// client cancels it or it times out on the server.
 struct CallTimer {
     method: String,
     started: Instant,
@@ -214,8 +214,8 @@ pub fn carrier(headers: &HeaderMap) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns the headers that propagate the context of `span`. The list is empty if tracing is disabled, because the
-/// parent span would never be exported.
+/// Returns the headers that propagate the context of `span`. If tracing is disabled, the list is empty, because the
+/// headers would refer to a span that is never exported.
 #[must_use]
 pub fn headers(span: &Span) -> Vec<(String, String)> {
     if spans::enabled() { context::of(span).into_iter().collect() } else { Vec::new() }

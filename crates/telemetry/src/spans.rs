@@ -47,8 +47,8 @@ tokio::task_local! {
     static STATEMENT_PARENT: StatementParent;
 }
 
-/// Runs `work`. The [`statement`] spans that `work` creates take their parent from the trace context `trace`. Their
-/// parent would otherwise be the current span.
+/// Runs `work` with a different parent for its [`statement`] spans. They become children of the span in the trace
+/// context `trace`, instead of children of the current span.
 ///
 /// One SQL statement processes a whole batch of events, but its span can have only one parent. Pass the trace context
 /// of an event that the statement affects.
@@ -57,7 +57,7 @@ pub async fn statements_under<T>(trace: &BTreeMap<String, String>, work: impl Fu
     STATEMENT_PARENT.scope(parent, work).await
 }
 
-/// Creates the span of a SQL statement, but only inside a trace, so that idle polling creates no spans.
+/// Creates the span of a SQL statement. Outside a trace it creates none, so that idle polling produces no spans.
 #[must_use]
 pub fn statement(operation: &'static str, table: &'static str) -> Span {
     if !enabled() {
@@ -145,8 +145,9 @@ pub struct Message<'a> {
     pub event_id: &'a str,
 }
 
-/// Creates the span for one attempt to apply an event. The span in which the event was written (see [`create`]) is both
-/// its parent and a span link. The partition and offset attributes are those of the consumed record.
+/// Creates the span for one attempt to apply an event. The new span is a child of the span in which the event was
+/// written (see [`create`]), and also has a span link to it. The partition and offset attributes are those of the
+/// consumed record.
 #[must_use]
 pub fn process(group: &str, message: Message<'_>, created: &BTreeMap<String, String>) -> Span {
     let span = tracing::info_span!(
@@ -213,7 +214,7 @@ pub struct Send<'a> {
     /// The outbox row's age in milliseconds, and the number of this send attempt, starting at 1. It is `None` if the
     /// record does not come from an outbox row.
     pub waited: Option<(i64, i64)>,
-    /// The reason why the record was not acknowledged, from a small, fixed set of values.
+    /// The reason why the record was not acknowledged. It must come from a small, fixed set of values.
     pub error: Option<&'static str>,
 }
 

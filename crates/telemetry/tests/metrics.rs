@@ -22,8 +22,9 @@ fn record(metric: &Metric) {
     }
 }
 
+/// Every metric must appear with its declared name, type, help text and labels.
 #[tokio::test]
-async fn prometheus_output_has_every_metric_with_its_declared_name_type_and_labels() {
+async fn prometheus_output_matches_the_metric_catalogue() {
     let _guard = telemetry::init("tester").unwrap();
     for metric in all() {
         record(metric);

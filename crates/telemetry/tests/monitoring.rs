@@ -18,7 +18,8 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Panics if `expression` uses an unknown metric, or a label that its metrics do not have.
+/// Panics if the PromQL `expression` uses an unknown metric. Also panics if it uses a label that none of its metrics
+/// has.
 fn check_expression(expression: &str) {
     // Remove quoted text first, because it is a label value and could be mistaken for a metric or label name.
     let bare = Regex::new("\"[^\"]*\"").unwrap().replace_all(expression, "\"\"");
@@ -85,8 +86,9 @@ fn grafana_dashboard_uses_every_metric_and_no_unknown_ones() {
     }
 }
 
+/// Also checks that each alert uses only known metrics and labels.
 #[test]
-fn every_alert_uses_known_metrics_and_has_tests_and_a_runbook_entry() {
+fn every_alert_is_tested_and_documented_in_the_runbook() {
     let (rules, tests) = (read("deploy/prometheus/alerts.yml"), read("deploy/prometheus/alerts_test.yml"));
     let runbook = read("docs/operations/runbook.md");
     let rules: Value = serde_norway::from_str(&rules).unwrap();

@@ -1,4 +1,5 @@
-//! Reads each consumer's lag from Kafka, and its counts of applied and skipped events from its metrics endpoint.
+//! Reads each consumer's lag from Kafka. Also reads the numbers of applied and skipped events from the consumer's
+//! metrics endpoint.
 
 use std::{
     collections::BTreeMap,
@@ -30,8 +31,8 @@ pub(crate) struct Consumers {
 pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
-    /// The number of unread records. It is `None` if the Kafka consumer group called `name` has never committed an
-    /// offset. The exception is a consumer whose topics are known to be empty, which has a lag of 0.
+    /// The number of unread records. It is 0 if the consumer's topics are known to be empty. Otherwise it is `None`
+    /// until the Kafka consumer group called `name` has committed an offset.
     pub(crate) lag: Option<i64>,
     pub(crate) applied: Option<i64>,
     pub(crate) skipped: Option<i64>,

@@ -16,8 +16,7 @@ pub(crate) use outboxes::Backlog;
 /// The minimum time for which a backlog or lag is cached. It is also the pause between updates of the Pipeline page.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// The time that a read took is multiplied by this factor to decide how long its result is cached, up to
-/// `MAX_INTERVAL`.
+/// A result is cached for the duration of its read multiplied by this factor, but for at most `MAX_INTERVAL`.
 const CACHE_FACTOR: u32 = 25;
 
 /// The name and the backlog of each outbox.

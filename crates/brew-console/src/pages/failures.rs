@@ -1,4 +1,5 @@
-//! The Failures page, which shows parked rows and dead letters, grouped by cause.
+//! The Failures page, which shows parked rows and dead letters, grouped by cause. A parked row is an outbox row that
+//! cannot be published until an operator intervenes.
 
 use askama::Template;
 use axum::extract::Query;
@@ -75,8 +76,8 @@ impl Source {
         let has_more = failures.len() > OFFERED;
         let mut groups: Vec<(String, Vec<Failure>)> = Vec::new();
         for (cause, failure) in failures.take(OFFERED).map(|failure| (cause(&failure), failure)) {
-            // Some records are dead-lettered just because an earlier dead letter blocks their aggregate. Put such a
-            // record in the group of that earlier dead letter, so that both are redriven together.
+            // A record is also dead-lettered if its aggregate already has an unresolved dead letter. Put such a record
+            // in the same group as the earlier dead letter, so that both are redriven together.
             let is_head =
                 |other: &Failure| is_blocked_reason(&failure.reason) && other.aggregate == failure.aggregate;
             match groups.iter_mut().find(|(known, group)| *known == cause || group.iter().any(is_head)) {

@@ -46,7 +46,8 @@ pub(crate) async fn sign_in(
         return Err(Problem::invalid("this console needs no token"));
     }
     access.identify(Some(token)).await?.caller.require_operator()?;
-    // Detect HTTPS from the `Origin` header, which has the browser's scheme even if a reverse proxy terminates TLS.
+    // Detect HTTPS from the `Origin` header. It contains the URL scheme that the browser used, even if a reverse proxy
+    // terminates TLS.
     let is_https = header(&headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = format!("{COOKIE}={token}; Path=/; HttpOnly; SameSite=Strict{secure}");

@@ -1,4 +1,4 @@
-//! Checks the outbox table while connected as the writer's Postgres role. Every insert is rolled back.
+//! Checks the outbox table, using the Postgres role of the application that writes to it. Every insert is rolled back.
 
 use anyhow::Context;
 use tokio_postgres::{Client, Error, error::SqlState};

@@ -1,9 +1,9 @@
-//! Checks a writer program, in any language, by running it.
+//! Checks a writer by running it. A writer is a program, in any language, that appends events to the outbox.
 //!
 //! The stored rows do not show whether an aggregate's events were committed in id order. The check therefore runs the
 //! program twice, concurrently, for one aggregate. A deferred trigger, called the **gate**, pauses the first writer
-//! during its commit, after its row has received an id. If the program is correct, the second writer does not reach the
-//! gate, because it is waiting for a lock that the first writer holds.
+//! during its commit, after its row has received an id. If the program is correct, the second writer waits for a lock
+//! that the first writer holds, and so does not reach the gate.
 
 use std::{process::Output, time::Duration};
 
@@ -146,8 +146,8 @@ async fn lock_waits(client: &Client) -> anyhow::Result<(i64, i64)> {
     Ok((row.get("at_gate"), row.get("total")))
 }
 
-/// Polls the counts of blocked sessions from [`lock_waits`] until they satisfy `condition`. Returns false if the writer
-/// exits or `WRITER_TIMEOUT` passes first.
+/// Polls the counts of blocked sessions from [`lock_waits`] until they satisfy `condition`. Gives up and returns false
+/// when the writer exits or `WRITER_TIMEOUT` has passed.
 async fn poll_until(
     client: &Client,
     writer: &Running,

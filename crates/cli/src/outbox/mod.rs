@@ -152,8 +152,8 @@ impl PipelineSelector {
 }
 
 impl OutboxSelector {
-    /// Returns the command-line options that select this outbox, for use in a command that is suggested to the
-    /// operator. The value of `--url` is left out, because it may contain a password.
+    /// Returns the command-line options that select this outbox. They are inserted into the commands that `brewctl`
+    /// suggests to the operator. The value of `--url` is left out, because it may contain a password.
     fn option(&self) -> String {
         let config = self.target.config.as_ref().map(|path| format!("--config {}", path.display()));
         let of = self.of.as_ref().map(|of| format!("--of {of}"));
@@ -187,7 +187,8 @@ impl OutboxSelector {
     }
 
     /// Returns the outboxes that `brewctl outbox status` shows. Unlike [`Self::all`], it uses `BREW_OUTBOX_URL` only if
-    /// no other outbox is known. Scripts written for Brew's first release expect `status` to ignore `BREW_OUTBOX_URL`.
+    /// no other outbox is known. The reason is that scripts written for Brew's first release expect `status` to ignore
+    /// this variable.
     async fn all_for_status(&self) -> anyhow::Result<Databases> {
         if self.url().is_some()
             && self.url == std::env::var("BREW_OUTBOX_URL").ok()

@@ -83,7 +83,7 @@ pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result
     let ids = if decision.all { failed_ids(&client, action).await? } else { decision.outbox_id.clone() };
     for id in ids {
         match decide_one(&mut client, action, id, &decision).await {
-            // Skip a row that a publisher has sent since `--all` selected it.
+            // The row was published after `--all` selected it, so skip it.
             Err(::outbox::Error::NotParked(_)) if decision.all => {}
             decided => decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?,
         }
@@ -92,8 +92,8 @@ pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result
 }
 
 /// Returns the ids of all failed rows to which `action` applies. The ids are collected before any row is changed, so
-/// that `--all` affects only failures that the operator could have seen. Otherwise a discard could unblock a later row,
-/// which could fail too and be discarded unseen.
+/// that `--all` affects only failures that the operator could have seen. For example, discarding a row unblocks the
+/// next row of its aggregate. If that row fails too, the same command must not discard it.
 async fn failed_ids(client: &Client, action: Action) -> Result<Vec<i64>, ::outbox::Error> {
     let (mut ids, mut after) = (Vec::new(), i64::MIN);
     loop {

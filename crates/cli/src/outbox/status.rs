@@ -18,8 +18,8 @@ use super::OutboxSelector;
 /// Above this many pending rows, the reported number is an estimate unless `--count` is given.
 const MAX_EXACT_PENDING: i64 = 10_000;
 
-/// If there are more outboxes than this, the output lists only outboxes that are paused, or have pending rows, parked
-/// rows or a broken bridge. `--json` and `--count` always list all outboxes.
+/// If there are more outboxes than this, the output omits the idle ones. An outbox is still listed if it is paused or
+/// if it has pending rows, parked rows or a broken bridge. `--json` and `--count` always list all outboxes.
 const MAX_LISTED: usize = 20;
 const CONCURRENT_READS: usize = 4;
 

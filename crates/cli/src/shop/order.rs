@@ -99,8 +99,8 @@ async fn call(args: OrderArgs) -> anyhow::Result<()> {
             let request = PlaceOrderRequest { customer, lines, idempotency_key, payment_token: token };
             let placed = match client.place_order(request.clone()).await {
                 // The first request left `customer` empty, so that order-service would take it from the bearer token.
-                // An operator's token names no customer, so order-service rejects such a request. Retry with the
-                // default customer, `me`.
+                // If the token belongs to an operator, it names no customer, and order-service rejects the request.
+                // Retry with the default customer, `me`.
                 //
                 // If the retry fails with `PermissionDenied`, the token belongs to a customer. The empty `customer` was
                 // therefore valid, and the first request failed on another field. Report the first error in that case.
@@ -212,8 +212,9 @@ fn show(orders: &[Order]) {
 mod tests {
     use super::*;
 
+    /// The quantity defaults to 1. A quantity that is not a number is rejected.
     #[test]
-    fn order_line_parser_defaults_the_quantity_to_one_and_rejects_a_non_numeric_quantity() {
+    fn order_line_is_parsed_as_a_sku_with_an_optional_quantity() {
         let read = |text| order_line(text).map(|line| (line.sku, line.quantity));
         assert_eq!(read("latte").unwrap(), ("latte".to_owned(), 1));
         assert_eq!(read("latte=12").unwrap(), ("latte".to_owned(), 12));

@@ -3,9 +3,10 @@
 //! All records have the same key, so they share one partition. When a record has taken effect, the test therefore knows
 //! that the consumer has handled all earlier records.
 //!
-//! The test kills the program twice in the middle of an event, and uses locks to stop it at the same point in every
-//! run. The first kill happens while the program waits for a table lock. The second happens while its inbox insert
-//! waits for a conflicting row that the test has not committed.
+//! The test kills the program twice, each time while it is processing an event. Locks make the program wait at a known
+//! point, so every run kills it at the same place. The first kill happens while the program waits for a table lock. For
+//! the second, the test inserts a conflicting inbox row and does not commit it, so the program's own inbox insert
+//! waits.
 
 mod program;
 mod records;
@@ -26,8 +27,9 @@ use records::{Event, Topic};
 /// How long each step may take. After the program is killed, its Kafka consumer group rebalances only after the session
 /// timeout, which is 45 seconds by default.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long the test leaves the program blocked on the table lock before killing it. Kafka clients auto-commit every
-/// five seconds, so a consumer that wrongly uses auto-commit has time to commit the unapplied event's offset.
+/// How long the test leaves the program blocked on the table lock before killing it. This exceeds Kafka's auto-commit
+/// interval of five seconds. A consumer that wrongly uses auto-commit therefore commits the offset of an event that it
+/// has not applied, and fails the test.
 const AUTO_COMMIT_WAIT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -107,7 +109,8 @@ type Stalled = String;
 
 impl Test<'_> {
     async fn run(&mut self, table: &str) -> anyhow::Result<Vec<Check>> {
-        // `third` has the same source and outbox id as `first`, because a restored database reuses outbox ids.
+        // `third` has the same source and outbox id as `first`. This simulates a restored database, which reuses outbox
+        // ids.
         let [repeated, first, second, third] = [("shop", 1), ("shop", 2), ("warehouse", 2), ("shop", 2)]
             .map(|(source, id)| Event::new(source, id));
         self.effects(&repeated).await?;

@@ -15,8 +15,8 @@ const UNREADABLE: &[u8] = b"\xff\xfe{ not JSON";
 
 pub(super) struct Event {
     pub(super) id: Uuid,
-    /// The UUID in the payload, by which the `--count` query finds the event's effect. It differs from the event id, so
-    /// that the consumer has to read the event id from the headers.
+    /// A UUID in the payload. The `--count` query uses it to count how often the event has taken effect. The marker
+    /// differs from the event id, so that the consumer has to read the event id from the headers.
     pub(super) marker: Uuid,
     source: &'static str,
     pub(super) outbox_id: i64,
@@ -79,7 +79,8 @@ impl Topic {
                 .with(header::EVENT_ID, event.id.to_string())
                 .with(header::EVENT_TYPE, fields["type"].as_str().unwrap_or("unknown"))
                 .with(header::CONTENT_TYPE, header::JSON)
-                // Also identify the event in the headers that Debezium, Brew's table bridge and CloudEvents use.
+                // Also set Debezium's `id` header and the CloudEvents headers. Brew can set `id` too, when it copies
+                // events from an application's own outbox table.
                 .with(header::ID, event.id.to_string())
                 .with(header::CLOUDEVENTS_SOURCE, event.source)
                 .with(header::CLOUDEVENTS_ID, event.id.to_string());
