@@ -1,8 +1,8 @@
 -- The current outbox schema. Install an outbox with the migrations, and not with this file. A test checks that both
 -- give the same schema. The `migrate` command runs this file only to restore objects that another tool has dropped (see
 -- sql/repair.sql).
--- Unlike this file, the migrations also insert the 64 shards, the 4 lanes and the row of each one-row table. The daily
--- partitions, `outbox_YYYYMMDD`, are created by the migrations and by the publisher.
+-- Unlike this file, the migrations also insert the rows of outbox_shard (64), outbox_lane (4) and each one-row table.
+-- The daily partitions, `outbox_YYYYMMDD`, are created by the migrations and by the publisher.
 
 -- The row size check of version 1.0.0. The outbox table no longer uses this function.
 create or replace function outbox_can_be_read(published_at timestamptz, payload jsonb, headers jsonb) returns boolean
@@ -25,7 +25,7 @@ create table if not exists outbox (
     topic        text        not null,
     payload      jsonb       not null,
     created_at   timestamptz not null default now(),
-    -- No index covers this column, so marking a row as published is a HOT update.
+    -- This column is deliberately not indexed, so that marking a row as published can be a HOT update.
     published_at timestamptz null,
     -- The event's id, which stays unique even if a restored database reuses a row id.
     event_id     uuid        not null default gen_random_uuid(),
@@ -60,13 +60,14 @@ create table if not exists outbox_default partition of outbox (
 -- One row per shard. Publishers lock these rows instead of the outbox rows.
 create table if not exists outbox_shard (
     shard    smallint primary key constraint outbox_shard_range check (shard between 0 and 63),
-    -- Increases when rows become pending again. An increase makes the CDC publisher query the outbox table for them.
+    -- Increases when rows become pending again. The CDC publisher then finds those rows by querying the outbox table.
     epoch    bigint  not null default 0,
-    -- True while the CDC publisher owns the shard, which stops polling publishers from locking it.
+    -- True while the CDC publisher owns the shard. Publishers in polling mode do not lock such a shard.
     streamed boolean not null default false
 );
 
--- The stored watermark. No row at or below `low` is pending, unless it is in outbox_recalled.
+-- The stored watermark, `low`. Publishers search for pending rows above this id. No row at or below `low` is pending,
+-- unless it is in outbox_recalled.
 create table if not exists outbox_bound (
     only_row  boolean     primary key default true constraint outbox_bound_one_row check (only_row),
     low       bigint      not null,
@@ -76,7 +77,8 @@ create table if not exists outbox_bound (
     life      bigint      not null default 0
 );
 
--- Lists the requeued rows, which have become pending again. Publishers fetch them even if they are below the watermark.
+-- Lists the requeued rows, meaning the rows that have become pending again. Publishers fetch them even if they are
+-- below the watermark.
 create table if not exists outbox_recalled (
     shard      smallint    not null,
     id         bigint      not null,
@@ -84,7 +86,8 @@ create table if not exists outbox_recalled (
     primary key (shard, id)
 );
 
--- One entry for each aggregate whose next row was rejected. The aggregate's later rows wait until the entry is deleted.
+-- One entry for each aggregate that is blocked by a rejected row. The aggregate's later rows wait until the entry is
+-- deleted.
 create table if not exists outbox_blocked (
     aggregate_id text        primary key,
     shard        smallint    not null generated always as ((hashtextextended(aggregate_id, 0) & 63)::smallint) stored,
@@ -100,7 +103,7 @@ create table if not exists outbox_blocked (
 create index if not exists outbox_blocked_by_shard on outbox_blocked (shard);
 create index if not exists outbox_blocked_due on outbox_blocked (retry_at) where retry_at is not null;
 
--- The live polling replicas, which divide a backlog among themselves.
+-- The publisher replicas that are running in polling mode. They use this list to divide a backlog among themselves.
 create unlogged table if not exists outbox_replicas (
     id          uuid        primary key,
     name        text        not null,
@@ -154,8 +157,8 @@ create table if not exists outbox_lane (
     progress_offset bigint   not null default 0 constraint outbox_lane_offset check (progress_offset >= 0)
 );
 
--- The WAL positions of CDC. All rows that were committed up to marked_lsn are marked as published. Rows that were
--- committed up to swept_lsn may already have been published by querying the table.
+-- The WAL positions of CDC. All rows that were committed up to marked_lsn are marked as published. The CDC publisher
+-- also finds rows by querying the table, so it may already have published the rows that were committed up to swept_lsn.
 create table if not exists outbox_stream (
     only_row     boolean primary key default true constraint outbox_stream_one_row check (only_row),
     marked_lsn   pg_lsn  null,
@@ -163,7 +166,8 @@ create table if not exists outbox_stream (
     swept_epochs bigint  not null default 0
 );
 
--- In each function's search_path, the first entry is the schema that holds the outbox.
+-- In each function's search_path, the first entry stands for the schema that holds the outbox. sql/repair.sql replaces
+-- that entry with the actual schema.
 
 -- Appends an event. It locks the aggregate before it takes an id from the sequence, so an aggregate's ids are in commit
 -- order.
@@ -211,8 +215,8 @@ begin
 end
 $$;
 
--- Locks all aggregates with a single advisory lock, until the transaction ends. The caller can then add any number of
--- events with a plain INSERT, and each aggregate's ids stay in commit order.
+-- Takes a single advisory lock that covers all aggregates and lasts until the transaction ends. The caller can then add
+-- any number of events with a plain INSERT, and each aggregate's ids stay in commit order.
 create or replace function outbox_lock_all_aggregates() returns void language sql
 set search_path = public, "$user", public, pg_temp as $$
     select pg_advisory_xact_lock(4711003, 'outbox'::regclass::oid::int)
@@ -252,7 +256,7 @@ begin
 end
 $$;
 
--- Sets the name of the outbox, which new rows store in their `source` column.
+-- Sets the name of the outbox. New rows store this name in their `source` column.
 create or replace function outbox_set_source(name text) returns void language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 begin
@@ -263,7 +267,7 @@ begin
 end
 $$;
 
--- Returns the name of the outbox, which new rows store in their `source` column.
+-- Returns the name of the outbox. New rows store this name in their `source` column.
 create or replace function outbox_source_name() returns text language sql stable
 set search_path = public, "$user", public, pg_temp as $$
     select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)
@@ -272,8 +276,8 @@ set search_path = public, "$user", public, pg_temp as $$
      where d.adrelid = 'outbox'::regclass and a.attname = 'source'
 $$;
 
--- A helper for migrations. Runs ALTER TABLE with `change` on the outbox, and on any daily table that is not attached
--- yet.
+-- A helper for migrations. Runs ALTER TABLE with `change` on the outbox, and on any daily table that is not yet
+-- attached as a partition.
 create or replace function outbox_alter(change text) returns void language plpgsql
 set search_path = public, "$user", public, pg_temp as $$
 declare

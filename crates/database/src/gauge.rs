@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// query fails, the gauge keeps its last value.
 ///
 /// # Errors
-/// Never fails. The `Result` lets a supervisor spawn it directly.
+/// Never fails. It returns a `Result` so that a task supervisor can spawn it without a wrapper.
 pub async fn poll_gauge<F>(
     metric: &'static Metric,
     db: DatabaseConnection,

@@ -48,7 +48,7 @@ pub enum Error {
          job runs"
     )]
     NoSchema {
-        /// The missing migrations, or the error, from the last check.
+        /// The result of the last check: either the list of missing migrations or an error message.
         why: String,
         /// The time spent waiting, in seconds.
         waited_s: u64,
@@ -64,8 +64,8 @@ pub struct Options {
     pub url: SecretString,
     /// The maximum size of the pool.
     pub max_connections: u32,
-    /// How long a request may wait for a connection in [`Gate::enter`], and how long the readiness check ([`pinger`])
-    /// waits for the database to respond.
+    /// How long a request may wait for a connection in [`Gate::enter`]. The readiness check ([`pinger`]) also waits
+    /// this long for the database to respond.
     pub acquire_timeout_ms: u64,
 }
 
@@ -80,7 +80,8 @@ const SERVER_TIMEOUTS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_
 
 /// Creates a pool that connects at first use. Its transactions keep the database's default isolation level.
 ///
-/// The pool uses only a server that accepts writes, unless the URL has `target_session_attrs=any` or `read-only`.
+/// By default, the pool uses only a server that accepts writes. To allow a read-only server, set the URL's
+/// `target_session_attrs` to `any` or `read-only`.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed.
@@ -91,9 +92,9 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
 /// Like [`connect`], but also applies Brew's [`session`] settings and makes the planner use cached plans with index
 /// scans. Use it only for a service whose queries can all use an index.
 ///
-/// Without these settings, Postgres either plans a statement with array parameters again on every call, or keeps a
-/// sequential scan that it chose while the table was small. Bitmap scans are disabled because they revisit the dead
-/// entries of a partial index every time, until the next vacuum.
+/// Without these settings, a statement with array parameters has one of two problems. Postgres either plans it again on
+/// every call, or keeps a sequential scan that was chosen while the table was small. Bitmap scans are disabled because
+/// each such scan revisits the dead entries of a partial index until vacuum removes them.
 ///
 /// # Errors
 /// Returns an error if the URL is malformed.
@@ -156,8 +157,8 @@ fn adjust(server: PgConnectOptions) -> PgConnectOptions {
     server.extra_float_digits(None).application_name(&name).disable_statement_logging()
 }
 
-/// Prepares a new connection: checks that the server accepts writes if `needs_primary` is set, and then runs `sql`. If
-/// this fails, the pool closes the connection and opens another.
+/// Prepares a new connection by running `sql`. If `needs_primary` is set, first checks that the server accepts writes.
+/// If either step fails, the pool closes the connection and opens another.
 async fn prepare(connection: &mut PgConnection, sql: String, needs_primary: bool) -> Result<(), sqlx::Error> {
     if needs_primary {
         primary::require(&mut *connection).await?;
@@ -165,12 +166,12 @@ async fn prepare(connection: &mut PgConnection, sql: String, needs_primary: bool
     sqlx::Executor::execute(connection, sqlx::AssertSqlSafe(sql)).await.map(drop)
 }
 
-/// How long a connection that returns to the pool has to respond. This exceeds `lock_timeout`, because the statement of
-/// a cancelled request may still be waiting for a lock.
+/// How long the server may take to respond when a connection is returned to the pool. This exceeds `lock_timeout`,
+/// because the statement of a cancelled request may still be waiting for a lock.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Checks a connection that returns to the pool. Fails if the server does not respond within [`RELEASE_TIMEOUT`], which
-/// makes the pool close the socket.
+/// Checks a connection that returns to the pool. Fails if the server does not respond within [`RELEASE_TIMEOUT`]. After
+/// a failed check, the pool closes the socket.
 ///
 /// sqlx pings each returned connection without a timeout. If the server has become unreachable, that connection would
 /// count against the pool's size until TCP gives up, which takes 15 minutes on Linux.
@@ -208,8 +209,8 @@ fn register_pool_gauge(db: &DatabaseConnection) {
     meter.f64_observable_gauge(metric.name).with_description(metric.help).with_callback(callback).build();
 }
 
-/// Returns a readiness check. The check fails if the database does not answer within the acquire timeout. It also fails
-/// if the database is read-only, unless the URL's `target_session_attrs` allows a read-only server.
+/// Returns a readiness check. The check fails if the database does not answer within the acquire timeout. By default,
+/// it also fails if the database is read-only. The URL's `target_session_attrs` can allow a read-only server.
 pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFuture + use<> {
     let wait = Duration::from_millis(options.acquire_timeout_ms);
     let needs_primary =

@@ -115,9 +115,9 @@ pub async fn migrate_and_grant(
     Ok(db.close().await?)
 }
 
-/// Creates the schema given in the URL's `schema` parameter. Fails if Brew's tables already exist in another schema,
-/// because Brew would otherwise use a second, empty set of tables instead of the existing data. The first release
-/// ignored the parameter, so an upgraded database can have its tables in another schema.
+/// Creates the schema given in the URL's `schema` parameter. Fails if Brew's tables already exist in another schema.
+/// That can happen after an upgrade, because Brew's first release ignored the parameter. Without this check, Brew would
+/// use a second, empty set of tables instead of the existing data.
 async fn create_schema(db: &DatabaseConnection, schema: &str, migrations: &[Migration]) -> Result<(), DbErr> {
     let name = format!("\"{}\"", schema.replace('"', "\"\""));
     let exists = async |sql| {

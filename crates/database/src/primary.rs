@@ -18,8 +18,8 @@ pub(crate) async fn require(server: impl Executor<'_, Database = sqlx::Postgres>
     }
 }
 
-/// Makes `pool` open its connections to whichever of `servers` is the primary. Looks for the new primary after each
-/// failover, and runs until the pool is closed.
+/// Makes `pool` open its connections to whichever of `servers` is the primary. A background task looks for the new
+/// primary after each failover. The task runs until the pool is closed.
 pub(crate) async fn follow(pool: PgPool, servers: Vec<PgConnectOptions>) {
     let mut primary = select(&pool, &servers).await;
     tokio::spawn(async move {

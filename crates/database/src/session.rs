@@ -1,9 +1,9 @@
 //! The Postgres settings that Brew depends on.
 //!
 //! The database's administrator can change any default for the server, the database or the role. Brew therefore applies
-//! `SETTINGS` to the whole session on its own direct connections. It does not do so behind a pooler, where other
-//! clients would inherit them. [`begin`] and [`transaction_sql`] apply the settings to one transaction, which also
-//! works behind a pooler. [`begin_on_pool`] sets only the isolation level.
+//! `SETTINGS` to the whole session on its own direct connections. Behind a pooler, Brew skips this step, because other
+//! clients would inherit the settings. [`begin`] and [`transaction_sql`] apply the settings to one transaction, which
+//! also works behind a pooler. [`begin_on_pool`] sets only the isolation level.
 
 use sea_orm::{DatabaseConnection, DatabaseTransaction, DbErr, IsolationLevel, TransactionTrait};
 use tokio_postgres::{Client, Transaction};
@@ -14,8 +14,8 @@ pub(crate) const SETTINGS: [(&str, &str); 12] = [
     // With `off`, a query fails if a row-level security policy could hide rows from it. The value does not bypass the
     // policies.
     ("row_security", "off"),
-    // Brew needs its triggers, which do not fire if this setting is `replica`. Only a superuser can change it, so any
-    // other role gets an error unless the value is already `origin`.
+    // Brew needs its triggers, which do not fire if this setting is `replica`. Only a superuser can change the setting.
+    // For any other role, the value must already be `origin`, or applying the settings fails.
     ("session_replication_role", "origin"),
     // Disable these timeouts, because Brew sets its own. If the server's default were too short for a slow fetch or
     // index build, every retry of that statement would be cancelled too.
@@ -43,7 +43,7 @@ pub fn session_sql() -> String {
 /// it at the start of a multi-statement query, which Postgres runs as one implicit transaction.
 #[must_use]
 pub fn transaction_sql() -> String {
-    // Add an idle timeout, so that a client that freezes does not keep its locks.
+    // Add an idle timeout, so that a frozen client cannot keep its locks.
     let settings = SETTINGS.into_iter().chain([("idle_in_transaction_session_timeout", "30s")]);
     format!("set local transaction isolation level read committed; {};", set_sql(settings, true))
 }

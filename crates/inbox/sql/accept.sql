@@ -1,7 +1,8 @@
 -- Records events as processed by consumer $4, and returns the events that were not recorded before.
--- The caller sorts the events, whose ids are in the arrays $1 to $3. Inserting them in sorted order prevents deadlocks
--- between batches.
--- ON CONFLICT names the primary key, so that the insert fails while that key is missing, for example during pg_restore.
+-- The arrays $1 to $3 hold the outbox ids, sources and event ids. The caller sorts the events, because inserting them
+-- in sorted order prevents deadlocks between batches.
+-- Duplicates cannot be detected while the primary key is missing, for example during pg_restore. ON CONFLICT names that
+-- key, so that the insert fails in this case.
 insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
 select e.outbox_id, e.source, e.event_id, $4::text
   from unnest($1::bigint[], $2::text[], $3::uuid[]) with ordinality as e(outbox_id, source, event_id, position)

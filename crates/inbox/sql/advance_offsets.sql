@@ -1,7 +1,7 @@
 -- Stores the next Kafka offsets of consumer $1 in group $2. The parallel arrays are the topics ($3), partitions ($4),
 -- expected offsets ($5) and next offsets ($6). Returns the partitions whose stored offset was lower than expected.
--- The old offset comes from the upsert itself. At the serializable isolation level, a separate read would cause
--- serialization failures between the members of a consumer group.
+-- The upsert itself returns the old offset, which avoids a separate read. At the serializable isolation level, such a
+-- read would cause serialization failures between the members of a consumer group.
 with steps as (
     select * from unnest($3::text[], $4::integer[], $5::bigint[], $6::bigint[]) as steps (topic, partition, expected, next)),
 advanced as (

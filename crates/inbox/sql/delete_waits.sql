@@ -1,4 +1,4 @@
--- Stops the given dead letters from blocking their aggregates for consumer $1.
+-- Records that the given dead letters of consumer $1 no longer block their aggregates.
 delete from dead_letter_waits w
  using unnest($2::text[], $3::text[], $4::integer[], $5::bigint[])
        as e(topic, aggregate_id, partition, record_offset)

@@ -1,6 +1,6 @@
 -- Records a discarded event as processed by consumer $4. $1 to $3 are its outbox id, its source and its event id.
--- A consumer identifies events in one of two forms: by all three values, or by the event id alone with the outbox id 0.
--- This statement stores the form that the newest rows of the consumer use. If the consumer has no rows yet, the
+-- A consumer stores its events in one of two forms: with all three values, or with only the event id (the outbox id is
+-- then 0). This statement uses the same form as the newest rows of the consumer. If the consumer has no rows yet, the
 -- statement stores both forms.
 with newest as (
     select outbox_id = 0 as by_event_id from processed_outbox_ids where consumer = $4 order by processed_at desc limit 2)

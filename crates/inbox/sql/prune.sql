@@ -1,4 +1,4 @@
--- Deletes up to $3 of consumer $1's oldest rows that were processed more than $2 milliseconds ago.
+-- Deletes consumer $1's rows that were processed more than $2 milliseconds ago. Deletes at most $3 rows, oldest first.
 -- Selecting by ctid is safe, because no other transaction can delete or move a row that the subquery has locked.
 delete from processed_outbox_ids
  where ctid = any (array(

@@ -1,9 +1,10 @@
 //! Tracks the aggregates that are blocked by a dead letter.
 //!
 //! An aggregate's records are ordered by their original positions, which are the Kafka partition and offset at which
-//! they were first published. A redrive preserves the original position. One rule therefore covers new records,
-//! redriven records and duplicates: a record is blocked while an earlier record of its aggregate is a dead letter. The
-//! table `dead_letter_waits` has a row for each dead letter that blocks its aggregate.
+//! they were first published. A record keeps its original position when it is redriven (published again from the
+//! dead-letter topic). One rule therefore covers new records, redriven records and duplicates: a record is blocked
+//! while an earlier record of its aggregate is a dead letter. The table `dead_letter_waits` has a row for each dead
+//! letter that blocks its aggregate.
 
 use std::collections::BTreeMap;
 

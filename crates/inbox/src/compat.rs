@@ -31,8 +31,8 @@ pub use crate::prune::check_retention as check;
 pub use crate::prune::run_pruner as keep_pruned;
 
 impl Accepted {
-    /// The old name of [`Self::blocked_reason`]. It is not deprecated, because the first release's example calls it
-    /// and must compile without warnings.
+    /// The old name of [`Self::blocked_reason`]. It is not deprecated, because the example in Brew's first release
+    /// calls it. That example must still compile without warnings.
     #[must_use]
     pub fn waits(&self) -> Option<String> {
         self.blocked_reason()

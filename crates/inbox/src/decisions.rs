@@ -34,7 +34,7 @@ impl Action {
 pub struct DeadLetter<'a> {
     /// The position of the copy in the dead-letter topic.
     pub place: &'a Place,
-    /// The position at which the consumer read the record that it dead-lettered.
+    /// The position from which the consumer read the failed record.
     pub origin: &'a Place,
     /// The position at which the record was first published. It differs from `origin` if the record was redriven.
     pub first_place: &'a Place,
@@ -100,8 +100,8 @@ pub async fn record_decision(
     Ok(tx.commit().await?)
 }
 
-/// Returns the aggregates of the event topic `topic` that are blocked for `consumer`, each with its number of dead
-/// letters. That number includes the records that were dead-lettered only because they were blocked.
+/// Returns each aggregate that is blocked for `consumer` in the event topic `topic`, with its number of dead letters.
+/// That number includes the records that were dead-lettered only because an earlier dead letter blocked them.
 ///
 /// # Errors
 /// Returns an error if the query fails.

@@ -5,8 +5,8 @@ use events::{DecodeError, Envelope, EventId, OutboxId, header};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-/// Returns the UUID that the inbox stores for the event id `id`. It equals the result of the SQL function
-/// `inbox_event_uuid`: the id itself if it is a hyphenated UUID, or else the first half of its SHA-256.
+/// Returns the UUID that the inbox stores for the event id `id`. A hyphenated UUID is stored as it is. Any other id is
+/// stored as the first half of its SHA-256. The SQL function `inbox_event_uuid` gives the same result.
 #[must_use]
 pub fn event_uuid(id: &str) -> Uuid {
     parse_hyphenated(id).unwrap_or_else(|| Uuid::from_slice(&Sha256::digest(id)[..16]).unwrap_or_default())
@@ -19,8 +19,8 @@ fn parse_hyphenated(id: &str) -> Option<Uuid> {
 /// Builds the envelope of a record whose event id is in the header `id_header`. The envelope's outbox id is 0 and its
 /// source is empty. `header` returns a header's value by name, and `key` is the record's key.
 ///
-/// A CloudEvents id is unique only within its source. If the header `ce_id` is not a UUID, the event id therefore
-/// consists of the headers `ce_source` and `ce_id`, joined by a space.
+/// A CloudEvents id is unique only within its source. If the id comes from the header `ce_id` and is not a UUID, it is
+/// therefore prefixed with the value of the header `ce_source` and a space.
 ///
 /// # Errors
 /// Returns an error if the header is missing or empty.

@@ -6,8 +6,8 @@
 //! 2. The consumer applies the new events and commits. It commits its Kafka offsets afterwards.
 //!
 //! A **dead letter** is a record that the consumer could not apply and copied to a dead-letter topic. An operator can
-//! **redrive** it, which publishes the record to its topic again, or discard it. A record's **original position** is
-//! the position at which it was first published, before any redrive.
+//! discard or **redrive** it. A redrive publishes the record to its original topic again. A record's **original
+//! position** is the position at which it was first published, before any redrive.
 //!
 //! A consumer can let a dead letter **block** its aggregate, by calling [`record_dead_letter`]. The aggregate's later
 //! records are then dead-lettered too, until the blocking record is applied or discarded.

@@ -15,8 +15,8 @@ pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr>
     Ok(db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await?.is_some())
 }
 
-/// Checks that each partition's stored offset has reached the expected position, and stores the partition's next
-/// offset. Each entry of `steps` is an expected position and a next offset. `steps` must be sorted.
+/// Checks and advances the stored offsets. Each entry of `steps` describes one partition: the position that its stored
+/// offset should already have reached, and the next offset to store. `steps` must be sorted.
 ///
 /// Returns the stored positions that are lower than expected. If there are any, the caller must roll back.
 ///

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 
-/// The wait before the first pruning run, and after a run that could not read the topics' retention. If
-/// `prune_every_ms` is shorter, it is used instead.
+/// The wait before the first pruning run. The pruner also waits this long after it has failed to read the topics'
+/// retention. The wait never exceeds `prune_every_ms`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The inbox's retention and pruning settings.
@@ -21,8 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Options {
     /// How long the inbox retains the row of an applied event. 0 disables pruning.
     pub retention_ms: u64,
-    /// How long an event can still be redelivered after Kafka has deleted its record, for example as a redriven dead
-    /// letter.
+    /// How long an event can still be redelivered after Kafka has deleted its record. For example, an operator may
+    /// redrive the event from a dead-letter topic.
     pub longest_replay_ms: u64,
     /// The interval between pruning runs.
     pub prune_every_ms: NonZeroU64,
@@ -77,8 +77,8 @@ where
 
 /// Prunes the inbox rows of `consumer` periodically until `shutdown`. Each run starts with [`check_retention`].
 ///
-/// Pass true for `checked` if the retention check has already passed. After the check has passed once, a failed check
-/// only skips that run's pruning. A change to a topic's retention therefore does not stop the service.
+/// Pass true for `checked` if the retention check has already passed. If the check has ever passed, a later failure is
+/// not fatal: the pruner only skips that run. A change to a topic's retention therefore does not stop the service.
 ///
 /// # Errors
 /// Returns [`Error::Forgets`] if the retention check fails and has never passed.
@@ -138,8 +138,8 @@ async fn prune_and_log(db: &DatabaseConnection, consumer: &str, options: &Option
     }
 }
 
-/// Deletes the inbox rows of `consumer` that are older than `older_than` by the database's clock, and returns their
-/// number.
+/// Deletes the inbox rows of `consumer` that are older than `older_than`, and returns their number. Age is measured by
+/// the database's clock.
 ///
 /// Each transaction deletes at most `chunk_rows` rows. Several replicas can prune at once, because each skips the rows
 /// that another has locked. The call is cancellation safe: committed chunks stay deleted.

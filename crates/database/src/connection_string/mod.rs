@@ -126,8 +126,8 @@ impl ConnectionString {
         self
     }
 
-    /// Returns the `schema` parameter of the connection string `text` if the parameter is a pattern, which means that
-    /// it contains a `*`.
+    /// Returns the `schema` parameter of the connection string `text` if the parameter is a pattern. A pattern is a
+    /// value that contains a `*`.
     #[must_use]
     pub fn schema_pattern(text: &str) -> Option<String> {
         text.parse::<Self>().ok()?.0.remove("schema").filter(|schema| schema.contains('*'))
@@ -140,8 +140,8 @@ impl ConnectionString {
     pub fn with_schema(text: &str, schema: &str) -> Result<String, ConnectionStringError> {
         let (text, mut wanted) = (text.trim(), text.parse::<Self>()?);
         wanted.add("schema", schema.to_owned())?;
-        // Append the parameter, because a later value overrides an earlier one. Try each way to append it, and use the
-        // one that suits the syntax of `text`.
+        // Append the parameter, because a later value overrides an earlier one. The separator depends on the syntax of
+        // `text`, so try each separator and keep the result that parses correctly.
         let encoded = percent_encoding::utf8_percent_encode(schema, percent_encoding::NON_ALPHANUMERIC);
         let forms = [
             format!("{text}?schema={encoded}"),
@@ -297,8 +297,8 @@ impl ConnectionString {
     }
 
     /// Returns the `options` parameter. If the `schema` parameter is set, appends an option that sets `search_path` to
-    /// that schema followed by `further_schemas`. Nothing is appended for `schema=public`, so that such a string works
-    /// through poolers, which reject start-up options.
+    /// that schema followed by `further_schemas`. Poolers reject start-up options. Nothing is appended for
+    /// `schema=public`, so that this value works through a pooler.
     fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
         let schema = self.search_path_schema();
         let path = schema.map(|schema| format!("\"{}\"{further_schemas}", schema.replace('"', "\"\"")));

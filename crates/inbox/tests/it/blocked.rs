@@ -1,4 +1,5 @@
-//! Tests that a blocked aggregate's records are applied in their original order, whatever order they arrive in.
+//! Tests that a blocked aggregate's records are applied in their original order, whatever order they arrive in. A dead
+//! letter blocks the later records of its aggregate. To *redrive* a dead letter is to publish it again.
 
 use events::{Envelope, Place};
 use inbox::{
@@ -53,7 +54,7 @@ async fn dead_letter_blocks_only_the_later_records_of_its_aggregate() {
     block_at(&pool, 5).await;
     block_at(&pool, 5).await;
     assert_eq!(deliver(&pool, &[4, 6, 7]).await, ["+", "5", "5"]);
-    // A redelivered record that was blocked is still blocked.
+    // Record 6 is still blocked when it is delivered again.
     assert_eq!(deliver(&pool, &[4, 6]).await, ["=", "5"]);
     assert_eq!(database.number("select count(*) from dead_letter_waits").await, 3);
     // Blocked events are not recorded as processed.
@@ -78,7 +79,7 @@ async fn redriven_records_are_applied_in_order_before_newer_records() {
 }
 
 #[tokio::test]
-async fn aggregate_stays_blocked_if_the_transaction_that_applies_its_redriven_record_rolls_back() {
+async fn aggregate_stays_blocked_if_the_consumer_rolls_back_a_redriven_record() {
     let (_database, pool) = open().await;
     block_at(&pool, 5).await;
     let (event, first) = (envelope(5, "a", 5), place(5));
@@ -89,8 +90,9 @@ async fn aggregate_stays_blocked_if_the_transaction_that_applies_its_redriven_re
     assert_eq!(deliver(&pool, &[6]).await, ["5"]);
 }
 
+/// A record is unrelated if it has a different aggregate, topic, partition or consumer.
 #[tokio::test]
-async fn dead_letter_does_not_block_other_aggregates_topics_partitions_or_consumers() {
+async fn dead_letter_does_not_block_unrelated_records() {
     let (_database, pool) = open().await;
     block_at(&pool, 5).await;
     let other = Envelope { aggregate_id: "order-2".to_owned(), ..envelope(6, "a", 6) };
@@ -116,8 +118,9 @@ async fn dead_letter_does_not_block_other_aggregates_topics_partitions_or_consum
     assert_eq!(inbox::accept(&tx, CONSUMER, &batch).await.unwrap(), [Accepted::New]);
 }
 
+/// In contrast, the aggregate stays blocked when a redrive is recorded, because the record has not been applied yet.
 #[tokio::test]
-async fn recording_a_discard_unblocks_the_aggregate_but_recording_a_redrive_does_not() {
+async fn aggregate_is_unblocked_when_its_dead_letter_is_discarded() {
     let (database, pool) = open().await;
     let mut client = database.client().await;
     block_at(&pool, 5).await;

@@ -134,8 +134,9 @@ fn retention_stub(
     }
 }
 
+/// The retention check does not pass while a topic's retention is unknown, or while it exceeds the inbox's retention.
 #[tokio::test]
-async fn pruner_deletes_nothing_while_topic_retention_is_unknown_or_exceeds_inbox_retention() {
+async fn pruner_deletes_nothing_until_the_retention_check_passes() {
     let database = testkit::database(migrations()).await;
     insert_processed(&database, "c", 1, 25, 8).await;
     let left = "select count(*) from processed_outbox_ids";

@@ -13,8 +13,9 @@ async fn accept_batch(client: &Client, ids: &[&str]) -> Vec<String> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
+/// The test also checks that the SQL functions store the same UUID for an id as the Rust code does.
 #[tokio::test]
-async fn inbox_accept_accepts_an_id_once_per_consumer_and_stores_the_same_uuid_as_the_rust_code() {
+async fn inbox_sql_functions_accept_an_event_id_once_per_consumer() {
     let database = testkit::database(migrations()).await;
     let (client, uuid) = (database.client().await, "0B9F6C1E-5d0a-4c57-9f43-2a6e8d1b7c30");
     let lookalikes = [
@@ -94,8 +95,9 @@ async fn inbox_accepts_only_one_of_two_concurrent_deliveries_at_every_isolation_
     }
 }
 
+/// Each call deletes at most `max_rows` ids.
 #[tokio::test]
-async fn inbox_prune_deletes_at_most_max_rows_old_ids_and_only_for_the_given_consumer() {
+async fn inbox_prune_function_deletes_only_the_old_ids_of_the_given_consumer() {
     let database = testkit::database(migrations()).await;
     database
         .execute(

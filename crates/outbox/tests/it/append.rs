@@ -93,7 +93,7 @@ async fn neither_business_change_nor_event_is_stored_if_the_connection_is_lost_b
 }
 
 #[tokio::test]
-async fn batch_append_preserves_the_order_payloads_and_headers_of_its_events() {
+async fn batch_append_stores_its_events_unchanged_and_in_order() {
     let database = shop().await;
     let tx = database.pool().await.begin().await.unwrap();
     let events: Vec<NewEvent> = (0..500)

@@ -16,8 +16,8 @@ fn documented_restore() -> &'static str {
 #[tokio::test]
 async fn pg_restore_accepts_a_row_that_fits_the_payload_size_limit_only_when_compressed() {
     let database = testkit::database(migrations("shop")[..RELEASED].to_vec()).await;
-    // Create a new partition, because its copy of the size constraint is not marked `NOT VALID`. A restore checks the
-    // rows only against such a validated constraint.
+    // A restore does not check rows against a constraint that is marked `NOT VALID`. Put the rows in a new partition,
+    // because a new partition's copy of the size constraint is not marked that way.
     database.drop_days().await;
     database
         .execute("create table outbox_rest partition of outbox for values from (now()) to (maxvalue)")

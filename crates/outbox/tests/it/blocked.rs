@@ -1,6 +1,9 @@
 //! Tests that an unsendable row blocks only its own aggregate. The later rows of that aggregate are *held*: they are
-//! not sent until a retry of the failed row succeeds, or an operator redrives, skips or discards it. A *parked* row is
-//! a failed row that is not retried until an operator *redrives* it.
+//! not sent until the failed row is published, or an operator skips or discards it. A *parked* row is a failed row that
+//! is no longer retried automatically. An operator can *redrive* it, which requests another attempt.
+//!
+//! A *claim* is the transaction in which a publisher fetches and marks one batch of rows. The *watermark* is the id
+//! above which a claim looks for pending rows.
 
 use std::time::Duration;
 
@@ -121,7 +124,7 @@ async fn redriven_row_that_fails_again_is_parked_again() {
 }
 
 #[tokio::test]
-async fn skipping_or_discarding_a_parked_row_unblocks_its_aggregate() {
+async fn aggregate_is_unblocked_when_its_parked_row_is_skipped_or_discarded() {
     for action in [Action::SkipHead, Action::Discard] {
         let (database, mut session) = blocked_outbox(None).await;
         let mut client = database.client().await;
@@ -185,7 +188,7 @@ async fn parked_row_that_an_operator_has_skipped_is_still_sent_after_a_redrive()
 /// Row 1 was skipped, and row 5 of the same aggregate is parked afterwards. Redriving row 1 must not unblock the
 /// aggregate.
 #[tokio::test]
-async fn redriving_a_skipped_row_leaves_its_aggregate_blocked_by_a_later_parked_row() {
+async fn later_parked_row_still_blocks_its_aggregate_after_a_skipped_row_is_redriven() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     decide(&mut client, Action::SkipHead, 1, ADA, false).await.unwrap();
@@ -205,7 +208,7 @@ async fn redriving_a_skipped_row_leaves_its_aggregate_blocked_by_a_later_parked_
 }
 
 #[tokio::test]
-async fn redrive_skip_and_discard_are_rejected_for_a_row_that_is_not_parked() {
+async fn operator_actions_are_rejected_for_a_row_that_is_not_parked() {
     let (database, _) = blocked_outbox(None).await;
     let mut client = database.client().await;
     for id in [2, 4, 99] {
@@ -239,7 +242,7 @@ async fn successful_retry_of_a_failed_row_unblocks_its_aggregate() {
 /// While a failed row waits for its retry, an operator may delete it or mark it as published by hand. The row's
 /// aggregate must not stay blocked.
 #[tokio::test]
-async fn deleting_a_row_that_awaits_a_retry_unblocks_its_aggregate() {
+async fn aggregate_is_unblocked_if_its_failed_row_is_deleted_before_the_retry() {
     let (database, mut session) = blocked_outbox(Some(Duration::from_secs(3600))).await;
     let gone = "delete from outbox where id = 1; update outbox_blocked set retry_at = clock_timestamp()";
     database.client().await.batch_execute(gone).await.unwrap();
@@ -250,7 +253,7 @@ async fn deleting_a_row_that_awaits_a_retry_unblocks_its_aggregate() {
 /// A parked row is never retried, so no claim notices that it was deleted. Only `requeue_late_rows` detects the
 /// deletion.
 #[tokio::test]
-async fn deleting_a_parked_row_unblocks_its_aggregate() {
+async fn aggregate_is_unblocked_if_its_parked_row_is_deleted() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     requeue_late_rows(&mut client, Duration::ZERO).await.unwrap();
@@ -292,8 +295,9 @@ async fn poll_finds_no_pending_rows_until_a_paused_outbox_is_resumed() {
     assert_eq!(database.number("select count(*) from outbox_decisions").await, 2);
 }
 
+/// If the row's shard is locked, `explain` also reports the Postgres process that holds the lock.
 #[tokio::test]
-async fn explain_reports_the_state_of_a_row_and_the_postgres_process_that_locked_its_shard() {
+async fn explain_command_reports_the_state_of_a_row() {
     let (database, mut session) = blocked_outbox(None).await;
     let mut client = database.client().await;
     let mut state = async |id| {
@@ -334,9 +338,9 @@ async fn new_row_is_sent_within_two_batches_while_5000_other_aggregates_are_bein
         batches += 1;
         assert!(batches < 3, "aggregate b waits for all the unblocked aggregates");
         sent += publish(&mut session, None).await.len();
-        // The requeue table `outbox_recalled` must not grow beyond 500 rows. A claim retries at most 500 rows, and each
-        // successful retry requeues the one later row of its aggregate. Publishing a requeued row removes it from the
-        // table.
+        // The table `outbox_recalled` lists the requeued rows, and must not grow beyond 500 rows. A claim retries at
+        // most 500 rows. Each aggregate here has two rows, so a successful retry requeues one row. Publishing a
+        // requeued row removes it from the table.
         assert!(database.number("select count(*) from outbox_recalled").await <= 500);
     }
     while sent < 10_001 {

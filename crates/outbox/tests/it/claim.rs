@@ -50,8 +50,9 @@ async fn two_concurrent_claims_share_no_aggregate_and_together_fetch_all_rows() 
     assert_eq!(left, 200 - everything.len() as i64);
 }
 
+/// The test also checks that each aggregate's rows are in id order.
 #[tokio::test]
-async fn a_claim_fetches_between_half_and_all_of_max_rows_in_id_order() {
+async fn claim_fetches_at_most_max_rows_and_at_least_half_that_many() {
     let database = filled().await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let pending = session.pending_shards().await.unwrap();
@@ -122,8 +123,8 @@ async fn claim_marks_only_the_acknowledged_rows() {
     assert_eq!(database.number("select count(*) from outbox where published_at is null").await, 197);
 }
 
-/// Postgres terminates the session of a claim that stays idle in its transaction for too long. The claim's shards are
-/// then unlocked, and the claim can no longer mark rows.
+/// If a claim stays idle in its transaction for too long, Postgres terminates its session. The claim's shards are then
+/// unlocked, and the claim can no longer mark rows.
 #[tokio::test]
 async fn claim_loses_its_shard_locks_after_the_idle_in_transaction_timeout() {
     let database = filled().await;
@@ -159,8 +160,8 @@ async fn write_and_publish(database: &TestDatabase, session: &mut Session) -> Ve
     sent
 }
 
-/// Writes and publishes rows until the watermark of `shard` is above 0. This can take several attempts. Transaction ids
-/// are shared by the whole server, so other tests' transactions can delay the watermark.
+/// Writes and publishes rows until the watermark of `shard` is above 0. This can take several attempts. The watermark
+/// waits for older transactions to end, and those can belong to other tests on the same server.
 async fn until_watermark_advances(database: &TestDatabase, session: &mut Session, shard: i16) {
     testkit::until("the watermark to advance", async || {
         write_and_publish(database, session).await;
@@ -183,7 +184,7 @@ async fn watermark_advances_past_published_rows_when_no_writer_transaction_stays
     until_watermark_advances(&database, &mut session, shard).await;
 }
 
-/// The open transaction stands for a long-running report, which reads the outbox and writes only to other tables.
+/// The open transaction simulates a long-running report. It reads the outbox and writes only to other tables.
 #[tokio::test]
 async fn watermark_advances_despite_an_open_transaction_that_has_not_written_to_the_outbox() {
     let database = testkit::database(migrations("shop")).await;
@@ -262,7 +263,7 @@ async fn new_relay_session_starts_at_the_watermark_that_an_earlier_session_saved
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();
     let shard = shard_of(&database, "a").await;
     until_watermark_advances(&database, &mut session, shard).await;
-    // The saved watermark covers all shards, so the shards without writes must advance too.
+    // A single watermark is saved for all shards, so the watermarks of the shards without writes must advance too.
     testkit::until("the watermark of all shards to advance", async || {
         write_and_publish(&database, &mut session).await;
         session.save_watermark().await.unwrap();
@@ -340,7 +341,7 @@ async fn claims_fetch_rows_of_other_aggregates_while_one_aggregate_has_a_backlog
 }
 
 /// Transactions do not commit in the order of their outbox ids. The row with the lowest id may commit last, and must
-/// still be published, whether it came from a plain insert or from `outbox_append`.
+/// still be published. The test covers both a plain insert and `outbox_append`.
 #[tokio::test]
 async fn row_that_commits_late_is_published_even_if_higher_ids_were_already_published() {
     for write in [

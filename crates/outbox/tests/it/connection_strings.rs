@@ -6,7 +6,7 @@ use sea_orm::ConnectionTrait;
 use testkit::{TestDatabase, server_of, session_options};
 
 #[tokio::test]
-async fn each_connection_string_form_works_for_the_pool_the_relay_session_and_replication() {
+async fn each_connection_string_form_works_in_all_three_postgres_clients() {
     let database = testkit::database(migrations("shop")).await;
     let (server, name) = (server_of(&database.url), database.url.rsplit('/').next().unwrap());
     let (host, port) = server.split_once(':').unwrap();
@@ -31,7 +31,7 @@ async fn each_connection_string_form_works_for_the_pool_the_relay_session_and_re
 
 /// If the outbox exists in another schema, the migration must fail with advice to remove the `schema` parameter.
 #[tokio::test]
-async fn migration_uses_the_schema_in_the_url_unless_the_outbox_exists_in_another_schema() {
+async fn migration_creates_the_outbox_in_the_schema_given_in_the_url() {
     let in_schema = async |installed| TestDatabase {
         url: format!("{}?schema=shop", testkit::database(installed).await.url),
     };

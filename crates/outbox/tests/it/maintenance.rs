@@ -1,6 +1,8 @@
 //! Tests of partition maintenance, which creates daily partitions in advance and moves rows out of the default
-//! partition. Maintenance also prunes old partitions. It drops a partition when the retention period has passed since
-//! each of its rows was published or discarded.
+//! partition. Maintenance also prunes old partitions. It drops a partition only if every row in it was published or
+//! discarded more than the retention period ago.
+//!
+//! A *claim* is the transaction in which a publisher fetches and marks one batch of rows.
 
 use std::time::Duration;
 
@@ -72,7 +74,7 @@ async fn maintenance_moves_rows_from_the_default_partition_into_new_daily_partit
     write(&client, "0", None, 100).await;
     write(&client, "30 days", Some("1 hour"), 10).await;
     write(&client, "-1 day", None, 1).await;
-    // This row is dated 50 days in the future, although partitions are created only `days_ahead` days in advance.
+    // This row is dated 50 days in the future, far beyond `days_ahead`. It must get a daily partition too.
     write(&client, "-50 days", None, 1).await;
 
     let first = maintain(&mut client).await;
@@ -151,8 +153,9 @@ async fn maintenance_empties_a_large_default_partition_in_chunks_once_most_rows_
     assert_no_row_lost(&database, 21_000).await;
 }
 
+/// A row has expired if it was published or discarded more than the retention period ago.
 #[tokio::test]
-async fn pruning_keeps_a_partition_unless_all_rows_were_published_or_discarded_before_the_cutoff() {
+async fn partition_is_pruned_only_when_all_its_rows_have_expired() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 50).await;
     write(&client, "11 days", Some("9 days"), 50).await;
@@ -181,10 +184,10 @@ async fn pruning_keeps_a_partition_unless_all_rows_were_published_or_discarded_b
     assert_eq!(database.number("select count(*) from outbox").await, 7);
 }
 
-/// A writer commits a row into an old partition after pruning has found the partition ready to drop, but before pruning
-/// gets its lock.
+/// Pruning finds that an old partition can be dropped. Before pruning gets the lock, a writer commits a new row into
+/// that partition.
 #[tokio::test]
-async fn pruning_keeps_a_partition_that_receives_a_row_while_pruning_waits_for_its_lock() {
+async fn partition_is_not_pruned_if_it_receives_a_row_just_before_it_is_locked() {
     let (database, mut client) = outbox().await;
     write(&client, "10 days", Some("9 days"), 5).await;
     let none = MaintenanceOptions { retention: None, ..OPTIONS };
@@ -310,8 +313,10 @@ async fn poll_finds_rows_that_maintenance_is_moving_out_of_the_default_partition
     assert_eq!(shards.unwrap().len(), 1);
 }
 
+/// The session's default isolation level is repeatable read or serializable. At those levels, a snapshot from before
+/// the wait would not show the row.
 #[tokio::test]
-async fn maintenance_keeps_a_row_committed_during_its_lock_wait_at_repeatable_read_and_serializable() {
+async fn maintenance_does_not_lose_a_row_that_commits_while_maintenance_waits_for_a_lock() {
     for level in ["repeatable read", "serializable"] {
         let (database, mut client) = outbox().await;
         client.batch_execute(&format!("set default_transaction_isolation = '{level}'")).await.unwrap();

@@ -13,8 +13,9 @@ async fn insert(client: &Client) -> Mark {
     Mark { id: row.get(0), created_at: row.get(1), xid: u32::try_from(xid).unwrap() }
 }
 
+/// A deleted row never becomes visible, so CDC must skip it instead of retrying forever.
 #[tokio::test]
-async fn cdc_retries_marking_a_row_that_is_not_yet_visible_unless_the_row_was_deleted() {
+async fn cdc_retries_marking_a_row_until_the_row_is_visible() {
     let database = testkit::database(migrations("shop")).await;
     let (late, client) = (database.client().await, database.client().await);
     client.batch_execute("update outbox_stream set marked_lsn = '0/0'").await.unwrap();
@@ -35,8 +36,8 @@ async fn cdc_retries_marking_a_row_that_is_not_yet_visible_unless_the_row_was_de
     let deleted = insert(&client).await;
     client.batch_execute("delete from outbox where published_at is null").await.unwrap();
     marks.add(&[deleted, visible], Some(9));
-    // Retry, because another test may have an older transaction open in another database. Until that transaction ends,
-    // `mark` must assume that the missing row is uncommitted rather than deleted.
+    // While an older transaction is open, `mark` must assume that the missing row is uncommitted rather than deleted.
+    // Another test may have such a transaction open in another database, so retry.
     let marked = testkit::until("the deleted row to be skipped", async || marks.mark().await.unwrap()).await;
     assert_eq!(marked, 9, "a deleted row does not hold back the LSN");
     let saved = "select count(*) from outbox_stream where marked_lsn = '0/9'";

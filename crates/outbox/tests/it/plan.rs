@@ -1,7 +1,9 @@
 //! Tests that the relay's queries for polling, fetching and marking read only a limited number of pages and rows.
 //!
-//! The tests cover the states in which the planner tends to choose a bad plan: all rows pending or most rows published,
-//! each with stale and with fresh statistics.
+//! The planner tends to choose a bad plan when all rows are pending, and when most rows are published. The tests cover
+//! both states, with stale and with fresh statistics.
+//!
+//! The *watermark* is the id above which the relay looks for pending rows.
 
 use outbox::{Session, migrations};
 use testkit::session_options;
@@ -75,9 +77,10 @@ async fn fill(client: &Client, rows: u32) {
     client.batch_execute(&insert).await.unwrap();
 }
 
-/// This test also checks the page limits of the query that marks rows, and of a relay session's other queries.
+/// A fetch may read 4,000 pages, and a poll may read 200. The test also checks the query that marks rows, and a relay
+/// session's other queries.
 #[tokio::test]
-async fn fetch_reads_at_most_4000_pages_and_poll_at_most_200_in_an_outbox_of_a_million_rows() {
+async fn relay_queries_stay_within_their_page_limits_in_an_outbox_of_a_million_rows() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let off = "do $$ declare leaf regclass; begin
@@ -198,8 +201,8 @@ async fn fetch_reads_at_most_10_percent_more_pages_while_an_old_snapshot_prevent
     assert!(bounded <= at_start + at_start / 10, "{at_start} pages before, {bounded} after");
 }
 
-/// A query plan that was chosen for an empty, analyzed table would scan the whole table for each shard. A `Session`
-/// that connected while the table was empty must not keep such a plan.
+/// If ANALYZE has found the table empty, the planner may choose to scan the whole table for each shard. That plan
+/// becomes slow as the table grows, so a `Session` must not keep it.
 #[tokio::test]
 async fn poll_reads_at_most_128_rows_even_if_the_outbox_was_empty_when_the_session_connected() {
     const POLLS: i64 = 10;
@@ -257,9 +260,9 @@ async fn query_for_the_metrics_gauges_does_not_read_published_rows() {
     assert!(read <= 100, "gauges read {read} rows");
 }
 
-/// Returns the number of outbox rows that a test's setup has read. A session reports its statistics with a delay, so
-/// this waits until they include the `updated` rows of the setup's UPDATE. Otherwise, those reads could be attributed
-/// to the code under test.
+/// Returns the number of outbox rows that a test's setup has read. `updated` is the number of rows that the setup's
+/// UPDATE changed. A session reports its statistics with a delay, so this waits until they show at least that many
+/// reads. Otherwise, the setup's reads could be attributed to the code under test.
 async fn rows_read_by_setup(database: &testkit::TestDatabase, updated: i64) -> i64 {
     let reported = async || Some(database.number(ROWS_READ).await).filter(|read| *read >= updated);
     testkit::until("the setup's statistics", reported).await

@@ -1,13 +1,14 @@
 //! Tests of old progress records. In exactly-once delivery, a publisher writes a progress record to Kafka for each
-//! batch that it sends. The record lists the batch's rows. Before version 1.1.0, these records had outbox ids but no
-//! event ids.
+//! batch that it sends. The record lists the batch's rows. An *old* progress record is one from before version 1.1.0.
+//! It has outbox ids but no event ids.
 
 use outbox::{Sent, Session, migrations};
 use testkit::session_options;
 use time::{Duration, macros::datetime};
 
+/// The rows must match both the record's ids and its range of `created_at` values.
 #[tokio::test]
-async fn old_progress_record_marks_rows_as_published_only_if_their_ids_and_time_range_match() {
+async fn old_progress_record_marks_rows_as_published_only_on_an_exact_match() {
     let database = testkit::database(migrations("shop")).await;
     let rows = "insert into outbox (aggregate_id, topic, payload, created_at) values
         ('a', 't', '1', '2026-01-01 00:00:00.000001'), ('a', 't', '2', '2026-01-01 00:00:00.000002'),

@@ -1,5 +1,5 @@
-//! Tests when an outbox is *quiet*, which means that no new row can appear until its id sequence changes. A relay may
-//! stop polling an outbox only while the outbox is quiet.
+//! Tests how a session detects a *quiet* outbox. An outbox is quiet if no new row can appear until its id sequence
+//! changes. A relay may stop polling an outbox only while the outbox is quiet.
 
 use outbox::{
     Session,
@@ -23,7 +23,8 @@ async fn outbox_is_not_quiet_while_an_open_transaction_has_an_uncommitted_row() 
     for end in ["rollback", "commit"] {
         writer.batch_execute(&format!("begin; {INSERT}")).await.unwrap();
         assert_eq!(moved_sequences(&database.client().await, &[before]).await.unwrap(), [true]);
-        // These polls last long enough for the session to check which transactions have written to the outbox.
+        // After a short delay, the session starts to ignore open transactions that have not written to the outbox. Keep
+        // polling for longer than that delay, to check that the session does not ignore the writer.
         let mut pace = tokio::time::interval(std::time::Duration::from_millis(20));
         for _ in 0..10 {
             pace.tick().await;
@@ -53,7 +54,9 @@ async fn locked_or_dropped_sequence_is_reported_as_changed_without_affecting_oth
     assert_eq!(moved_sequences(&client, &sequences).await.unwrap(), [false, true, true, true]);
 }
 
-/// The newest id that the session saw in the old outbox is 5. The new outbox never has a row with that id.
+/// A watermark is the id above which a session looks for pending rows. The newest id that the session saw in the old
+/// outbox is 5. The new outbox has no row with that id, and its sequence is already at 10. The session therefore sees
+/// no reused id, but must still detect that the outbox was replaced.
 #[tokio::test]
 async fn watermarks_are_discarded_if_the_outbox_is_dropped_and_created_again() {
     let database = testkit::database(Vec::new()).await;

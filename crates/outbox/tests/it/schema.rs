@@ -3,8 +3,9 @@
 use outbox::{Session, migrations, status};
 use testkit::session_options;
 
+/// The required columns are `aggregate_id`, `topic` and `payload`.
 #[tokio::test]
-async fn insert_into_the_outbox_needs_only_aggregate_id_topic_and_payload() {
+async fn outbox_insert_needs_values_for_only_three_columns() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     client
@@ -96,9 +97,9 @@ async fn postgres_rejects_the_insert_of_an_oversized_or_invalid_outbox_row() {
 
 /// The table has only two check constraints, because Postgres parses each of them again for every INSERT and UPDATE.
 /// The generated `shard` column uses bigint constants instead of casts to bigint, because Postgres would also evaluate
-/// those casts each time.
+/// those casts each time. The test also checks that a small row fires no trigger.
 #[tokio::test]
-async fn insert_of_a_small_row_evaluates_only_two_check_constraints_and_no_trigger_or_cast() {
+async fn insert_of_a_small_row_evaluates_only_two_check_constraints() {
     let database = testkit::database(migrations("shop")).await;
     let client = database.client().await;
     let rules = "select coalesce(string_agg(conname, ' ' order by conname), '') from pg_constraint
@@ -117,9 +118,10 @@ async fn insert_of_a_small_row_evaluates_only_two_check_constraints_and_no_trigg
 }
 
 /// Publishers look for pending rows only above an id called the watermark. With a sequence cache, a writer could get an
-/// id below the watermark, and publishers would miss its row.
+/// id below the watermark, and publishers would miss its row. The test also checks that the number of shards and an
+/// aggregate's shard have not changed.
 #[tokio::test]
-async fn migrations_leave_the_id_sequence_uncached_and_keep_each_aggregate_in_the_same_shard() {
+async fn migrations_leave_the_id_sequence_uncached() {
     let database = testkit::database(migrations("shop")).await;
     let cache = "select cache_size from pg_sequences where sequencename = 'outbox_id_seq'";
     assert_eq!(database.number(cache).await, 1);
@@ -130,8 +132,9 @@ async fn migrations_leave_the_id_sequence_uncached_and_keep_each_aggregate_in_th
     assert_eq!(database.number(shard).await, 13);
 }
 
+/// The test also runs the migrations in two sessions at once.
 #[tokio::test]
-async fn migrations_can_be_repeated_reverted_and_run_concurrently() {
+async fn migrations_are_repeatable_and_reversible() {
     let database = testkit::database(migrations("shop")).await;
     let pool = database.pool().await;
     database::migrate(&pool, migrations("shop")).await.unwrap();

@@ -18,8 +18,8 @@ async fn publish(session: &mut Session) -> Vec<String> {
     payloads
 }
 
-/// Creates an outbox with six published rows, followed by three ids that a rolled-back transaction used up. Also
-/// returns a session whose watermark has advanced past the published rows.
+/// Creates an outbox with six published rows. A rolled-back transaction has used up the next three ids. Returns the
+/// database, and a session whose watermark has advanced past the published rows.
 async fn published() -> (TestDatabase, Session) {
     let database = testkit::database(migrations("shop")).await;
     let writes = format!("begin; {}; commit; begin; {}; rollback", append(6), append(3));
@@ -35,8 +35,9 @@ async fn published() -> (TestDatabase, Session) {
     (database, session)
 }
 
+/// Until the new rows are published, the metrics gauges must count them as pending.
 #[tokio::test]
-async fn new_rows_are_counted_as_pending_and_published_in_order_after_the_sequence_is_set_back() {
+async fn new_rows_are_published_in_order_after_the_sequence_is_set_back() {
     for reset in [
         "select setval('outbox_id_seq', max(id)) from outbox",
         "delete from outbox where id > 3; select setval('outbox_id_seq', 3)",
@@ -82,7 +83,7 @@ async fn with_a_shared_id(aggregate: &str) -> (TestDatabase, Session) {
 }
 
 #[tokio::test]
-async fn marking_a_row_does_not_mark_another_row_with_the_same_id() {
+async fn row_stays_pending_when_another_row_with_the_same_id_is_marked_as_published() {
     let (database, mut session) = with_a_shared_id("b").await;
     let shard = database.number("select min(shard)::bigint from outbox where aggregate_id = 'a'").await;
     assert_eq!(settle_all(session.claim(&[shard as i16], 0, ALL).await.unwrap()).await, 2);

@@ -5,9 +5,9 @@ use testkit::until;
 
 const DECIDER: Decider<'_> = Decider { who: "a test", why: "to see what happens" };
 
-/// Creating a slot waits for all open transactions to end. During that wait, the slot has no confirmed LSN, just like a
-/// slot whose creation was interrupted. `set_mode` must tell the two cases apart, and keep a slot that is still being
-/// created.
+/// Creating a slot waits for all open transactions to end. During that wait, the slot has no confirmed LSN. The same is
+/// true of a slot whose creation was interrupted. `set_mode` must tell the two cases apart, and keep a slot that is
+/// still being created.
 #[tokio::test]
 async fn switch_to_cdc_keeps_a_replication_slot_that_another_session_is_still_creating() {
     let database = testkit::database(migrations("shop")).await;

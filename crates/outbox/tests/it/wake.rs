@@ -1,4 +1,4 @@
-//! Tests what wake-ups cost writers. A wake-up is a NOTIFY that tells a publisher about new outbox rows.
+//! Tests the overhead of wake-ups for writers. A wake-up is a NOTIFY that tells a publisher about new outbox rows.
 //!
 //! A NOTIFY holds a server-wide lock until its transaction has committed. A NOTIFY in each business transaction would
 //! therefore serialize all writers, even if no session listens.

@@ -10,8 +10,9 @@ async fn until_one_waits(database: &TestDatabase) {
     until("a waiting writer", async || (database.number(sql).await == 1).then_some(())).await;
 }
 
+/// The event is stored despite the warning.
 #[tokio::test]
-async fn outbox_append_stores_a_payload_that_was_json_encoded_twice_and_warns_about_it() {
+async fn outbox_append_warns_about_a_payload_that_was_json_encoded_twice() {
     let database = testkit::database(migrations("shop")).await;
     let (client, mut connection) = tokio_postgres::connect(&database.url, NoTls).await.unwrap();
     let payloads = [r#""{\"a\": 1}""#, "[1]", "null", "7", r#""text""#];
@@ -47,8 +48,8 @@ async fn outbox_append_stores_a_payload_that_was_json_encoded_twice_and_warns_ab
     );
 }
 
-/// JDBC, Npgsql and SQLAlchemy declare a string parameter as `varchar` or `text`, which Postgres does not convert to
-/// `jsonb` without a cast.
+/// JDBC, Npgsql and SQLAlchemy declare a string parameter as `varchar` or `text`. Postgres needs an explicit cast to
+/// convert these types to `jsonb`.
 #[tokio::test]
 async fn outbox_append_accepts_varchar_and_text_parameters_with_the_documented_cast() {
     let client = testkit::database(migrations("shop")).await.client().await;
@@ -80,8 +81,9 @@ async fn bulk_insert_and_single_append_each_wait_until_the_other_has_committed()
     assert_eq!(database.number("select count(*) from outbox").await, 100_002);
 }
 
+/// The test covers both a first call that commits and a first call that rolls back.
 #[tokio::test]
-async fn calling_append_once_twice_stores_one_event_whether_the_first_call_commits_or_aborts() {
+async fn append_once_function_stores_exactly_one_event_when_the_call_is_retried() {
     let database = testkit::database(migrations("shop")).await;
     let (first, retry) = (database.client().await, database.client().await);
     first.batch_execute(include_str!("../../../../docs/outbox/writers/append_once.sql")).await.unwrap();
