@@ -1,6 +1,6 @@
 //! Fuzzes the decoder for `pgoutput` replication messages. The total length of a decoded row's fields must be less than
-//! the length of its Insert message. The input is one byte with the length of a Relation message, then that Relation
-//! message, and then an Insert message.
+//! the length of its Insert message. The input has three parts: a length byte, a Relation message of that length, and
+//! an Insert message.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

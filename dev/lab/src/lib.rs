@@ -1,7 +1,7 @@
 //! The `brewctl` commands that start the shop, put load on it, inject faults into it and benchmark it. They include
 //! `local`, `load`, `storm`, `bench`, the demos and the steps of the lab tutorial.
 //!
-//! Each public module has the arguments of its command and a `run` function. Only `brewctl` uses this crate.
+//! Each public module defines one command's arguments and its `run` function. Only `brewctl` uses this crate.
 #![expect(missing_docs, reason = "clap would show the documentation of the argument types as help text")]
 
 pub mod bench;

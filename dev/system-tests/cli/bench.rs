@@ -12,8 +12,9 @@ fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
+/// The measurements include throughput, latency and WAL size.
 #[tokio::test]
-async fn bench_reports_throughput_latency_and_wal_size_for_a_small_workload() {
+async fn bench_reports_its_measurements_for_a_small_workload() {
     let lab = Lab::new("bench");
     let out = lab.state.join("out");
     let stdout = lab.brew(&format!("{SMALL} {} --backlog 2000 --held-snapshot --json", out.display())).await;

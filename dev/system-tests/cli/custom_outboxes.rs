@@ -11,8 +11,9 @@ async fn brew(arguments: &str, variables: &[(&str, &str)]) -> Result<String, Str
     if run.status.success() { Ok(text(run.stdout)) } else { Err(text(run.stderr)) }
 }
 
+/// The outbox's address can come from `--url`, from environment variables or from a configuration file.
 #[tokio::test]
-async fn brewctl_finds_an_outbox_through_the_url_flag_the_environment_or_a_config_file() {
+async fn brewctl_commands_work_on_outboxes_outside_the_shop() {
     let (kafka, second_server) = (testkit::kafka(), testkit::Server::if_any().await);
     let loans = testkit::database(outbox::migrations("loans")).await;
     let tables = [outbox::migrations("shelf"), inbox::migrations()].concat();
@@ -86,8 +87,9 @@ async fn outbox_status_lists_a_bridged_table_and_reports_when_its_trigger_is_dis
     assert!(brew(&status, &[]).await.unwrap().contains("BROKEN: its trigger is disabled"));
 }
 
+/// If there are many outboxes, the table shows only those that need attention. The JSON output has all of them.
 #[tokio::test]
-async fn outbox_status_lists_only_the_outboxes_that_need_attention_if_there_are_many() {
+async fn outbox_status_omits_idle_outboxes_from_a_long_list() {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;
     for schema in (10..32).map(|n| format!("t{n}")) {
@@ -107,7 +109,8 @@ async fn outbox_status_lists_only_the_outboxes_that_need_attention_if_there_are_
 
 #[tokio::test]
 async fn brewctl_suggests_adding_the_outbox_schema_to_a_database_url_that_lacks_it() {
-    // The shared server may hold another test's shop, which the command would use instead.
+    // Use a private server. The shared one may hold another test's shop, and the command would then use that shop's
+    // outboxes instead of this test's.
     let Some(server) = testkit::Server::if_any().await else { return };
     let database = server.database(Vec::new()).await;
     let client = outbox::connect_to_primary(&format!("{}?schema=box", database.url)).await.unwrap();

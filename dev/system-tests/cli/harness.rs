@@ -31,8 +31,8 @@ impl Lab {
         stdout
     }
 
-    /// Runs a command and returns its exit code, standard output and standard error. `bug` names a deliberate bug to
-    /// turn on, through `BREW_SEEDED_BUG`, in the services that the command starts.
+    /// Runs a command and returns its exit code, standard output and standard error. `bug` sets `BREW_SEEDED_BUG`,
+    /// which turns on a deliberate bug in the services that the command starts.
     pub(crate) async fn try_brew(&self, arguments: &str, bug: Option<&str>) -> (Option<i32>, String, String) {
         let mut command = self.command(arguments);
         let output = command.envs(bug.map(|bug| ("BREW_SEEDED_BUG", bug))).output().await.unwrap();

@@ -61,8 +61,8 @@ pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
     assert_eq!(lab.brew("lab outbox-pending").await, "20\n");
     let run = lab.brew("lab run-publisher --delivery exactly-once").await;
     // The two runs may print fewer than 20 records in total. The publisher runs several Kafka transactions
-    // concurrently. It can crash when one of them has committed, but that transaction's records have not been printed
-    // yet.
+    // concurrently. The crash can therefore happen after a transaction has committed but before its records are
+    // printed.
     assert!(count_lines(&run, "PUB outbox_id=") + sent <= 20, "{run}");
     assert_eq!(lab.brew("lab outbox-pending").await, "0\n");
     let run = lab.brew("lab run-consumer").await;

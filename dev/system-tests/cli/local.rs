@@ -14,8 +14,9 @@ use tokio::{
 
 use crate::harness::Lab;
 
-/// The commands under test delete the shop's databases and topics when they clean up. They must therefore refuse a shop
-/// that was created by a `brewctl` with a different state folder (`BREW_STATE`).
+/// The commands under test delete the shop's databases and topics when they clean up. They must therefore refuse to
+/// touch someone else's shop. A shop counts as someone else's if it was created with a different state folder
+/// (`BREW_STATE`).
 pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
     let other = Lab::new("other");
     lab.brew("local up").await;
@@ -26,7 +27,7 @@ pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
             assert!(code == Some(1) && stderr.contains(found), "{command}: {stdout}{stderr}");
         }
     }
-    // Starting a private server must still work while the shared servers hold this shop, because other tests do so.
+    // Other tests start private servers while the shared servers hold this shop. Check that this still works.
     drop(testkit::Server::if_any().await);
     assert_eq!(lab.brew("lab db-count").await, "0\n");
     assert!(lab.brew("lab end-offsets").await.contains("brew.orders.v1"));

@@ -18,7 +18,8 @@ mod trace;
 
 use harness::Lab;
 
-/// The shop's topic and database names are fixed, so the scenarios that use them cannot run in parallel.
+/// This test runs its scenarios one after another. They cannot run in parallel, because they all use the shop's fixed
+/// topic and database names.
 #[tokio::test]
 async fn brewctl_commands_pass_their_end_to_end_scenarios_on_the_shop() {
     let lab = Lab::new("lab");

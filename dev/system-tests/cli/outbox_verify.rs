@@ -1,4 +1,5 @@
-//! `brewctl outbox verify` on an outbox that is not the shop's.
+//! Tests of `brewctl outbox verify`, which compares an outbox's published rows with the records in Kafka. The tests use
+//! their own outboxes instead of the shop's.
 
 use std::time::Duration;
 
@@ -109,8 +110,9 @@ async fn verify_passes_on_a_healthy_outbox_while_events_are_being_appended_and_p
     relay.await.unwrap();
 }
 
+/// The report counts those rows as not checked.
 #[tokio::test]
-async fn verify_reports_rows_as_not_checked_if_they_were_published_before_brew_adopted_the_table() {
+async fn verify_skips_rows_that_were_published_before_brew_took_over_the_table() {
     let topic = testkit::topic(&testkit::kafka(), None).await;
     let outbox = Outbox { database: testkit::database(Vec::new()).await, topic };
     let old = format!(

@@ -9,8 +9,8 @@ use crate::harness::BREW;
 
 const GRACE: Duration = Duration::from_secs(6);
 
-/// Starts `program` with the address `dependency` for Postgres, Kafka and the trace collector. Then sends SIGTERM, and
-/// asserts that the program exits successfully within `GRACE`.
+/// Starts `program`, and gives it `dependency` as the address of Postgres, Kafka and the trace collector. Then sends
+/// SIGTERM, and asserts that the program exits successfully within `GRACE`.
 async fn stop(program: &str, dependency: &str) {
     let (url, http) = (format!("postgres://brew@{dependency}/brew"), format!("http://{dependency}"));
     let (admin, grace) = (free_address(), GRACE.as_millis().to_string());
@@ -34,7 +34,7 @@ async fn stop(program: &str, dependency: &str) {
 }
 
 #[tokio::test]
-async fn every_service_exits_within_its_grace_period_on_sigterm_while_its_dependencies_are_down() {
+async fn every_service_shuts_down_in_time_even_if_its_dependencies_are_down() {
     // A proxy without a target accepts connections and never responds.
     let frozen = Proxy::start().await;
     let programs =

@@ -4,8 +4,9 @@ use tokio::process::Command;
 
 use crate::harness::BREW;
 
+/// The test starts, stops and restarts the servers. The folder's name has accents, spaces and path separators.
 #[tokio::test]
-async fn brewctl_local_restarts_kafka_in_a_folder_whose_name_has_accents_spaces_and_separators() {
+async fn brewctl_local_works_in_a_folder_with_special_characters_in_its_name() {
     let parent = tempfile::tempdir().unwrap();
     let state = parent.path().join("Téléchargements, a:b\\c #1");
     std::fs::create_dir(&state).unwrap();

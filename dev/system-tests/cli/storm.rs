@@ -24,7 +24,8 @@ pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
 
     assert!(figures["usage"]["cpu_ms_per_order"]["order-service"].as_f64().unwrap() > 0.0);
     // `verify` must have checked the 5,000 stored orders and the 20 new ones. On a large shop, `verify` limits its
-    // memory use by checking one part of the data at a time. The test stores enough orders to trigger this.
+    // memory use by checking one part of the data at a time. The test stores enough orders that `verify` has to split
+    // the data.
     assert_eq!(figures["verify"][6]["looked_at"], 5020);
     lab.brew("local reset").await;
 }
@@ -54,7 +55,7 @@ pub(crate) async fn concurrent_orders_do_not_oversell(lab: &Lab) {
 }
 
 /// The deliberate bugs that `BREW_SEEDED_BUG` can turn on. Each entry has the bug's name, the additional `storm` flags
-/// that trigger the bug, and the invariant that `verify` must then report as broken.
+/// that trigger the bug, and the invariant that the bug breaks. `verify` must report that invariant as broken.
 const BUGS: [(&str, &str, &str); 11] = [
     ("marks-unsent", "", "no lost event"),
     ("forges-event-id", "", "no phantom"),
@@ -71,7 +72,8 @@ const BUGS: [(&str, &str, &str); 11] = [
     ("leaves-shards", "", "drained"),
 ];
 
-/// The services must be built with the `seeded-bugs` feature of `runtime`, as `make test` does.
+/// This scenario needs services that were built with the `seeded-bugs` feature of the `runtime` crate. `make test`
+/// enables that feature.
 pub(crate) async fn verify_detects_each_seeded_bug(lab: &Lab) {
     let mut invariants = BTreeSet::new();
     for (bug, more, invariant) in BUGS {

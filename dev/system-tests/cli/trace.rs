@@ -27,8 +27,9 @@ pub(crate) async fn each_order_is_one_trace_in_jaeger(lab: &Lab) {
     };
     let traced = Traced { lab, jaeger, otlp, started: Instant::now() };
     the_demo_prints_a_whole_trace(&traced).await;
-    // Each scenario has a new database, in which order ids start again at order-1. Searches in Jaeger ignore traces
-    // from before `started`, so reset `started` to hide the previous scenario's traces for the same order ids.
+    // Each scenario has a new database, in which order ids start again at order-1. Jaeger still holds the previous
+    // scenario's traces for those ids. Reset `started` to hide them, because the test's searches ignore traces from
+    // before that time.
     let traced = Traced { started: Instant::now(), ..traced };
     an_order_is_one_trace_after_a_crash_and_a_replay(&traced).await;
     let traced = Traced { started: Instant::now(), ..traced };
@@ -176,7 +177,8 @@ async fn place_with_malformed_context(address: &str) -> String {
     placed.into_inner().order.unwrap().order_id
 }
 
-/// Checks the services, duplicates, span names and attributes of a trace, which `trace --check` does not cover.
+/// Checks the parts of a trace that `trace --check` does not cover: its services, duplicates, span names and
+/// attributes.
 fn assert_spans(order_id: &str, spans: &[Value]) {
     let services: BTreeSet<&str> = spans.iter().map(|span| span["service"].as_str().unwrap()).collect();
     let all =
@@ -206,8 +208,8 @@ fn assert_spans(order_id: &str, spans: &[Value]) {
             tags.contains_key("error"),
             "a span must have error.type if and only if it failed: {span:#}"
         );
-        // Only the span of an HTTP call may have failed, because on a busy machine a call to the provider can time out
-        // and be retried.
+        // No span may have failed, except that of an HTTP call. On a busy machine, a call to the payment provider can
+        // time out and be retried.
         assert!(!failed || tags.contains_key("url.template"), "{span:#}");
     }
 }

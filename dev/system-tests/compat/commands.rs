@@ -6,9 +6,9 @@ use testkit::run_to_end;
 
 use crate::{RELEASES, binary, fixture, fixture_path, serve_http};
 
-/// Checks that a command line parses, without running the command, by appending `--help`. clap reads from left to
-/// right, so it reaches the final `--help` only if it accepts everything before it. This method works for hidden flags
-/// and does not depend on the wording of the help.
+/// Appends `--help` to a command line and runs it. This checks that the line parses, without executing the command.
+/// clap reads from left to right, so it reaches the final `--help` only if it accepts everything before it. This method
+/// works for hidden flags and does not depend on the wording of the help.
 async fn parse(line: &str) -> Output {
     let words: Vec<&str> = line.split(' ').chain(["--help"]).collect();
     run_to_end(&binary(words[0]), &words[1..], &[]).await

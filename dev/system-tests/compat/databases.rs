@@ -17,10 +17,10 @@ const SHIFT_ORDERS: &str = "
     update orders set created_at = now(), answer_due_at = now() + interval '10 minutes'
      where status in ('pending', 'confirmed')";
 
-/// Resets the times of the dump's pending provider calls. The authorization call is dated now, so payment-service
-/// repeats it with its stored idempotency key. The capture call is dated two days ago. That exceeds
-/// `gateway.key_retention_ms`, so the provider may have forgotten the call's key. payment-service therefore asks the
-/// provider whether the capture took effect before it repeats the call.
+/// Resets the times of the dump's pending calls to the payment provider. The authorization call is dated now, so
+/// payment-service repeats it with its stored idempotency key. The capture call is dated two days ago. That exceeds
+/// `gateway.key_retention_ms`, so the provider may have forgotten the call's key. Before repeating this call,
+/// payment-service therefore asks the provider whether the capture took effect.
 const SHIFT_CALLS: &str = "
     update gateway_calls
        set due_at = now(),

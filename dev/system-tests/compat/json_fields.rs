@@ -35,8 +35,7 @@ fn breaking_changes(baseline: &Fields, output: &Value, allow_null: bool) -> Vec<
         let expected: BTreeSet<&str> = types.split('|').collect();
         let same = *found == expected;
         let unmeasured = allow_null && found.iter().all(|kind| *kind == "null" || expected.contains(kind));
-        // If the earlier release only ever printed null for a field, its type is unknown, so the field only has to
-        // exist.
+        // A field's type is unknown if the earlier release always printed null for it. Such a field only has to exist.
         if !(same || unmeasured || types == "null") {
             changes.push(format!("{path} was {types} and is now {found:?}"));
         }
@@ -69,7 +68,7 @@ fn collect_types(path: String, value: &Value, types: &mut BTreeMap<String, BTree
 
 /// Checks the `--json` output of the commands that work without a shop. `upgrade.rs` checks the commands that need one.
 #[tokio::test]
-async fn brewctl_commands_that_need_no_shop_keep_the_json_fields_of_earlier_releases() {
+async fn standalone_brewctl_commands_keep_the_json_fields_of_earlier_releases() {
     let database = testkit::database(outbox::migrations("compat")).await;
     let jaeger = serve_http(include_str!("../../compat/jaeger_response.json")).await;
     let mut brew = Brew::new();

@@ -29,9 +29,9 @@ struct Stored {
     value_hex: String,
 }
 
-/// Writes `records` to `topic`, each in its own Kafka transaction. This matters for progress records, in which an
-/// exactly-once publisher lists the events of a transaction. The publisher wrote one per transaction, and each commit
-/// marker takes up an offset. Writing the progress records the same way puts them at their original offsets.
+/// Writes `records` to `topic`, each in its own Kafka transaction. Separate transactions are needed to put progress
+/// records at their original offsets. An exactly-once publisher writes one progress record per transaction, to list
+/// that transaction's events. Each transaction's commit marker then takes up the next offset.
 async fn produce(topic: &str, records: &[Stored]) {
     let mut producer =
         Producer::connect_transactional(&testkit::kafka(), "compat", topic, (TIMEOUT, TIMEOUT))
@@ -88,8 +88,9 @@ async fn outbox_in_cdc_mode_stays_in_cdc_mode_after_the_upgrade() {
     assert_eq!(database.number("select count(*) from outbox_shard where streamed").await, 64);
 }
 
+/// The old release sent a batch to Kafka, but did not mark its rows as published.
 #[tokio::test]
-async fn exactly_once_publisher_does_not_resend_a_batch_that_the_old_release_sent_but_left_pending() {
+async fn exactly_once_publisher_sends_no_duplicates_after_the_upgrade() {
     finish("exactly-once", "exactly-once").await;
 }
 

@@ -1,4 +1,4 @@
-//! Restores the Kafka records and the consumer group offsets that an earlier release left.
+//! Restores an earlier release's Kafka records and consumer group offsets from the fixtures.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,8 +72,8 @@ async fn produce(records: &[StoredRecord]) {
     producer.retire().await;
 }
 
-/// Commits the offsets of `group` past `records`, by consuming the records as a member of the group without applying
-/// them.
+/// Advances the committed offsets of `group` past `records`. To do so, it joins the group, reads the records and
+/// discards them.
 async fn commit_offsets(group: &str, records: &[&StoredRecord]) {
     let topics: BTreeSet<String> = records.iter().map(|record| record.topic.clone()).collect();
     let options = ConsumerOptions {

@@ -1,5 +1,5 @@
 //! Tests that the current binaries can take over a shop from an earlier release. The shop has open orders, a dead
-//! letter and a parked row, which is an outbox row that could not be sent.
+//! letter and a parked row. A parked row is an outbox row that could not be sent.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
@@ -31,9 +31,9 @@ const FINAL_STATES: [&str; 12] = [
     "order-12 | completed | committed | captured | authorize capture",
 ];
 
-/// The other valid result for order-8. Redriving its parked row publishes the order's creation and cancellation
-/// together. If the cancellation reaches payment-service before it calls the provider, there is no authorization to
-/// void.
+/// The other valid result for order-8. When its parked row is redriven, the order's creation and cancellation events
+/// are published together. payment-service may then see the cancellation before it calls the provider. In that case,
+/// there is no authorization to void.
 const ORDER_8_NEVER_AUTHORIZED: &str = "order-8 | cancelled requested | released | cancelled | ";
 
 /// This test uses the shop's fixed database and topic names. Tests run in parallel, so no other test in this binary may
@@ -133,8 +133,8 @@ async fn assert_final_states() {
     assert_eq!(database(ORDERS).number("select count(*) from outbox_blocked").await, 0);
 }
 
-/// Starts the five services and points `brew` at them. Pruning of old outbox and inbox rows is turned off, because the
-/// fixtures' rows eventually become older than any retention period, and `brewctl verify` needs those rows.
+/// Starts the five services and points `brew` at them. Pruning of old outbox and inbox rows is turned off. It would
+/// eventually delete the fixtures' rows, whatever the retention period, and `brewctl verify` needs those rows.
 async fn start_shop(brew: &mut Brew, release: &str) -> Vec<Service> {
     let (orders, inventory, gateway) = (free_address(), free_address(), free_address());
     brew.env.insert("BREW_ORDER_SERVICE", format!("http://{orders}"));

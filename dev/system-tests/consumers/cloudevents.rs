@@ -1,4 +1,5 @@
-//! Tests that the official CloudEvents SDK for Python can parse a publisher's records if `relay.cloudevents` is on.
+//! Runs a publisher with `relay.cloudevents` on, and tests that the official CloudEvents SDK for Python can parse its
+//! records.
 
 use serde_json::{Value, json};
 

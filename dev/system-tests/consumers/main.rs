@@ -51,8 +51,8 @@ async fn assert_passes(folder: &str, command: &[&str], compression: &str) {
     assert!(checks[1].1.as_ref().unwrap().contains("`brewctl dlq` can redrive"), "{checks:?}");
 }
 
-/// Replaces `old` with `new` in the Python example's source, and runs the self-test. Asserts that the first check to
-/// fail is named `failed`, and that it reports the event as applied `times` times.
+/// Replaces `old` with `new` in the Python example's source, and runs the self-test. The argument `failed` names the
+/// check that must fail first. That check must report that the event was applied `times` times.
 async fn assert_fails(old: &str, new: &str, failed: &str, times: u32) {
     assert_eq!(PYTHON_EXAMPLE.matches(old).count(), 1, "{old}");
     let checks = selftest(".", &[&variable("PYTHON"), "-c", &PYTHON_EXAMPLE.replace(old, new)], "lz4").await;

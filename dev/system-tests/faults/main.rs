@@ -41,7 +41,7 @@ async fn a_five_minute_broker_outage_cancels_no_order() {
 }
 
 #[tokio::test]
-async fn pausing_the_order_outbox_for_five_minutes_cancels_no_order() {
+async fn orders_are_not_cancelled_during_a_five_minute_outbox_pause() {
     let cpu = CPU.lock().await;
     let (server, broker) = tokio::join!(Server::start(), Broker::start());
     let shop = open(&server, &broker).await;
@@ -70,8 +70,9 @@ async fn orders_time_out_within_seventy_seconds_if_the_provider_hangs() {
     shop.await_count(ORDERS, waited, 20).await;
 }
 
+/// The failover loses recent commits, but the events of the lost orders have already reached Kafka.
 #[tokio::test]
-async fn shop_recovers_every_published_order_after_a_postgres_failover_loses_recent_commits() {
+async fn shop_recovers_orders_that_were_lost_in_a_postgres_failover() {
     let _cpu = CPU.lock().await;
     let (mut server, broker) = tokio::join!(Server::start(), Broker::start());
     server.add_standby(false).await;

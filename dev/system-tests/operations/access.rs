@@ -1,5 +1,5 @@
-//! Tests of access control. They call every RPC and every console route over TLS, with no token, with invalid tokens,
-//! and with the tokens of customers and of an operator.
+//! Tests of access control. They call every RPC and every console route over TLS. Each call is tried without a token,
+//! with invalid tokens, with customers' tokens and with an operator's token.
 
 use std::collections::BTreeSet;
 
@@ -145,8 +145,9 @@ async fn every_rpc_and_console_route_admits_only_the_bearer_tokens_that_may_use_
     check_routes(&address, &pem, &order, &tokens).await;
 }
 
+/// Each entry also names the operator.
 #[tokio::test]
-async fn audit_trail_records_each_change_by_an_operator_once_and_shows_who_made_it() {
+async fn audit_trail_has_one_entry_for_each_operator_action() {
     let (mut shop, issuer) = (Shop::open().await, Issuer::new("key"));
     // Without a publisher, the orders stay pending.
     shop.stop(PUBLISHER).await;

@@ -1,5 +1,5 @@
-//! Tests of how the console authenticates and validates HTTP requests, on an outbox that is not the shop's. `make
-//! test-console` covers the web pages.
+//! Tests of how the console authenticates and validates HTTP requests. They use their own outbox instead of the shop's.
+//! `make test-console` covers the web pages.
 
 use reqwest::{Client, RequestBuilder};
 use serde_json::Value;
@@ -38,8 +38,9 @@ impl Console {
     }
 }
 
+/// The test tries a missing token, an empty token and one that is too short.
 #[tokio::test]
-async fn console_refuses_to_start_if_its_token_is_missing_empty_or_too_short() {
+async fn console_refuses_to_start_without_a_valid_token() {
     for settings in [&[][..], &[("BREW_CONSOLE_TOKEN", "")], &[("BREW_CONSOLE_TOKEN", "short")]] {
         let output = run_to_end(BREW, &["console", "--listen", "127.0.0.1:0"], settings).await;
         assert!(!output.status.success());

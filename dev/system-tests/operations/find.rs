@@ -5,8 +5,9 @@ use testkit::until;
 
 use crate::shop::Shop;
 
+/// The event can be looked up by aggregate id, by event id or by outbox id.
 #[tokio::test]
-async fn outbox_find_shows_an_event_and_its_duplicates_by_aggregate_id_event_id_or_outbox_id() {
+async fn outbox_find_shows_an_event_and_its_duplicates() {
     let shop = Shop::open().await;
     let run = async |command: &str| {
         serde_json::from_slice::<Value>(&shop.try_brew(&format!("{command} --json")).await.stdout).unwrap()

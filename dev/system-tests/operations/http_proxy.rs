@@ -1,5 +1,5 @@
-//! payment-service must reach a local payment-gateway directly even if `http_proxy` is set. Behind a company proxy,
-//! Docker sets that variable in every container.
+//! payment-service must reach a local payment-gateway directly even if `http_proxy` is set. This matters behind a
+//! company proxy, where Docker sets that variable in every container.
 
 use crate::shop::{PAYMENTS, Shop};
 

@@ -1,5 +1,5 @@
-//! Tests how the soak test detects lost orders. `brewctl storm --journal` writes each order that the shop has accepted
-//! to a file, and `brewctl verify --acknowledged` checks that every order in that file is still stored.
+//! Tests how the soak test detects lost orders. `brewctl storm --journal` writes each accepted order to a file.
+//! `brewctl verify --acknowledged` then checks that every order in that file is still in the database.
 
 use serde_json::Value;
 
@@ -18,8 +18,8 @@ async fn verify_reports_an_order_that_the_shop_accepted_but_no_longer_has() {
     let verify = format!("verify --acknowledged {path} --wait 60s --json");
     shop.brew(&verify).await;
 
-    // Add two orders to the file that simulate orders lost in a failover. order-999 does not exist in the database.
-    // order-1 exists with a different idempotency key, as if a later order had reused the lost order's id.
+    // Simulate two orders that were lost in a failover, by adding them to the file. order-999 does not exist in the
+    // database. order-1 exists with a different idempotency key, as if a later order had reused the lost order's id.
     let lost = ["order-1", "order-999"]
         .map(|id| format!(r#"{{"order_id": "{id}", "idempotency_key": "a-lost-key", "waited_ms": 1}}"#));
     std::fs::write(&journal, lines + &lost.join("\n")).unwrap();

@@ -122,8 +122,8 @@ async fn payment_service_settles_each_authorization_once_after_a_restore_erases_
     assert_eq!(shop.count(GATEWAY, "authorizations where status = 'voided'").await, 1);
 }
 
-/// While Kafka is unreachable, the restored order-service must still accept new orders. It must not give them the ids
-/// of orders that the restore lost.
+/// While Kafka is unreachable, the restored order-service must still accept new orders. It must not reuse the id of any
+/// order that was lost in the restore.
 #[tokio::test]
 async fn restored_order_service_cancels_no_order_until_it_can_reach_kafka() {
     let mut shop = Shop::open().await;
@@ -149,8 +149,9 @@ async fn restored_order_service_cancels_no_order_until_it_can_reach_kafka() {
     shop.assert_all_complete(15).await;
 }
 
+/// The restore loses a restock, so the backup has less stock than the completed orders used.
 #[tokio::test]
-async fn completed_orders_keep_their_reservations_if_an_inventory_restore_loses_a_restock() {
+async fn completed_orders_keep_their_reservations_after_an_inventory_database_restore() {
     let shop = Shop::open().await;
     let backup = back_up(&shop, INVENTORY).await;
     let restock = "update stock set available = available + 3 where sku = 'panettone';
@@ -170,7 +171,7 @@ async fn completed_orders_keep_their_reservations_if_an_inventory_restore_loses_
 /// After a restore, a service compares its database with Kafka. It normally starts reading Kafka at offsets that are
 /// stored in the database. The first release stored no such offsets, so its backups have none.
 #[tokio::test]
-async fn order_service_recovers_without_a_restart_when_a_backup_from_the_first_release_is_restored() {
+async fn running_order_service_recovers_from_a_backup_made_by_the_first_release() {
     let mut shop = Shop::open().await;
     shop.stop(PAYMENTS).await;
     shop.customers.load(5, SECOND).await;

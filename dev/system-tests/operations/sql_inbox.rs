@@ -1,5 +1,5 @@
-//! Tests that `brewctl` and the console recognize a consumer that uses the SQL inbox, whether or not the consumer has a
-//! dead-letter topic.
+//! Tests that `brewctl` and the console recognize a consumer that deduplicates events with the SQL function
+//! `inbox_accept` (the SQL inbox). This must work whether or not the consumer has a dead-letter topic.
 
 use messaging::{DeadLetters, Group};
 use serde_json::{Value, json};

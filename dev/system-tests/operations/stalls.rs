@@ -1,5 +1,5 @@
-//! Tests of when orders time out while a part of the pipeline is stalled. These tests shorten the timeouts, and `make
-//! test-faults` runs similar tests with the default timeouts.
+//! Tests that stall an outbox, a consumer or the payment provider, and check whether orders time out. These tests
+//! shorten the timeouts, and `make test-faults` runs similar tests with the default timeouts.
 
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ async fn an_order_times_out_if_the_provider_hangs() {
     shop.await_count(ORDERS, "orders where cancel_reason = 'timed_out'", 1).await;
 }
 
+/// A stopped consumer postpones an order's timeout, but only up to `orders.max_wait_ms`.
 #[tokio::test]
 async fn order_times_out_after_its_maximum_wait_even_if_payment_service_is_still_stopped() {
     let mut shop = Shop::open().await;

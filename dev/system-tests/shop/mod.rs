@@ -1,4 +1,5 @@
-//! Runs the whole shop as processes with the default settings, for the tests of operator tasks.
+//! Runs the shop's services as processes with their default settings. The `operations` and `faults` tests use this
+//! module.
 #![allow(dead_code, reason = "each test binary uses a part")]
 
 use std::{
@@ -181,7 +182,8 @@ impl Shop {
         self.await_count(ORDERS, "orders where status in ('pending', 'confirmed')", 0).await;
     }
 
-    /// Asserts that exactly `orders` orders exist, that all complete, and that `brewctl verify` passes.
+    /// Waits for all orders to finish. Asserts that their number is `orders`, that none was cancelled, and that
+    /// `brewctl verify` passes.
     pub async fn assert_all_complete(&self, orders: i64) {
         self.await_final_orders().await;
         assert_eq!(self.count(ORDERS, "orders where status = 'cancelled'").await, 0, "cancelled orders");
@@ -193,8 +195,9 @@ impl Shop {
 impl Drop for Shop {
     fn drop(&mut self) {
         self.processes.clear();
-        // Reset only the shared servers. A test's private Postgres is deleted anyway, and resetting it would deadlock,
-        // because the proxy in front of it runs on the thread that this call blocks.
+        // Reset only the shared servers, because a test's private Postgres is deleted anyway. Resetting a private
+        // Postgres would also deadlock. The reset blocks this thread, but it connects through a proxy that runs on the
+        // same thread.
         if self.shared.is_some() {
             let _best_effort = self.command("local reset").output();
         }

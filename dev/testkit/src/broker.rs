@@ -87,8 +87,8 @@ impl Broker {
         self.start_second(&crate::free_address(), "").await
     }
 
-    /// Starts a second broker with an extra SASL listener, and returns that listener's address too. The user is `ada`
-    /// and the password is `lovelace`.
+    /// Starts a second broker with an extra SASL listener. Returns the broker and that listener's address. The user is
+    /// `ada` and the password is `lovelace`.
     ///
     /// # Panics
     /// Panics if the broker does not start.
@@ -96,8 +96,8 @@ impl Broker {
         self.with_login("").await
     }
 
-    /// Starts a second broker that enforces ACLs, and returns the address of its SASL listener too. The user `ada` can
-    /// log in there, but no ACL grants that user any access.
+    /// Starts a second broker that enforces ACLs. Returns the broker and the address of its SASL listener. The user
+    /// `ada` can log in there, but no ACL grants that user any access.
     pub async fn without_acls(&self) -> (Second, String) {
         let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
         self.with_login(&format!("authorizer.class.name={authorizer}\nsuper.users=User:ANONYMOUS")).await

@@ -12,7 +12,7 @@ pub(crate) async fn up(profile: &str, fast: bool, variables: &[(&str, &str)]) ->
     try_up(profile, fast, variables).await.unwrap_or_else(|stderr| panic!("{stderr}"))
 }
 
-/// Starts the servers as [`up`] does, but returns the command's stderr instead of panicking if it fails.
+/// Starts the servers as [`up`] does. If the command fails, returns its stderr instead of panicking.
 pub(crate) async fn try_up(profile: &str, fast: bool, variables: &[(&str, &str)]) -> Result<Json, String> {
     // Find the `brew` binary relative to this test binary, which is in `<target folder>/<cargo profile>/deps`.
     let test = std::env::current_exe().unwrap();

@@ -1,7 +1,8 @@
-//! Creates a database for one test. The database is deleted with the whole Postgres cluster after the test run.
+//! Creates a database for one test. It needs no cleanup, because the whole Postgres cluster is deleted after the test
+//! run.
 //!
-//! The database has unusual defaults, to expose code that relies on the usual ones: repeatable read isolation, and a
-//! time zone 12:45 ahead of UTC. The connections of the code under test inherit these defaults.
+//! The database has two unusual defaults: repeatable read isolation, and a time zone 12:45 ahead of UTC. They expose
+//! code that relies on the usual defaults. The connections of the code under test inherit these defaults.
 //! [`TestDatabase::client`] uses read committed and UTC instead.
 
 use std::{collections::BTreeSet, path::Path};
@@ -14,9 +15,9 @@ use uuid::Uuid;
 
 /// SQL that creates the publisher's replication slot for the current database.
 ///
-/// The slot's name comes from a subquery, so that the scan of `pg_database` has ended before the slot is created.
-/// Creating a slot decodes WAL, which can change the backend's resource owner. A scan that continues afterwards then
-/// fails with "buffer pin is not owned by resource owner".
+/// The slot's name comes from a subquery, so that the scan of `pg_database` has ended before the slot is created. While
+/// Postgres creates a slot, it decodes WAL, which can change the backend's resource owner. A scan that was still open
+/// would then fail with "buffer pin is not owned by resource owner".
 pub const CREATE_SLOT: &str = "select pg_create_logical_replication_slot(
     (select 'brew_outbox_' || oid from pg_database where datname = current_database()), 'pgoutput')";
 
@@ -128,8 +129,8 @@ impl TestDatabase {
     }
 
     /// Runs a shell script with `DATABASE_URL` set and Postgres's client programs in `PATH`. Returns true after running
-    /// it. If no `pg_dump` is installed for this server's version, skips the script, reports the test as skipped and
-    /// returns false.
+    /// it. If no `pg_dump` is installed for this server's version, the script does not run. The function then reports
+    /// the test as skipped and returns false.
     ///
     /// # Panics
     /// Panics if the script fails.
@@ -189,9 +190,9 @@ pub(crate) async fn connect(url: &str) -> Client {
     let mut config: tokio_postgres::Config = url.parse().unwrap();
     let (client, connection) = config.application_name("fixture").connect(NoTls).await.unwrap();
     tokio::spawn(connection);
-    // Switch to read committed and UTC, but only on a direct connection to Postgres. Behind a connection pooler, the
-    // next client would inherit these settings. The query treats the connection as direct if `application_name` was set
-    // by the client's startup message.
+    // Switch to read committed and UTC, but only on a direct connection to Postgres. Behind a connection pooler, these
+    // settings would leak to the next client of the server connection. The query treats the connection as direct if
+    // `application_name` was set by the client's startup message.
     let usual = "
         select set_config('default_transaction_isolation', 'read committed', false),
                set_config('timezone', 'UTC', false)

@@ -81,9 +81,9 @@ pub fn free_address() -> String {
     address
 }
 
-/// Asserts that `program` is ready only while `database` accepts connections, according to both its `/readyz` endpoint
-/// and its `healthcheck` command. During a database outage, the program must still pass its liveness check and report
-/// why it is not ready. After the outage, it must become ready again.
+/// Asserts that `program` is ready only while `database` accepts connections. Checks both the program's `/readyz`
+/// endpoint and its `healthcheck` command. During a database outage, the program must still pass its liveness check and
+/// report why it is not ready. After the outage, it must become ready again.
 ///
 /// # Panics
 /// Panics if an assertion fails.

@@ -31,7 +31,7 @@ pub enum Replies {
 struct Holds {
     /// The number of times that the proxy has started or stopped delaying traffic. It is odd while traffic is delayed.
     changes: u64,
-    /// During a hold, the proxy starts to delay a connection at the first request for which this function returns true.
+    /// Returns true for a request that starts the delay on its connection. Used only during a hold.
     first: fn(&[u8]) -> bool,
     /// Returns true for a request that makes the proxy close the connection.
     refused: fn(&[u8]) -> bool,
@@ -95,7 +95,7 @@ impl Proxy {
 
     /// Starts a hold, which delays traffic until [`release`](Self::release) is called. On each open connection, the
     /// delay starts with the next request for which `first` returns true. From that request on, the proxy delays all
-    /// data in both directions, and also the closing of the connection. Connections that are opened during the hold are
+    /// data in both directions. It also delays closing the connection. Connections that are opened during the hold are
     /// not affected.
     pub fn hold(&self, first: fn(&[u8]) -> bool) {
         self.holds.send_modify(|holds| *holds = Holds { changes: holds.changes | 1, first, ..*holds });

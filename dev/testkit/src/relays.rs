@@ -34,7 +34,7 @@ pub fn relay_setup(url: &str, kafka: &KafkaOptions, options: Options, mode: Mode
     Setup { source, target, options, mode, health, observer: None, wake }
 }
 
-/// Starts a relay for the outbox at `url` with one worker.
+/// Starts a single-worker relay for the outbox at `url`.
 #[must_use]
 pub fn start_relay(
     url: &str,

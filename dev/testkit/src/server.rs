@@ -147,9 +147,9 @@ impl Server {
         self.proxy.lead_to(&self.primary.address);
     }
 
-    /// Adds a synchronous Postgres standby, which requires a restart of the primary. If `sync_slots` is true, the
-    /// standby also synchronizes the logical replication slots, and no logical slot can advance past the WAL that the
-    /// standby has received. `sync_slots` needs Postgres 17 or later.
+    /// Adds a synchronous Postgres standby. This restarts the primary. If `sync_slots` is true, the standby also
+    /// synchronizes the logical replication slots. No logical slot can then advance past the WAL that the standby has
+    /// received. `sync_slots` needs Postgres 17 or later.
     ///
     /// # Panics
     /// Panics if the standby does not start.

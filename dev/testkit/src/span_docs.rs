@@ -1,8 +1,8 @@
 //! Checks that tracing spans are documented in the table in docs/operations/telemetry.md.
 
-/// Asserts that the span table in docs/operations/telemetry.md documents the span `name` with all of its attribute
-/// `keys`. `operation` is the span's `messaging.operation.name`, if it has one. The table lists messaging, RPC,
-/// database and HTTP spans under a pattern, such as `{method} {path}`, instead of under each name.
+/// Asserts that the span table in docs/operations/telemetry.md lists the span `name` and every attribute in `keys`.
+/// `operation` is the span's `messaging.operation.name`, if it has one. The table lists messaging, RPC, database and
+/// HTTP spans under a pattern, such as `{method} {path}`, instead of under each name.
 ///
 /// # Panics
 /// Panics if the span or an attribute is missing from the table.

@@ -7,8 +7,8 @@ use anyhow::Context;
 
 const MAX_COLUMNS: usize = 120;
 
-/// A rule that forbids the strings in `texts`. It applies to a file if the path contains a string from `inside`, and no
-/// string from `except`.
+/// A rule that forbids the strings in `texts`. It applies to files whose path contains a string from `inside`. A path
+/// that contains a string from `except` is exempt.
 struct Forbidden {
     texts: &'static [&'static str],
     inside: &'static [&'static str],

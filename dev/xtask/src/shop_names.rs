@@ -1,4 +1,5 @@
-//! Checks that the general-purpose outbox crates use no type of the coffee shop, except in `compat.rs` and in tests.
+//! Checks that the general-purpose outbox crates do not use the example coffee shop's types. `compat.rs` and tests are
+//! exempt.
 
 const PRODUCT_CRATES: [&str; 5] = ["brew-outbox", "inbox", "messaging", "outbox", "relay"];
 
@@ -26,7 +27,8 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<String> {
     let indirect = paths(&code).flat_map(|path| {
         INDIRECT_NAMES.into_iter().filter(move |name| format!("::{path}::").contains(&format!("::{name}::")))
     });
-    // `messaging::Delivery` holds a shop event. The relay has an unrelated type of the same name.
+    // `messaging::Delivery` counts as a shop type, because it holds a shop event. Match it by its path, because the
+    // relay has an unrelated type of the same name.
     let messaging = if path.starts_with("crates/messaging/") { "crate::" } else { "messaging::" };
     let deliveries = code.split(messaging).skip(1).flat_map(names_in_path).filter(|name| *name == "Delivery");
     imported

@@ -29,8 +29,8 @@ const WRITES: [&str; 3] = [
 /// differences being measured.
 const ROUNDS_PER_REPEAT: u32 = 5;
 
-/// The transaction rate with the plain outbox, and the rates of the other two ways to write as fractions of that rate.
-/// Each value is the median over all rounds.
+/// The transaction rate with the plain outbox, and two other rates as fractions of it. One is for a direct insert into
+/// Brew's outbox, and the other is for `outbox_append`. Each value is the median over all rounds.
 #[derive(Serialize)]
 pub(crate) struct AppendCost {
     pub(crate) plain_per_second: f64,

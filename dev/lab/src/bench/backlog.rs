@@ -1,5 +1,6 @@
-//! Measures whether the drain rate depends on the size of the backlog. With `--held-snapshot`, a transaction keeps a
-//! snapshot open during the drain, which prevents Postgres from removing dead rows and dead index entries.
+//! Measures whether a publisher drains a large backlog at the same rate as a small one. With `--held-snapshot`, a
+//! transaction keeps a snapshot open during the drain, which prevents Postgres from removing dead rows and dead index
+//! entries.
 
 use messaging::Ends;
 use serde::Serialize;
@@ -78,8 +79,9 @@ fn tenths(samples: &[Sample]) -> Vec<f64> {
 mod tests {
     use super::*;
 
+    /// The ten rates are equal for a steady drain, and decrease for a drain that slows down.
     #[test]
-    fn rate_per_tenth_of_the_backlog_is_constant_for_a_steady_drain_and_falls_for_a_slowing_one() {
+    fn drain_rate_is_computed_separately_for_each_tenth_of_the_backlog() {
         let sample = |seconds: f64, events| Sample { seconds, events };
         let steady: Vec<_> = (0..=20).map(|at| sample(f64::from(at), i64::from(at) * 50)).collect();
         assert_eq!(tenths(&steady), [50.0; 10]);

@@ -44,8 +44,7 @@ const BATCH: i64 = 1000;
 /// The maximum number of records that wait for their acks at once.
 const SEND_BATCH: usize = 10_000;
 
-/// The Kafka baseline multiplies `--events` by this factor, because `--events` records alone would finish too quickly
-/// to measure.
+/// The Kafka baseline multiplies `--events` by this factor. Otherwise, a round would end too quickly to measure.
 const PRODUCE_FACTOR: u64 = 3;
 
 const WARMUPS: u64 = 6;
@@ -125,8 +124,8 @@ impl<'e> Produce<'e> {
     }
 
     pub(crate) async fn round(&mut self, args: &Args) -> anyhow::Result<()> {
-        // Build the records before the measurement starts. This baseline is compared with a relay, which spends no time
-        // on generating events.
+        // Build the records before the measurement starts. A relay spends no time on generating events, so including
+        // that time would make the comparison unfair.
         let events = args.events * PRODUCE_FACTOR;
         let records: Vec<OwnedRecord> = build_records(args.events).collect();
         wait_for_quiet(self.env, args.quiet_wait).await?;

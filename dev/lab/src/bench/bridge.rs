@@ -1,6 +1,6 @@
 //! Measures how much a bridge slows an application's writers down, compared with Debezium on the same table. A bridge
 //! is a trigger that copies each new row of the application's own outbox table to Brew's outbox. Also measures how long
-//! writers wait while a bridge is installed on a table with a large backlog.
+//! the installation of a bridge blocks writers when the table has a large backlog.
 
 use std::{path::Path, time::Duration};
 
@@ -159,8 +159,8 @@ impl Bench<'_> {
     }
 
     /// Installs a bridge on a table while a writer inserts a row every 10 ms. The table starts with `rows` pending
-    /// rows, and has no index for finding them. Returns the `bridge` command's duration in seconds, and the longest
-    /// insert in milliseconds.
+    /// rows, and has no index for finding them. Returns the `bridge` command's duration in seconds, and the duration of
+    /// the slowest insert in milliseconds.
     async fn bridge_backlog(&self, rows: u64) -> anyhow::Result<(f64, f64)> {
         note("  bridging a backlog");
         let fill = format!(
@@ -185,7 +185,8 @@ impl Bench<'_> {
         let bridge = async {
             self.bridge(&mapping).await?;
             let seconds = started.elapsed().as_secs_f64();
-            // Let the insert that waited for the lock finish.
+            // The `bridge` command locked the table, so an insert may still be in progress. Give that insert time to
+            // finish.
             tokio::time::sleep(Duration::from_secs(1)).await;
             anyhow::Ok(seconds)
         };

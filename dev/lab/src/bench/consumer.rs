@@ -52,9 +52,9 @@ pub(crate) async fn measure(env: &Environment, args: &Args) -> anyhow::Result<Ch
             ("BREW__KAFKA__BROKERS", kafka.brokers),
             ("BREW__CONSUMER__TOPICS", topic.clone()),
             ("BREW__CONSUMER__GROUP", topic.clone()),
-            // Give the service a reply topic of its own. The service reads its reply topic to recover rows that a
-            // database restore has lost. With the shop's topic, it would copy the shop's reservations into the
-            // benchmark's database.
+            // Use a separate topic for the service's reply events. The service reads that topic to recover rows that
+            // were lost in a database restore. If it used the shop's topic, it would copy the shop's reservations into
+            // the benchmark's database.
             ("BREW__TOPICS__INVENTORY", format!("{topic}-replies")),
         ],
     )?;
@@ -105,9 +105,9 @@ async fn wait_until_applied(
 ) -> anyhow::Result<f64> {
     let (began, mut progress_at, mut last) = (Instant::now(), Instant::now(), 0);
     let events = i64::try_from(events)?;
-    // Applying an event appends one reply to the service's outbox, so the outbox's id sequence counts the events, and
-    // is cheaper to read than a row count. However, the sequence also counts the replies of a batch that has not
-    // committed yet. Once the sequence has reached `events`, count the committed inbox rows instead.
+    // Each applied event appends one reply to the service's outbox, so the outbox's id sequence counts the applied
+    // events. Reading the sequence is cheaper than counting rows. However, the sequence also counts the replies of a
+    // batch that has not committed yet. Once the sequence has reached `events`, count the committed inbox rows instead.
     let replies = "select case when is_called then last_value else 0 end from outbox_id_seq";
     let applied = "select count(*) from processed_outbox_ids";
     while last < events && progress_at.elapsed() < STALL_TIMEOUT {

@@ -13,7 +13,7 @@ pub(crate) struct Check {
     pub(crate) lost: u64,
     /// The number of extra copies of events. A benchmark injects no faults, so any duplicate is an error.
     pub(crate) duplicates: u64,
-    /// The number of events that first appeared after a later event of their aggregate.
+    /// The number of events that appeared after a later event of the same aggregate. Duplicates are not counted.
     pub(crate) out_of_order: u64,
     /// Descriptions of any other violations.
     pub(crate) other: Vec<String>,
@@ -137,8 +137,9 @@ mod tests {
         assert!(check_records(&GOOD).passed());
     }
 
+    /// The violations are a lost event, a duplicate, a reordered event, an unknown id and a wrong partition.
     #[test]
-    fn topic_checker_counts_lost_duplicate_reordered_unknown_and_wrong_partition_records() {
+    fn topic_checker_counts_each_kind_of_violation() {
         let with = |more: (&'static str, &'static str, i32)| {
             check_records(&GOOD.into_iter().chain([more]).collect::<Vec<_>>())
         };

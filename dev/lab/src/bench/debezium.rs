@@ -11,8 +11,8 @@ use crate::{local::free_port, service_process::ServiceProcess};
 const CONVERTERS: &str = "key.converter=org.apache.kafka.connect.storage.StringConverter
                           value.converter=org.apache.kafka.connect.storage.StringConverter";
 
-/// Writes two properties files, named `connector` and `worker`, to `folder`. The arguments of the same names hold extra
-/// properties for each file. The connector reads the database of the benchmark scenario `part`.
+/// Writes two properties files, named `connector` and `worker`, to `folder`. The `connector` and `worker` arguments
+/// hold extra properties for those files. The connector reads the database of the benchmark scenario `part`.
 pub(super) async fn configure(
     env: &Environment,
     part: Part,
@@ -45,7 +45,7 @@ pub(super) async fn configure(
 pub(super) async fn start(client: &Client, jars: &Path, folder: &Path) -> anyhow::Result<ServiceProcess> {
     client.batch_execute("select pg_create_logical_replication_slot(current_database(), 'pgoutput')").await?;
     tokio::fs::write(folder.join("offsets"), "").await?;
-    // These are the heap limits and the garbage collector of Kafka Connect's start script.
+    // Use the same heap limits and garbage collector as Kafka Connect's start script.
     let mut java = Command::new("java");
     java.args([
         "-Xms256M",

@@ -83,8 +83,8 @@ impl<'e> Drain<'e> {
         Self::with_relay(env, part, create_outbox(env, part).await?, start, warmup).await
     }
 
-    /// Calls `start` to start a relay, which need not be Brew's. Lets the relay publish `warmup` events from the outbox
-    /// in the database of `client`.
+    /// Calls `start` to start a relay, which need not be Brew's, and lets it publish `warmup` events. `client` is a
+    /// connection to the database that holds the relay's outbox.
     pub(crate) async fn with_relay(
         env: &'e Environment,
         part: Part,
@@ -179,10 +179,10 @@ impl<'e> Drain<'e> {
     }
 }
 
-/// Returns the publisher settings that select CDC or exactly-once delivery, if the benchmark scenario `part` measures
-/// one of them. The settings also raise the idle-in-transaction and keepalive timeouts, because the benchmark suspends
-/// the publisher between rounds. While suspended, the publisher must not lose its replication connection or its
-/// ownership of the exactly-once shards.
+/// If the benchmark scenario `part` measures CDC or exactly-once delivery, returns the publisher settings that select
+/// it. The settings also raise the idle-in-transaction and keepalive timeouts, because the benchmark suspends the
+/// publisher between rounds. Otherwise, the suspended publisher could lose its replication connection (CDC) or its
+/// ownership of the outbox's shards (exactly-once).
 fn mode_settings(part: Part) -> Vec<(&'static str, String)> {
     let mode = match part {
         Part::Cdc => ("BREW__SOURCES__BENCH__MODE", "cdc".to_owned()),

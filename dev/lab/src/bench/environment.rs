@@ -139,8 +139,8 @@ impl Environment {
         local::discard(&self.profile).await
     }
 
-    /// Prints the `name` of the next benchmark, and drops the databases of the earlier benchmarks. Keeping those
-    /// databases would fill the disk, mostly with WAL retained by replication slots.
+    /// Prints the `name` of the next benchmark, and drops the databases of the earlier benchmarks. If those databases
+    /// were kept, they would fill the disk, mostly because their replication slots retain WAL.
     pub(crate) async fn begin(&self, name: &str) -> anyhow::Result<()> {
         note(format_args!("{name} ..."));
         self.drop_databases().await
@@ -156,8 +156,8 @@ impl Environment {
         Ok(())
     }
 
-    /// Restarts Postgres with its default `wal_level`, which is `replica`. Returns false, and does nothing, unless this
-    /// run started Postgres as a local process.
+    /// Restarts Postgres with its default `wal_level`, which is `replica`. This is possible only if this run started
+    /// Postgres as a local process. Otherwise, does nothing and returns false.
     pub(crate) async fn use_replica_wal_level(&mut self) -> anyhow::Result<bool> {
         let Some(server) = self.state.postgres_process() else { return Ok(false) };
         let admin = operations::connect(self.state.postgres_url()?).await?;

@@ -1,4 +1,5 @@
-//! Compares the SQL function `inbox_accept_batch` with the Rust inbox, on one table that already holds many ids.
+//! Compares the speed of two inbox implementations: the SQL function `inbox_accept_batch` and the Rust library. Both
+//! record event ids to detect duplicates. They share one table that already holds many ids.
 
 use events::{Envelope, EventId, OutboxId};
 use inbox::Arrival;
@@ -18,13 +19,13 @@ const BATCH: i64 = 100;
 /// The number of ids that one connection accepts per second. The measured time includes the commit of each batch.
 #[derive(Serialize)]
 pub(crate) struct InboxRates {
-    /// The number of ids that the Rust inbox and the SQL function each had before the measurement.
+    /// The number of ids that were stored for each implementation before the measurement.
     pub(crate) stored: i64,
     pub(crate) rust: f64,
     /// The SQL function's rate with random UUIDs, which are inserted all over the primary key's index.
     pub(crate) sql: f64,
-    /// The SQL function's rate with time-ordered UUIDs. Consecutive UUIDs go into the same index page, as the Rust
-    /// inbox's outbox ids do.
+    /// The SQL function's rate with time-ordered UUIDs. Consecutive UUIDs go into the same index page. The Rust inbox
+    /// has the same advantage, because it stores sequential outbox ids.
     pub(crate) sql_ordered: f64,
 }
 

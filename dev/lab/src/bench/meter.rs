@@ -19,8 +19,8 @@ pub(crate) struct Measurement {
     /// CPU seconds of the measured service. A baseline round has no service, and reports the CPU seconds of the
     /// benchmark process instead.
     pub(crate) client_cpu_s: f64,
-    /// CPU seconds of Postgres. This field and `kafka_cpu_s` are `None` unless the benchmark started the server as a
-    /// local process.
+    /// CPU seconds of Postgres. It is known only if the benchmark started the server as a local process. The same
+    /// applies to `kafka_cpu_s`.
     pub(crate) postgres_cpu_s: Option<f64>,
     pub(crate) kafka_cpu_s: Option<f64>,
     /// The average number of cores that unrelated processes used. `None` if the CPU time of Postgres or Kafka is
@@ -139,7 +139,7 @@ async fn wal_images(from: i64, to: i64, db: &Client) -> Option<i64> {
     db.query_one(sql, &[&from, &to]).await.ok()?.try_get(0).ok()
 }
 
-/// Waits until processes unrelated to the benchmark have used less than [`QUIET_CORES`] cores for one second. Gives up
+/// Waits for a one-second period in which processes outside the benchmark use less than [`QUIET_CORES`] cores. Gives up
 /// without an error after `limit`.
 pub(crate) async fn wait_for_quiet(env: &Environment, limit: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;

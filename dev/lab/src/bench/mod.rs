@@ -124,8 +124,8 @@ pub struct Args {
     out: PathBuf,
 }
 
-/// Runs the selected benchmarks, prints their results and writes `bench.json` and `bench.svg`. Exits with 1 if a
-/// benchmark fails its correctness check, and omits the results of that benchmark.
+/// Runs the selected benchmarks, prints their results and writes `bench.json` and `bench.svg`. If a benchmark fails its
+/// correctness check, its results are omitted and the exit code is 1.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let mut env = Environment::start().await?;
@@ -152,8 +152,8 @@ impl Args {
         self.only.is_empty() || self.only.contains(&measure)
     }
 
-    /// Returns the path of the `tool` that the benchmark `measure` needs, or `None` if the benchmark should not run. A
-    /// missing tool is an error if `--only` has selected the benchmark. Without `--only`, the benchmark is skipped.
+    /// Returns the path `tool` if the benchmark `measure` should run, and `None` otherwise. If the tool is missing, the
+    /// benchmark is skipped. But if `--only` has selected the benchmark, a missing tool is an error.
     fn tool_for<'t>(
         &self,
         measure: Measure,

@@ -23,13 +23,13 @@ pub(super) const PLAIN_OUTBOX: &str = "
                          published_at timestamptz);
     create index on outbox (id) where published_at is null";
 
-/// Debezium gets this many times more warm-up events than the other relays, because its CPU use keeps falling while the
-/// JVM compiles its code.
+/// The factor by which Debezium's warm-up is longer than that of the other relays. Debezium needs more warm-up events,
+/// because its CPU use keeps falling while the JVM compiles its code.
 const JVM_WARMUP_FACTOR: u64 = 16;
 
-/// Debezium's settings for the plain outbox. Its default poll interval of 500 ms would dominate its latency. The
-/// benchmark flushes the WAL by emitting logical decoding messages. Debezium must ignore these messages, because they
-/// have no topic.
+/// Debezium's settings for the plain outbox. They shorten the poll interval, because the default of 500 ms would
+/// dominate the latency. The benchmark flushes the WAL by emitting logical decoding messages. Debezium must ignore
+/// these messages, because they have no topic.
 const CONNECTOR: &str = "
     table.include.list=public.outbox
     poll.interval.ms=5
@@ -80,8 +80,8 @@ pub(super) async fn pollers(
     Ok(vec![finish("Brew", brew, args).await?, finish("Go poller", poller, args).await?])
 }
 
-/// Measures Debezium alone. If its rounds alternated with those of the other relays, it would have to read their WAL
-/// too.
+/// Measures Debezium alone. If it ran in alternating rounds with the other relays, it would also have to decode the WAL
+/// that their rounds generate.
 pub(super) async fn debezium(env: &Environment, args: &Args, jars: &Path) -> anyhow::Result<Contender> {
     let (client, folder) = (env.create_database(Part::Debezium).await?, tempfile::tempdir()?);
     let publication = "create publication dbz_publication for table outbox with (publish = 'insert')";

@@ -35,7 +35,7 @@ use super::{
 /// affects them equally.
 const ORDERS_PER_ROUND: u64 = 20;
 
-/// The minimum and maximum number of orders per variant. Within this range, the number is `--events` divided by 100.
+/// The number of orders per variant is `--events` divided by 100, clamped to this range.
 const ORDERS: std::ops::RangeInclusive<u64> = 100..=2000;
 
 /// The topic whose rows [`DISCARD_TRIGGER`] discards.

@@ -26,8 +26,8 @@ use super::{
 };
 
 const LINK_BYTES_PER_SECOND: f64 = 500_000.0;
-/// How much unused link time a proxy may save up, and then spend by briefly exceeding its bandwidth limit. The timer's
-/// resolution makes the proxy sleep longer than requested. Without this allowance, the extra sleep would keep the proxy
+/// The maximum delay that a proxy may make up for by briefly exceeding its bandwidth limit. Such delays occur because
+/// the timer's resolution makes the proxy sleep longer than requested. If it could not catch up, the proxy would stay
 /// below [`LINK_BYTES_PER_SECOND`].
 const BURST: Duration = Duration::from_millis(10);
 /// How long to wait before a drain, so that each replica has registered itself in Postgres and has seen the others.
@@ -92,8 +92,8 @@ async fn capped_link(url: &str, links: &mut JoinSet<()>) -> anyhow::Result<Strin
     Ok(url.into())
 }
 
-/// Forwards one connection to `server`, and delays the replies to enforce the bandwidth limit. `free_at` is shared by
-/// the proxy's connections, and is the time at which the simulated link will have delivered all replies so far.
+/// Forwards one connection to `server`, and delays the replies to enforce the bandwidth limit. `free_at` is the time at
+/// which the simulated link will have delivered all queued replies. The proxy's connections share this value.
 async fn forward(mut client: TcpStream, server: String, free_at: Arc<Mutex<Instant>>) -> std::io::Result<()> {
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;

@@ -496,8 +496,9 @@ mod tests {
         }
     }
 
+    /// If every round had competing load, the summary uses all rounds.
     #[test]
-    fn benchmark_summary_omits_rounds_with_competing_cpu_load_unless_all_rounds_had_it() {
+    fn benchmark_summary_omits_rounds_with_competing_cpu_load() {
         let summary = Summary::of(&[span(1.0, 0.0), span(10.0, 1.5), span(2.0, 0.1)]);
         assert_eq!((summary.per_second, summary.disturbed), (1000.0, true));
         assert_eq!((summary.client_cpu_s, summary.postgres_cpu_s), (100.0, None));

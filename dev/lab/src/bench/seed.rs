@@ -31,7 +31,7 @@ const PLAIN_INSERT: &str = "
       from unnest($1::text[], $2::text[]) with ordinality as e(aggregate_id, payload, position)
      order by e.position";
 
-/// Returns the number of aggregates over which `events` events are spread.
+/// Returns how many distinct aggregates to use for the given number of events.
 pub(crate) fn aggregates(events: u64) -> u64 {
     (events / 20).clamp(16, 10_000)
 }
@@ -52,8 +52,8 @@ pub(crate) fn payload(number: u64, aggregate: &str) -> String {
     text + r#""}"#
 }
 
-/// Returns a `traceparent` header value with a new trace id. Benchmark events carry this header because every event of
-/// a real service does.
+/// Returns a `traceparent` header value with a new trace id. Benchmark events carry this header to be realistic, since
+/// a real service adds it to every event.
 pub(crate) fn traceparent(sampled: bool) -> String {
     let id = Uuid::new_v4().simple().to_string();
     format!("00-{id}-{}-0{}", &id[..16], u8::from(sampled))

@@ -30,8 +30,8 @@ pub(crate) async fn migrate(name: &str, arguments: &[&str], setting: (&str, Stri
     Ok(())
 }
 
-/// Creates the database of the benchmark scenario `part`, and installs an outbox in it with `outbox-publisher migrate`,
-/// as a user of Brew would in their own database.
+/// Creates the database of the benchmark scenario `part`. Then installs an outbox in it the way a user would, by
+/// running `outbox-publisher migrate`.
 pub(crate) async fn create_outbox(env: &Environment, part: Part) -> anyhow::Result<tokio_postgres::Client> {
     let client = env.create_database(part).await?;
     let url = || anyhow::Ok(("BREW__SOURCES__BENCH__URL", env.url(part)?));

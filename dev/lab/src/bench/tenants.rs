@@ -33,8 +33,8 @@ const EVENTS_PER_OUTBOX: u64 = 400;
 /// One outbox in this many is active.
 const ACTIVE_ONE_IN: u64 = 50;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
-/// How long to wait between starting a publisher and measuring it. This must exceed the ten seconds after which the
-/// publisher closes an unused connection.
+/// How long to wait between starting a publisher and measuring it. The publisher closes an unused connection after ten
+/// seconds. The wait must be longer, so that such connections are not counted.
 const SETTLE: Duration = Duration::from_secs(15);
 
 const CONNECTIONS: &str = "
@@ -46,7 +46,7 @@ pub(crate) struct TenantRun {
     /// The number of outboxes that receive 100 events per second each.
     pub(crate) active: u64,
     pub(crate) publisher_cores: f64,
-    /// The average number of cores that Postgres used, including for the writers' sessions.
+    /// The average number of cores that Postgres used. This includes the CPU time of the writers' sessions.
     pub(crate) postgres_cores: Option<f64>,
     /// The highest number of the publisher's connections, sampled every second.
     pub(crate) connections: i64,

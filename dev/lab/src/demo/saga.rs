@@ -142,8 +142,8 @@ pub(super) async fn check_all(state: &State, log: &mut StepLog) -> anyhow::Resul
     Ok(findings)
 }
 
-/// Starts the shop, places the orders while killing one publisher, and records how each order ends. Returns the
-/// findings of `brewctl verify`.
+/// Starts the shop, places the orders and records how each one ends. Kills one publisher while the orders are in
+/// progress. Returns the findings of `brewctl verify`.
 pub(super) async fn run(state: &State, log: &mut StepLog) -> anyhow::Result<Vec<Finding>> {
     note("  starting the shop: four services and two publishers");
     let mut shop = shop::open(state, 0).await?;

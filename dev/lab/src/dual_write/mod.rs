@@ -67,8 +67,8 @@ impl Counts {
     }
 }
 
-/// Crashes first a dual writer and then an outbox publisher, and prints the resulting counts side by side. Exits with 1
-/// if the counts differ from the expected ones.
+/// Runs two experiments, and prints their counts side by side. The first crashes a writer between its two writes, and
+/// the second crashes an outbox publisher. Exits with 1 if the counts differ from the expected ones.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let (Some(database), Some(brokers)) = (&args.database, &args.brokers) {
         writer::write_and_abort(args.way, database, brokers).await?;

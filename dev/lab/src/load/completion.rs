@@ -1,4 +1,4 @@
-//! Measures the time from an order's placement to its completion, by the clock of the order database.
+//! Measures the time from an order's placement to its completion. Both timestamps come from order-service's database.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ impl Window {
     }
 
     /// Waits until every order placed since [`Self::open`] is completed or cancelled. Gives up after `limits.whole` in
-    /// total, or when the same order has been the oldest unfinished one for `limits.quiet`.
+    /// total. Also gives up if the oldest unfinished order stays the same for `limits.quiet`.
     pub(super) async fn await_final(&self, limits: WaitLimits) -> anyhow::Result<()> {
         let sql = "select min(id) from orders where id >= $1 and status in ('pending', 'confirmed')";
         let (began, mut progress_at, mut oldest) = (Instant::now(), Instant::now(), self.after_id + 1);

@@ -93,9 +93,9 @@ pub(crate) struct Run {
     usage: Option<Usage>,
 }
 
-/// Places the orders, prints the measurements and verifies the shop's data. Skips the verification if `--no-verify` is
-/// set or no Postgres and Kafka are configured. Exits with 1 if an order could not be placed because of an error.
-/// Otherwise exits with the code of `brewctl verify`, or with 0 if the verification was skipped.
+/// Places the orders, prints the measurements and verifies the shop's data. The verification is skipped with
+/// `--no-verify`, and also if the addresses of Postgres and Kafka are unknown. Exits with 1 if placing an order failed
+/// with an error. Otherwise exits with the code of `brewctl verify`, or with 0 if the verification was skipped.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let state =
         if args.shop { Some(shop::prepare(&args.profile).await?) } else { State::found(&args.profile)? };
@@ -175,8 +175,8 @@ async fn await_consumers(state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Places the orders of `plan` and measures how fast they are accepted. If `state` is given, this function also waits
-/// for the orders to finish, and measures their completion and resource use.
+/// Places the orders of `plan` and measures how fast they are accepted. If `state` provides the shop's servers, this
+/// function also waits for the orders to finish. It then reports their completion times and the shop's resource use.
 pub(crate) async fn measure(
     plan: Plan,
     server: &Server,
@@ -253,8 +253,9 @@ pub(crate) fn show(runs: &[(&str, &Run)], pgbench_tps: Option<f64>) {
 mod tests {
     use super::*;
 
+    /// A duration must have a unit, and must not exceed one hour.
     #[test]
-    fn duration_option_rejects_a_value_without_a_unit_or_above_one_hour() {
+    fn duration_option_rejects_invalid_values() {
         assert_eq!(duration("30s"), Ok(Duration::from_secs(30)));
         assert!(duration("30").unwrap_err().contains("30s"));
         assert!(duration("3h").is_err());

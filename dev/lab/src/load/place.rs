@@ -155,9 +155,9 @@ fn retry_hint(status: &Status) -> Option<Duration> {
 
 /// Whether a request failed before the server processed it, so that it can be sent again at once.
 ///
-/// A server that is shutting down sends an HTTP/2 GOAWAY frame, and does not process a request that was still on its
-/// way. The official gRPC clients resend such a request once without reporting an error ("transparent retries" in gRFC
-/// A6). With tonic, the caller has to resend it.
+/// When a server shuts down, it sends an HTTP/2 GOAWAY frame, and ignores any request that has not reached it yet. The
+/// official gRPC clients resend such a request once without reporting an error ("transparent retries" in gRFC A6). With
+/// tonic, the caller has to resend it.
 fn never_reached_the_service(status: &Status) -> bool {
     std::iter::successors(std::error::Error::source(status), |error| error.source()).any(|error| {
         let is_goaway =

@@ -1,8 +1,8 @@
 //! Fills a running shop's databases with completed orders, so that the shop can be measured with large tables.
 //!
 //! Each order gets rows in every service's tables, but only one event, `order.created`. The publishers send that event.
-//! The consumers skip it as a duplicate, because its inbox rows are inserted beforehand. As a result, `brewctl verify`
-//! still passes.
+//! The consumers skip it as a duplicate, because this module has already recorded it in their inbox tables. The data
+//! therefore stays consistent, and `brewctl verify` still passes.
 
 use std::time::{Duration, Instant};
 

@@ -27,7 +27,8 @@ pub(super) struct Usage {
     pub(super) statements_per_order: Option<f64>,
     /// CPU milliseconds per accepted order for each program, summed over its replicas.
     pub(super) cpu_ms_per_order: ByProcess,
-    /// For each service, the highest peak memory of any of its replicas since that replica started, in megabytes.
+    /// The peak memory of each service since it started, in megabytes. For a service with several replicas, this is the
+    /// highest of their peaks.
     pub(super) peak_memory_mb: ByProcess,
 }
 

@@ -11,8 +11,8 @@ use super::{
     process::{free_port, runs},
 };
 
-/// Checks that Docker Compose is available and that the current directory has a compose file. Otherwise, returns the
-/// reason as the error.
+/// Checks that Docker Compose is available and that the current directory has a compose file. The error says what is
+/// missing.
 pub(crate) async fn usable() -> Result<(), String> {
     if !Path::new("docker-compose.yml").exists() {
         return Err("there is no docker-compose.yml in this folder".to_owned());
@@ -51,7 +51,8 @@ pub(crate) async fn up<const N: usize>(
         .context("failed to run docker compose")?;
     if !output.status.success() {
         note(String::from_utf8_lossy(&output.stderr).trim());
-        // Remove the failed container, so that it cannot interfere if the caller then starts the server without Docker.
+        // Remove the failed container. The caller may next start the server without Docker, and the container must not
+        // interfere with that server.
         let _best_effort = docker(profile, &["rm", "--stop", "--force", "--volumes", service]).output().await;
         bail!("docker compose up {service} failed");
     }

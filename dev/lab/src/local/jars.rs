@@ -9,8 +9,8 @@ use crate::output::note;
 use super::process::runs;
 
 pub(crate) const VERSION: &str = "4.1.0";
-/// The version of log4j's slf4j binding to download. Kafka's distribution includes this binding, but Kafka's Maven POMs
-/// do not depend on it. The version must equal the log4j version in Kafka's POM.
+/// The version of log4j's slf4j binding to download. Kafka's distribution includes this binding. Kafka's Maven POMs do
+/// not, so it has to be requested separately. The version must equal the log4j version in Kafka's POM.
 const LOG4J_VERSION: &str = "2.24.3";
 
 /// The environment variable that lets Java handle non-ASCII paths. Java decodes file names according to the locale.

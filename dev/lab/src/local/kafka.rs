@@ -33,7 +33,8 @@ const CLUSTER_ID: &str = "QnJld0xvY2FsS2Fma2EwMQ";
 
 /// JVM flags for a fast start.
 const QUICK: &[&str] = &["-Xmx512M", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
-/// JVM flags for benchmarks, which give low CPU use once the broker is warm. Kafka's own scripts set the same flags.
+/// JVM flags for benchmarks. With these flags, the broker uses little CPU once it has warmed up. Kafka's own scripts
+/// set the same flags.
 const MEASURED: &[&str] = &["-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"];
 
 pub(crate) async fn start(profile: &Profile, docker: &Result<(), String>) -> anyhow::Result<Kafka> {
@@ -173,9 +174,9 @@ fn link_jars(jars: &Path, folder: &Path) -> anyhow::Result<()> {
     Ok(std::os::unix::fs::symlink(jars, link)?)
 }
 
-/// Builds a `java` command that runs in `folder` with Kafka's jars on the class path. All paths are given relative to
-/// `folder`, because Java could misread an absolute one: it reads properties files as Latin-1, and splits path lists at
-/// commas and colons.
+/// Builds a `java` command that runs in `folder` with Kafka's jars on the class path. All paths are relative to
+/// `folder`, because Java could misread special characters in an absolute path. Java reads properties files as Latin-1,
+/// and splits path lists at commas and colons.
 fn java(folder: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new("java");
     command.current_dir(folder).envs([jars::UTF8_PATHS]).args(flags).arg("-Djava.awt.headless=true");

@@ -125,7 +125,7 @@ pub(crate) async fn with_servers<T>(
 ) -> anyhow::Result<T> {
     // Catch signals from here on, so that an interrupt cannot leave a server half started.
     let interrupt = Interrupt::listen()?;
-    // Remove any servers that were left behind by an earlier run that was killed.
+    // If an earlier run was killed, its servers may still exist. Remove them.
     reset(profile).await?;
     let done = match up(profile).await {
         Ok(state) => interrupt.run_until_signal(work(state)).await,
@@ -205,8 +205,8 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
     let servers = Profile { jaeger: false, ..profile.clone() };
     let end = with_servers(&servers, async |mut state| {
         if let Some(state::Postgres { url, how: state::PostgresKind::Compose, .. }) = &state.postgres {
-            // Drop the shop's databases, which the init script of the new container has created. The command then gets
-            // an empty server, as it does without Docker.
+            // The new container's init script has created the shop's databases, so drop them. The command then gets an
+            // empty server, as it does without Docker.
             postgres::drop_databases(url).await?;
         }
         if profile.jaeger {
@@ -221,7 +221,8 @@ async fn run_inside(profile: &Profile, command: Vec<OsString>) -> anyhow::Result
         });
         tokio::process::Command::new(program)
             .args(arguments)
-            // Do not pass on the span collector's address, so that a service exports spans only if its test sets one.
+            // Remove the span collector's address from the environment. A service then exports spans only if its test
+            // sets this variable.
             .env_remove(state::OTLP)
             .envs(traced)
             .env("BREW_TEST_POSTGRES", state.postgres_url()?)

@@ -154,8 +154,9 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
     Ok(Postgres { url, what, how: PostgresKind::System { data, bin, server } })
 }
 
-/// Checks that `pg_stat_statements` is installed, because some distributions package it separately. The check runs
-/// `postgres -C shared_memory_size`, which loads the preloaded libraries without starting a server.
+/// Returns whether `pg_stat_statements` is installed. It may be missing, because some distributions package it
+/// separately. The check runs `postgres -C shared_memory_size`, which loads the preloaded libraries without starting a
+/// server.
 fn can_count_statements(bin: &Path, data: &Path, user: Option<&User>) -> bool {
     let mut command = as_user(&bin.join("postgres"), user);
     command.args(["-C", "shared_memory_size", "-c", PRELOAD, "-D"]).arg(data);

@@ -1,5 +1,5 @@
-//! Server processes that keep running after the `brewctl` command that started them. A later command stops them by
-//! their process id.
+//! Background server processes. One `brewctl` command starts a server and exits. A later command stops the server by
+//! its process id.
 
 use std::{
     fs::File,
@@ -14,7 +14,8 @@ use nix::{sys::signal::Signal, unistd::Pid};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
-/// A process id and its start time. The start time distinguishes it from a later process with the same id.
+/// A process, identified by its id and its start time. The start time is needed because a later process can reuse the
+/// id.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
@@ -103,8 +104,8 @@ fn start_time(pid: i32) -> Option<u64> {
 }
 
 /// Returns the start time of process `pid` according to `ps`, for systems without `/proc`. Returns `None` if the
-/// process has exited or is a zombie. The result is the digits of the printed start time joined into one number, so it
-/// is only useful for testing equality.
+/// process has exited or is a zombie. The result is not a timestamp, but the concatenated digits of the time that `ps`
+/// prints. Use it only to test for equality.
 fn start_time_from_ps(pid: i32) -> Option<u64> {
     let mut ps = Command::new("ps");
     ps.env("LC_ALL", "C").env("TZ", "UTC").args(["-o", "stat=", "-o", "lstart=", "-p", &pid.to_string()]);
@@ -122,8 +123,8 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
     socket.set_reuseaddr(true)?;
     socket.bind(([127, 0, 0, 1], 0).into()).context("failed to find a free port")?;
     let port = socket.local_addr()?.port();
-    // Leak the socket to keep the port reserved. This works only on Linux, because other systems would not let the
-    // server bind a port that this process still has bound.
+    // Leak the socket to keep the port reserved. Do this only on Linux, because on other systems the open socket would
+    // prevent the server from binding the port.
     if cfg!(target_os = "linux") {
         std::mem::forget(socket);
     }

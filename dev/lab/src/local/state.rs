@@ -1,5 +1,5 @@
-//! The state file, which records a profile's servers from one `brewctl` command to the next. Do not rename its fields
-//! or variants, because released versions write and read files with these names.
+//! The state file, which describes a profile (a named set of servers) so that later `brewctl` commands can find the
+//! servers. Do not rename its fields or variants, because released versions write and read files with these names.
 //!
 //! A `Given` server is external: an environment variable names it, and `brewctl` neither starts nor stops it.
 

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn procfs_reports_growing_cpu_time_and_peak_memory_above_1_mb_for_a_busy_process() {
+    fn procfs_reports_the_cpu_time_and_peak_memory_of_a_busy_process() {
         let pid = i32::try_from(std::process::id()).unwrap();
         let before = family_cpu_s(pid).unwrap();
         let began = Instant::now();

@@ -1,5 +1,5 @@
-//! The simulated customers of `brewctl storm`. The random seed determines what each customer orders and whether they
-//! cancel.
+//! The simulated customers of the stress test `brewctl storm`. The random seed determines what each customer orders and
+//! whether they cancel.
 
 use std::time::Duration;
 

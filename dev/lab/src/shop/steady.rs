@@ -9,7 +9,7 @@ use tokio::{io::AsyncWriteExt, time::MissedTickBehavior};
 use super::customers::Customers;
 use crate::{interrupt::Interrupt, login::Login, output::line};
 
-/// How long to keep retrying an order that is not accepted. This is longer than a database failover takes.
+/// How long to keep retrying an order that is not accepted. The retries must outlast a database failover.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(300);
 const MAX_WAITING: usize = 200;
 

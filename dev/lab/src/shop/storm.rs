@@ -1,6 +1,6 @@
-//! `brewctl storm`: places many orders while it kills services and makes the payment provider fail, then runs the
-//! checks of `brewctl verify`. A random seed determines which service is killed when. The seed is printed, so that the
-//! same schedule can be repeated.
+//! `brewctl storm`: a stress test that places many orders. Meanwhile, it kills services and makes the payment provider
+//! fail. At the end, it runs the checks of `brewctl verify`. A random seed determines which service is killed when. The
+//! seed is printed, so that the same schedule can be repeated.
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 

@@ -65,8 +65,8 @@ pub(crate) async fn migrate(state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a publisher for order-service's outbox, and makes it abort after Kafka has acknowledged its first batch but
-/// before it marks the rows.
+/// Runs a publisher for order-service's outbox, and makes it crash. The crash happens after Kafka has acknowledged the
+/// first batch, but before the rows are marked as published.
 pub(crate) async fn chaos_kill_publisher(
     state: &State,
     batch_size: u32,
@@ -75,8 +75,8 @@ pub(crate) async fn chaos_kill_publisher(
 ) -> anyhow::Result<Run> {
     let mut publisher = publisher(state, delivery)?;
     publisher.env("BREW_FAULT_INJECTION", "after-ack-before-mark");
-    // Let one batch take rows from all 64 shards of the outbox, so that the first batch has the requested size. No
-    // other publisher is running, so no shards need to be left for one.
+    // Let one batch take rows from all 64 shards of the outbox, so that the first batch has the requested size. A lower
+    // limit would only leave shards free for other publishers, and none is running.
     publisher.env("BREW__RELAY__MAX_SHARDS", "64");
     publisher.args(["--batch-size", &batch_size.to_string()]);
     run(&mut publisher, echo).await
@@ -110,8 +110,8 @@ pub(crate) fn order_service(state: &State) -> anyhow::Result<Command> {
         .env("BREW__KAFKA__BROKERS", state.brokers()?)
         // Turn off order-service's background tasks, so that only the user's commands change the data.
         .env("BREW__ORDERS__BACKGROUND", "false")
-        // Let an order wait 10 minutes for its stock and payment results before it is cancelled, so that the order can
-        // still complete if the user starts the whole shop later.
+        // Raise the timeout for an order's stock and payment results to 10 minutes. If the user starts the whole shop
+        // later, the order can then still complete instead of being cancelled.
         .env("BREW__ORDERS__ANSWER_TIMEOUT_MS", "600000");
     Ok(command)
 }

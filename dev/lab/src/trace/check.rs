@@ -7,9 +7,9 @@ use operations::shop::CONSUMERS;
 
 use super::jaeger::{Span, Trace};
 
-/// Returns the problems in one order's traces. There must be exactly one trace, with one root span and no span whose
-/// parent is missing. Every event must have a `send` span, and a `process` span from each consumer of its topic. Every
-/// HTTP request that got a response must have a server span.
+/// Returns the problems in one order's traces. There must be exactly one trace. It must have one root span, and must
+/// contain the parent of every other span. Every event must have a `send` span, and a `process` span from each consumer
+/// of its topic. Every HTTP request that got a response must have a server span.
 pub(crate) fn problems(traces: &[Trace]) -> Vec<String> {
     let trace = match traces {
         [] => return vec!["no trace found".to_owned()],
@@ -144,8 +144,9 @@ mod tests {
         assert!(found[1].contains("`POST` of payment-gateway (7) is an orphan"), "{found:?}");
     }
 
+    /// The test covers the spans of the publisher, of each consumer and of an HTTP server.
     #[test]
-    fn trace_check_reports_a_missing_publisher_consumer_or_http_server_span() {
+    fn trace_check_reports_a_missing_span() {
         for (without, expected) in [
             ("3", "no publisher has sent"),
             ("4", "inventory-service has not"),

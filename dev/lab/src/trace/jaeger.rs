@@ -99,7 +99,7 @@ impl Jaeger {
         format!("{}/trace/{trace_id}", page.trim_end_matches('/'))
     }
 
-    /// Returns all traces of this order that started after `since`. More than one indicates a bug.
+    /// Returns the order's traces, ignoring those that started before `since`. More than one trace indicates a bug.
     pub(crate) async fn traces_of(&self, order_id: &str, since: SystemTime) -> anyhow::Result<Vec<Trace>> {
         let start = since.duration_since(SystemTime::UNIX_EPOCH)?.as_micros().to_string();
         let client = telemetry::proxy::client_for(&self.url).timeout(TIMEOUT).build()?;
@@ -179,8 +179,9 @@ impl From<JsonTrace> for Trace {
             .into_iter()
             .map(|span| Span {
                 id: span.span_id,
-                // Take the first reference within this trace as the parent, because Jaeger lists the parent first. The
-                // reference type cannot be used: a parent that is also a span link is listed only as FOLLOWS_FROM.
+                // Take the first reference within this trace as the parent, because Jaeger lists the parent first.
+                // Searching for the CHILD_OF type would not work: if a span also links to its parent, Jaeger lists the
+                // parent only as FOLLOWS_FROM.
                 parent: span
                     .references
                     .into_iter()

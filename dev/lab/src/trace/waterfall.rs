@@ -15,12 +15,13 @@ struct Row {
     text: String,
     start_us: u64,
     took_us: u64,
-    /// Whether the row shows the time that an event waited in the outbox or in Kafka, instead of a span.
+    /// False if the row shows a span. True if it shows how long an event waited in the outbox or in Kafka.
     waits: bool,
     failed: bool,
 }
 
-/// Returns one line per span. Spans of SQL statements are included only if `statements` is set.
+/// Returns a header line, and one line for each span and each wait. Spans of SQL statements are included only if
+/// `statements` is set.
 pub(crate) fn lines(trace: &Trace, statements: bool) -> Vec<String> {
     let shown = |span: &Span| statements || !span.is_statement();
     let (begin, end) = range(trace);
@@ -144,9 +145,9 @@ fn label(span: &Span) -> String {
     text
 }
 
-/// Returns the tree-drawing characters that precede a row's text. `last` has one entry per tree level, which is true if
-/// the span at that level is its parent's last child. A row that shows a wait gets a vertical line instead of a branch,
-/// because the branch belongs to the span in the next row.
+/// Returns the tree-drawing characters that precede a row's text. `last` has one entry per tree level. An entry is true
+/// if the span at that level is its parent's last child. A row that shows a wait gets a vertical line instead of a
+/// branch, because the branch belongs to the span in the next row.
 fn indent(last: &[bool], is_wait: bool) -> String {
     let Some((own, above)) = last.split_last() else { return String::new() };
     let mut text: String = above.iter().map(|last| if *last { "   " } else { "│  " }).collect();
@@ -175,8 +176,9 @@ mod tests {
         }
     }
 
+    /// An event waits in the outbox and then in Kafka. The waterfall also labels failed spans and duplicates.
     #[test]
-    fn waterfall_shows_outbox_and_kafka_wait_times_failed_spans_and_duplicates() {
+    fn waterfall_shows_each_span_and_the_wait_before_it() {
         let mut again = span("5", "2", "process orders", 7_500, 500);
         again.tags.insert("brew.message.duplicate".to_owned(), true.into());
         let mut failed = span("4", "2", "process orders", 6_000, 1_000);
