@@ -6,8 +6,8 @@ use clap::Parser;
 use inventory_service::{Options, migrations, serve_with, settings};
 use shop_service::Program;
 
-/// Uses jemalloc for speed. Each consumed record needs about 30 small allocations, which are made on one thread and
-/// freed on another.
+/// Uses jemalloc for speed. The allocator matters here, because each consumed record needs about 30 small allocations.
+/// They are made on one thread and freed on another.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -4,9 +4,10 @@
 //! counts come from the database, so all replicas agree. The **pipeline** is the path that an order's events take
 //! through the outboxes, Kafka and the other services.
 //!
-//! * While the pipeline is running, the limit on open orders follows the throughput. It equals the number of orders
-//!   that finished within the last `max_backlog` (a duration), but is at least `MIN_BACKLOG`. By Little's law, a new
-//!   order that is accepted at this limit takes about `max_backlog` to finish.
+//! * While the pipeline is running, the limit on open orders depends on the throughput. `max_backlog` is a duration,
+//!   five seconds by default. The limit is the number of orders that finished within the last `max_backlog`, or
+//!   `MIN_BACKLOG` if that is higher. By Little's law, a new order that is accepted at this limit takes about
+//!   `max_backlog` to finish.
 //! * While the pipeline is stalled, as in a broker outage, refusing orders would not help it recover. Only the fixed
 //!   limit `max_open` applies.
 
@@ -27,8 +28,8 @@ use tonic::Status;
 
 use crate::store::open_orders::{self, Census};
 
-/// The lower bound of the throughput-based limit on open orders. An idle shop, whose throughput is zero, can therefore
-/// accept a burst of orders.
+/// The minimum value of the throughput-based limit on open orders. It lets an idle shop accept a burst of orders, even
+/// though the shop's throughput is zero.
 const MIN_BACKLOG: i64 = 1000;
 /// The pipeline counts as stalled if no order was confirmed or completed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
@@ -36,8 +37,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// few finished orders prove nothing, because customers can cancel orders even during an outage.
 const MAX_CANCELLED_BY_CUSTOMERS: i64 = 20;
 const CENSUS_INTERVAL: Duration = Duration::from_millis(250);
-/// Saves queries at low load. While fewer than `MIN_BACKLOG / 2` orders are open, they are recounted only after this
-/// many new orders, or when `Admission::quota` reaches zero.
+/// At low load, the open orders are recounted only after this many new orders, which saves queries. Low load means that
+/// fewer than `MIN_BACKLOG / 2` orders are open. The orders are also recounted whenever `Admission::quota` is used up.
 const CENSUS_AFTER_ORDERS: i64 = 100;
 
 /// Builds a `RESOURCE_EXHAUSTED` status that tells the client to retry after `retry_after`. The delay is sent in the
@@ -61,8 +62,8 @@ pub(crate) struct Limits {
 #[derive(Clone)]
 pub(crate) struct Admission {
     limits: Limits,
-    /// How many more orders this replica may accept. Each placed order decrements the quota, and each count of the open
-    /// orders recomputes it.
+    /// How many more orders this replica may accept. Each placed order decrements the quota. The quota is recomputed
+    /// whenever the open orders are counted.
     quota: Arc<AtomicI64>,
 }
 
@@ -83,7 +84,7 @@ impl Admission {
         self.quota.fetch_sub(1, Relaxed);
     }
 
-    /// Counts the open orders periodically and updates `quota`, until `shutdown`.
+    /// Runs until `shutdown`. Periodically counts the open orders and updates `quota`.
     pub(crate) async fn run(
         self,
         db: DatabaseConnection,
@@ -167,8 +168,8 @@ mod tests {
             }
         }
 
-        /// Simulates `seconds` during which customers offer `offered` orders per second and the shop can finish
-        /// `capacity` per second. Returns the number of rejected orders.
+        /// Runs the simulation for `seconds`. In each second, customers try to place `offered` orders, and the shop can
+        /// finish `capacity` orders. Returns the number of rejected orders.
         fn run(&mut self, seconds: i64, offered: i64, capacity: i64) -> i64 {
             let mut rejected = 0;
             for _ in 0..seconds * 4 {
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_rejects_no_order_during_an_outage_until_max_open_is_reached() {
+    fn orders_are_accepted_up_to_the_max_open_limit_during_an_outage() {
         let mut shop = Model::new(0);
         assert_eq!(shop.run(10, 400, 800) + shop.run(240, 400, 0), 0);
         assert!(shop.run(60, 400, 0) > 0);
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_are_still_accepted_during_an_outage_while_a_few_customers_cancel() {
+    fn a_few_cancellations_during_an_outage_do_not_trigger_backpressure() {
         assert_eq!(Model::new(0).run(60, 400, 8), 0);
     }
 

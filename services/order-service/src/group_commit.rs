@@ -1,9 +1,9 @@
-//! Lets `PlaceOrder` calls share a transaction when they are waiting for the database.
+//! Combines `PlaceOrder` calls that are waiting for a database connection into one transaction.
 //!
 //! Each `PlaceOrder` call joins a queue and waits for a database connection. If at least `MIN_BATCH` orders are queued
 //! when a call gets a connection, that call places all of them in one transaction. Otherwise it places only its own
-//! order, so batching adds no delay at low load. If the shared transaction fails or skips an order, that order's own
-//! call retries it in a separate transaction. The idempotency key makes that retry safe.
+//! order, so batching adds no delay at low load. The shared transaction may fail, or it may skip an order. Each
+//! affected call then retries its own order in a separate transaction. The idempotency key makes that retry safe.
 
 use std::{
     collections::BTreeMap,

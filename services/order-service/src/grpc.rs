@@ -31,7 +31,7 @@ use crate::{
 const DEFAULT_PAGE: i32 = 20;
 const MAX_PAGE: i32 = 100;
 /// How long `CancelOrder` waits for the restore check to pass, for example just after the service has started. The
-/// restore check detects whether the database has lost transactions, and rebuilds them from Kafka.
+/// restore check detects whether the database has lost transactions. If so, it rebuilds the lost data from Kafka.
 const RESTORE_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// The implementation of the gRPC `OrderService`.

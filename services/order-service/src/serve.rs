@@ -1,4 +1,4 @@
-//! Starts the service's tasks: the gRPC server, the background processing of orders and the optional relay, which
+//! Starts the service's tasks: the gRPC server, the background processing of orders, and optionally a relay. The relay
 //! publishes the outbox to Kafka.
 
 use std::{sync::Arc, time::Duration};
@@ -128,8 +128,8 @@ fn start_relay(service: &mut Service, settings: &Settings) -> Result<(), Error> 
 }
 
 /// Starts the restore check, the consumer, the gauges and the task that cancels overdue orders. The restore check
-/// detects whether the database has lost transactions, and rebuilds them from Kafka. Returns a handle for waiting until
-/// the check has passed.
+/// detects whether the database has lost transactions. If so, it rebuilds the lost data from Kafka. Returns a handle
+/// for waiting until the check has passed.
 async fn start_background(
     service: &mut Service,
     settings: &Settings,

@@ -99,15 +99,15 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     Ok(all.base)
 }
 
-/// All settings of order-service: [`Settings`] and the keys that were added after the first release. The new keys are
-/// separate, because adding a field to [`Settings`] would break code that constructs it.
+/// All settings of order-service: [`Settings`] and the settings that were added after the first release. The newer
+/// settings are separate, because adding a field to [`Settings`] would break code that constructs it.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct AllSettings {
     /// The settings that already existed in the first release.
     pub base: Settings,
-    /// `orders.max_wait_ms`: the maximum time that an order stays pending while events are not flowing between the
-    /// services.
+    /// `orders.max_wait_ms`: order timeouts are suspended while events are not flowing between the services. Even then,
+    /// an overdue order is cancelled when it reaches this age.
     pub max_wait_ms: u64,
     /// `orders.max_backlog_ms`: new orders are refused if finishing the open orders would take longer than this. The
     /// limit applies only while events are flowing between the services.

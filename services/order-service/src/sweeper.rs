@@ -1,10 +1,12 @@
-//! Cancels orders whose stock or payment result is overdue. The pipeline is **stalled** while events are not flowing
-//! between the services. The duration of a stall does not count towards an order's deadline.
+//! Cancels orders whose stock or payment result is overdue. The **pipeline** is the path that events take through the
+//! outboxes, Kafka and the other services. It is **stalled** while events are not flowing. The duration of a stall does
+//! not count towards an order's deadline.
 //!
 //! A **probe** checks that events flow. It waits until the other services have consumed all order events written so
 //! far. It then waits until this service has applied their replies. Probes run continuously. An overdue order is
-//! cancelled only if a probe has succeeded since the order's deadline, or if the order's age has reached `max_wait`.
-//! The first successful probe after a stall extends the deadlines by the length of the stall.
+//! normally cancelled only if a probe has succeeded since the order's deadline. An overdue order whose age has reached
+//! `max_wait` is cancelled without a probe. The first successful probe after a stall extends the deadlines by the
+//! length of the stall.
 
 use std::time::Duration;
 
@@ -51,8 +53,8 @@ impl Sweeper {
     }
 
     /// Repeatedly checks that events flow through the pipeline, and records each success. The loop needs no sleep after
-    /// a success, because each check takes about a second. A check waits for the other services to report which events
-    /// they have processed, and they report once a second.
+    /// a success, because each check takes about a second. That time is spent waiting for the other services, which
+    /// report once a second which events they have processed.
     async fn probe_pipeline(&self, mut probe: Probe) {
         loop {
             let round = async {

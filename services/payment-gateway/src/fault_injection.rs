@@ -25,8 +25,9 @@ const RANDOM_FAULTS: [Fault; 6] =
     [Fault::Slow, Fault::Hang, Fault::LoseReply, Fault::FailBefore, Fault::FailAfter, Fault::TooManyRequests];
 
 /// Chooses the fault for one attempt at a request. `attempt` starts at 1. Some payment tokens select a fault. Such a
-/// fault affects only the first attempt with each idempotency key, so that a retry succeeds. Every other attempt has a
-/// `percent` per cent chance of a fault. A hash of `key` and `attempt` decides whether a fault occurs, and which one.
+/// fault affects only the first attempt with each idempotency key, so that a retry succeeds. All remaining attempts get
+/// a fault with a probability of `percent` in 100. A hash of `key` and `attempt` decides whether a fault occurs, and
+/// which one.
 pub(crate) fn decide(token: &str, key: &str, attempt: i64, percent: u64) -> Fault {
     if attempt == 1 {
         let selected = match token {

@@ -6,9 +6,9 @@ use sha2::{Digest, Sha256};
 
 use crate::rules::{Answer, Authorization, Change, Payload, decide};
 
-/// Stores the response to a request, the resulting change to the authorization, and the ledger entry. Stores nothing
-/// and returns no row if the idempotency key already has a response. The same applies if the status of authorization $5
-/// has changed since the caller read it as $6.
+/// Stores the response to a request, the resulting change to the authorization, and the ledger entry. $5 is the
+/// authorization's id, and $6 is the status that the caller read earlier. If that status has since changed, the query
+/// stores nothing and returns no row. The same applies if the idempotency key already has a response.
 const RECORD: &str = "
     with answered as (
         insert into answers (idempotency_key, fingerprint, status, body)
@@ -45,8 +45,8 @@ impl From<DbErr> for Refusal {
     }
 }
 
-/// Counts a request with the idempotency key `key` as one attempt, regardless of its outcome. Returns the attempt's
-/// number.
+/// Increments the number of attempts for the idempotency key `key`, and returns the new number. Failed requests count
+/// as attempts too.
 pub(crate) async fn count_attempt(db: &DatabaseConnection, key: &str) -> Result<i64, DbErr> {
     let sql = "insert into attempts (idempotency_key, count) values ($1, 1)
                on conflict (idempotency_key) do update set count = attempts.count + 1 returning count";
@@ -100,7 +100,7 @@ pub(crate) async fn perform(
             return Ok(answer);
         }
         // Another request has changed the authorization's status, so reload it and decide again. The loop ends, because
-        // the status changes at most twice (authorized, captured, refunded).
+        // the status changes at most twice: from authorized to captured, and from captured to refunded.
         found = authorization(db, payload).await?;
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{settings, store::calls::Pick};
 
-/// The initial and minimum value of the concurrency limit, unless `gateway.workers` is lower.
+/// The initial and minimum value of the concurrency limit. If `gateway.workers` is lower, that setting is used instead.
 const MIN_CONCURRENCY: usize = 16;
 
 pub(crate) struct Circuit {
@@ -84,8 +84,9 @@ mod tests {
         })
     }
 
+    /// While the circuit breaker is open, it admits one trial call every `circuit_open_ms`.
     #[tokio::test(start_paused = true)]
-    async fn open_circuit_breaker_admits_one_trial_call_and_closes_if_the_provider_responds() {
+    async fn circuit_breaker_closes_after_a_successful_trial_call() {
         let mut circuit = circuit(4);
         circuit.record_failure();
         assert_eq!(circuit.admit(0), Some((Pick::LongestDue, 4)));

@@ -79,8 +79,9 @@ impl Gateway {
     }
 
     /// Sends `call`, unless the provider has executed it already. The idempotency key normally prevents a second
-    /// execution. The key is not enough after a database restore (`ask_provider` is set), or if the provider may have
-    /// expired it. In those cases, this method first queries the provider to see whether the operation has already run.
+    /// execution. The key is not enough in two cases: this service's database was restored (`ask_provider` is set), or
+    /// the provider may have expired the key. In both cases, this method first queries the provider to see whether the
+    /// operation has already run.
     pub(crate) async fn execute(&self, Leased { call, ask_provider, unwanted }: &Leased) -> Answer {
         let key_may_have_expired = call.attempts > 1 && call.age > self.key_retention;
         if !ask_provider && !key_may_have_expired {
@@ -195,8 +196,8 @@ fn classify(call: &Call, status: StatusCode, body: Body) -> Answer {
         }
         (409, _) if error == "in_flight" => Answer::Unclear(error),
         (403, _) => Answer::Denied(format!("{status}: {error}")),
-        // Retry after these statuses, because they do not show whether the operation ran. For example, wrong
-        // credentials or a proxy can cause these statuses.
+        // Retry the call, because these HTTP statuses do not show whether the operation ran. For example, they can come
+        // from a proxy or result from wrong credentials.
         (401 | 408 | 425 | 429 | 500..=599, _) => Answer::Unclear(format!("{status}: {error}")),
         _ if error.is_empty() => Answer::Unclear(status.to_string()),
         _ => Answer::Unexpected(format!("{status}: {error}")),

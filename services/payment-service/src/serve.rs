@@ -1,5 +1,5 @@
 //! Starts the service's tasks: the restore check, the consumer, the sender of provider calls and the gRPC server. The
-//! restore check detects whether the database has lost transactions, and rebuilds them from Kafka.
+//! restore check detects whether the database has lost transactions. If so, it rebuilds the lost data from Kafka.
 
 use std::{
     sync::{Arc, Mutex},

@@ -39,8 +39,8 @@ static CALLS: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&cata
 /// No other replica sends the call during the lease.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 const RETRY_DATABASE_AFTER: Duration = Duration::from_secs(1);
-/// After a response arrives, the `Worker` waits for more responses, to store them in one transaction. The wait is this
-/// duration times the number of calls still in flight, up to `GATHER_MAX`.
+/// After a response arrives, the `Worker` waits for more responses, so that it can store them in one transaction. It
+/// waits this long for each call that is still in flight, but at most `GATHER_MAX` in total.
 const GATHER_PER_CALL: Duration = Duration::from_millis(2);
 const GATHER_MAX: Duration = Duration::from_millis(50);
 
@@ -64,9 +64,9 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Returns whether provider calls are overdue for sending although the circuit breaker is closed. Such a delay is
-    /// this service's fault and not the provider's. While this returns true, order-service assumes that events are not
-    /// flowing, and suspends order timeouts.
+    /// Returns true if provider calls are overdue for sending and the circuit breaker is closed. A closed breaker means
+    /// that the provider is responding, so this service is causing the delay. While this returns true, order-service
+    /// assumes that events are not flowing, and suspends order timeouts.
     pub(crate) async fn has_backlog(self) -> Result<bool, sea_orm::DbErr> {
         let is_open = self.circuit().is_open();
         Ok(!is_open && with_timeout(calls::is_backlogged(&self.db)).await?)
@@ -116,8 +116,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Leases and starts as many due provider calls as the circuit breaker admits. Returns true if more calls may be
-    /// due.
+    /// Leases and starts the provider calls that are due, up to the number that the circuit breaker allows. Returns
+    /// true if more calls may be due.
     async fn start_due_calls(&self, in_flight: &mut InFlight) -> Result<bool, sea_orm::DbErr> {
         let Some((pick, limit)) = self.circuit().admit(in_flight.len()) else { return Ok(true) };
         let lease = Duration::from_millis(self.settings.timeout_ms) + LEASE_MARGIN;

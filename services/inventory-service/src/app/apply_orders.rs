@@ -17,17 +17,17 @@ use crate::{
     store::{self, stock},
 };
 
-/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting stock events to the
-/// outbox, addressed to `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
+/// Applies the events in `batch` that `consumer` has not applied yet. Appends the resulting stock events to the outbox,
+/// to be published to `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
 /// To avoid deadlocks, every batch takes its locks in the same sequence. It first locks rows in the inbox tables
-/// `dead_letter_waits` and `processed_outbox_ids`. It then locks the existing reservations and inserts the new ones,
-/// both sorted by order id. It locks the stock last, sorted by SKU.
+/// `dead_letter_waits` and `processed_outbox_ids`. It then locks the existing reservations, sorted by order id, and
+/// inserts the new ones, also sorted by order id. It locks the stock last, sorted by SKU.
 ///
-/// There is one exception. If a concurrent change to the stock invalidates the first attempt, this function tries again
-/// and locks the stock before it inserts the new reservations. That second attempt can deadlock with another batch that
-/// creates a reservation for the same order. Postgres then aborts one of the deadlocked batches, and its caller must
-/// retry it.
+/// There is one exception to this sequence. If a concurrent change to the stock invalidates the first attempt, this
+/// function tries again. The second attempt locks the stock before it inserts the new reservations. It can therefore
+/// deadlock with another batch that creates a reservation for the same order. Postgres then aborts one of the
+/// deadlocked batches, and its caller must retry it.
 ///
 /// # Errors
 /// Returns [`Error::Overtaken`] if a concurrent batch has created one of the reservations. Also returns an error if a
@@ -91,9 +91,8 @@ pub(crate) async fn apply(
         return Err(Error::Overtaken);
     }
     // The stock is locked as late as possible, because a lock on a popular SKU blocks every other batch until the
-    // commit. Unless `lock_first` is set, the reservations above were computed from stock levels that were read without
-    // a lock. Compute the reservations again from the locked levels, and abandon this attempt if the two results
-    // differ.
+    // commit. Without `lock_first`, the reservations above are based on an unlocked read, which may be stale by now.
+    // Compute the reservations again from the locked levels, and abandon this attempt if the two results differ.
     let levels = stock::lock(tx, &skus).await?;
     let rechecked = decide_with(levels.clone())?;
     if rechecked.reservations != reservations {

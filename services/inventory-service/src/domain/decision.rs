@@ -21,8 +21,9 @@ pub struct Decision {
     pub answers: Vec<Option<Event>>,
 }
 
-/// Computes the reservations, stock levels and stock events that result from applying `events` in order. `before` and
-/// `levels` must contain every existing reservation and SKU that the events refer to.
+/// Computes the reservations, stock levels and stock events that result from applying `events` in order. `before` must
+/// contain the existing reservations of the events' orders. `levels` must contain every stocked SKU that the events can
+/// affect.
 ///
 /// # Errors
 /// Returns [`NotReserved`] if an event confirms an order that has no reserved stock.

@@ -1,7 +1,7 @@
 //! The state machine of an order's stock reservation.
 //!
-//! A new order reserves all its lines or none. A confirmation commits the reservation. A cancellation releases it. If
-//! the cancellation arrives before `order.created`, the order never reserves any stock.
+//! A new order reserves stock either for all of its lines or for none of them. A confirmation commits the reservation.
+//! A cancellation releases it. If the cancellation arrives before `order.created`, the order never reserves any stock.
 
 use std::collections::BTreeMap;
 
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn reservation_takes_no_stock_unless_every_order_line_is_available() {
+    fn stock_is_reserved_only_if_every_order_line_is_available() {
         let mut stock = levels(&[("latte", 5), ("mocha", 1)]);
         assert_eq!(emitted_events(&[created(&[("latte", 2), ("mocha", 2)])], &mut stock), ["stock.rejected"]);
         assert_eq!(stock, levels(&[("latte", 5), ("mocha", 1)]));
@@ -243,8 +243,9 @@ mod tests {
         assert_eq!(emitted_events(&[created(&[("latte", 1)])], &mut stock), ["stock.rejected"]);
     }
 
+    /// Covers an unknown SKU, a quantity below one, and an order without lines.
     #[test]
-    fn reservation_is_rejected_for_an_unknown_sku_an_invalid_quantity_or_an_empty_order() {
+    fn reservation_is_rejected_for_an_invalid_order() {
         let mut stock = levels(&[("latte", 5)]);
         for lines in [&[("tea", 1)][..], &[("latte", 0)], &[("latte", -3)], &[]] {
             assert_eq!(emitted_events(&[created(lines)], &mut stock), ["stock.rejected"], "{lines:?}");
@@ -261,8 +262,9 @@ mod tests {
         assert_eq!(stock, levels(&[("latte", 3)]));
     }
 
+    /// Covers both reserved stock and committed stock.
     #[test]
-    fn cancellation_releases_reserved_or_committed_stock_once() {
+    fn cancellation_releases_the_stock_exactly_once() {
         let order = || created(&[("latte", 2)]);
         for events in
             [vec![order(), cancelled(), cancelled()], vec![order(), confirmed(), cancelled(), confirmed()]]
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn confirming_an_order_without_reserved_stock_returns_an_error() {
+    fn order_confirmation_fails_if_no_stock_is_reserved() {
         let mut stock = levels(&[]);
         assert!(Reservation::new(ID).apply(&confirmed(), &mut stock).is_err());
     }

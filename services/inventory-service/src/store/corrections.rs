@@ -18,8 +18,8 @@ pub(crate) async fn add(tx: &DatabaseTransaction, changes: Levels) -> Result<(),
 }
 
 /// Adds the totals in `stock_corrections` to table `stock`, and empties `stock_corrections`. If a stock level would
-/// fall below zero, the restore must have lost a restock. The level is then set to zero, and the shortfall is recorded
-/// as a restock. Returns the shortfall of each such SKU.
+/// fall below zero, a restock must have been lost in the database restore. The level is then set to zero, and the
+/// shortfall is recorded as a restock. Returns the shortfall of each such SKU.
 pub(crate) async fn apply(tx: &DatabaseTransaction) -> Result<Levels, DbErr> {
     let lost_skus =
         "insert into stock (sku, available) select sku, 0 from stock_corrections on conflict do nothing";

@@ -3,7 +3,7 @@
 use crate::fixture::{Inventory, order};
 
 #[tokio::test]
-async fn consuming_the_whole_topic_again_changes_no_stock_or_reservation() {
+async fn replay_of_the_whole_topic_has_no_further_effect() {
     let inventory = Inventory::new().await;
     let orders: Vec<_> = (1..=200).map(|n| order(n, &[("latte", 2)])).collect();
     inventory.send(&orders).await;

@@ -1,4 +1,5 @@
-//! Test fixture: an inventory-service with its own database and topic, and order records to send to it.
+//! Test fixture: an inventory-service with its own database and topic. Also builds the order records that tests send to
+//! the service.
 
 use std::{
     collections::BTreeMap,
@@ -63,7 +64,7 @@ impl Inventory {
         self.database.number(&format!("select available from stock where sku = '{sku}'")).await
     }
 
-    /// Returns the numbers of reservations, of reservations with the status `reserved`, and of outbox rows.
+    /// Returns three counts: all reservations, the reservations with the status `reserved`, and the outbox rows.
     pub(crate) async fn effects(&self) -> (i64, i64, i64) {
         (
             self.database.number("select count(*) from reservations").await,

@@ -55,9 +55,11 @@ async fn apply<const N: usize>(pool: &DatabaseConnection, events: [Event; N]) {
     assert!(accepted.iter().all(|one| *one == Accepted::New));
 }
 
-/// Each round runs four concurrent batches over the same orders and SKUs, each in a different sequence.
+/// Each round runs four concurrent batches on the same two orders. Two batches create the orders, and two cancel them.
+/// Within each pair, the batches list the orders in opposite sequence. The two orders also list their SKUs in opposite
+/// sequence.
 #[tokio::test]
-async fn concurrent_batches_that_list_orders_and_skus_in_opposite_sequence_do_not_deadlock() {
+async fn concurrent_batches_for_the_same_orders_do_not_deadlock() {
     let inventory = Inventory::new().await;
     let pool = inventory.database.pool().await;
     let before = (inventory.available("latte").await, inventory.available("mocha").await);
@@ -90,14 +92,16 @@ async fn concurrent_batches_do_not_reserve_more_items_than_are_in_stock() {
     assert_eq!(inventory.database.number(answers).await, 5);
 }
 
-/// An operator's session locks the rows in the opposite order, and Postgres aborts the consumer's transaction.
+/// An operator's session and the consumer lock two stock rows in opposite order. Postgres resolves the deadlock by
+/// aborting the consumer's transaction.
 #[tokio::test]
 async fn consumer_retries_the_whole_batch_after_postgres_aborts_it_for_a_deadlock() {
     let inventory = Inventory::new().await;
     let mut operator = inventory.database.client().await;
     let tx = operator.transaction().await.unwrap();
     // Postgres aborts the transaction that detects the deadlock first. The consumer checks for deadlocks after the
-    // default of one second. Delay the operator's check to 60 seconds, so that the consumer is aborted.
+    // default of one second. Delay the operator's check to 60 seconds, so that the consumer detects the deadlock first
+    // and is aborted.
     tx.batch_execute("set local deadlock_timeout = '60s'").await.unwrap();
     tx.batch_execute("select from stock where sku = 'mocha' for update").await.unwrap();
 

@@ -1,4 +1,5 @@
-//! inventory-service on a real Postgres and Kafka. Each event must take effect exactly once, however it is delivered.
+//! inventory-service on a real Postgres and Kafka. Each event must take effect exactly once, no matter how it is
+//! delivered.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
 mod delivery;

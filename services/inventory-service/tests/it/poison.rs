@@ -1,4 +1,5 @@
-//! An unreadable record becomes a dead letter with its reason, and the following records are still applied.
+//! An unreadable record goes to the dead-letter topic, with a header that says why it failed. The records after it are
+//! still applied.
 
 use events::{header, topic::dead_letter};
 
@@ -40,7 +41,7 @@ fn poison() -> Vec<(&'static str, Order)> {
 }
 
 #[tokio::test]
-async fn consumer_dead_letters_each_malformed_record_with_its_reason_and_applies_the_rest() {
+async fn malformed_records_are_dead_lettered_without_blocking_valid_ones() {
     let inventory = Inventory::new().await;
     let mut records = Vec::new();
     for (number, (_, bad)) in (100..).zip(poison()) {

@@ -12,7 +12,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_inventory-service");
 /// The process is killed after its database commit and before its offset commit. Every event is redelivered and takes
 /// effect once.
 #[tokio::test]
-async fn consumer_killed_between_database_commit_and_offset_commit_applies_each_event_once() {
+async fn each_event_takes_effect_once_despite_a_crash_before_the_offset_commit() {
     let inventory = Inventory::new().await;
     let orders: Vec<_> = (1..=30).map(|n| order(n, &[("latte", 1)])).collect();
     inventory.send(&orders).await;
@@ -56,8 +56,9 @@ async fn service_reports_ready_only_while_its_database_is_reachable() {
     testkit::assert_readiness_follows_database(PROGRAM, &inventory.database, &settings).await;
 }
 
+/// Covers a misspelt setting and an unknown value of `BREW_FAULT_INJECTION`.
 #[tokio::test]
-async fn service_refuses_to_start_with_a_misspelt_setting_or_an_unknown_fault_injection_name() {
+async fn service_refuses_to_start_with_an_invalid_configuration() {
     let typo = run_to_end(PROGRAM, &[], &[("BREW__CONSUMER__GRUOP", "x")]).await;
     assert!(!typo.status.success());
     assert!(String::from_utf8(typo.stderr).unwrap().contains("`consumer.gruop`"));

@@ -1,5 +1,6 @@
-//! Tests redriving, which sends dead letters back to their original topic. An event takes effect once, however often it
-//! is redriven. With the setting `consumer.dead_letter_aggregates_wait`, each aggregate's events also stay in order.
+//! Tests redriving, which sends dead letters back to their original topic. An event takes effect once, no matter how
+//! often it is redriven. With the setting `consumer.dead_letter_aggregates_wait`, each aggregate's events also stay in
+//! order.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -71,7 +72,7 @@ fn cancelled() -> Order {
 }
 
 #[tokio::test]
-async fn dead_letter_redriven_twice_takes_effect_once() {
+async fn dead_letter_takes_effect_once_even_if_it_is_redriven_twice() {
     let inventory = Inventory::new().await;
     inventory.reject_order_13().await;
     let orders: Vec<_> = (1..=20).map(|n| order(n, &[("latte", 1)])).collect();
@@ -83,8 +84,8 @@ async fn dead_letter_redriven_twice_takes_effect_once() {
     let dead = inventory.read_dead_letters().await;
     assert_eq!(dead.len(), 1);
     redrive_all(&[&dead[0]]).await;
-    // Redrive the record again, as an operator would if the first redrive had crashed before recording its progress.
-    // The second copy is skipped as a duplicate.
+    // Redrive the record again. An operator would do this if the first redrive had crashed before recording its
+    // progress. The second copy is skipped as a duplicate.
     redrive_all(&[&dead[0]]).await;
     assert_eq!(inventory.consume("a").await, (1, 1, 0));
     assert_eq!(inventory.effects().await, (20, 20, 20));
@@ -113,8 +114,8 @@ async fn events_blocked_behind_a_dead_letter_are_applied_in_order_after_a_redriv
     assert_eq!(inventory.consume_in_order().await, (0, 0, 2));
     assert_eq!((inventory.waiting().await, inventory.read_dead_letters().await.len()), (2, 2));
 
-    // Order 13's cancellation arrives after its redriven creation and before its redriven confirmation. The
-    // cancellation must not be applied before the confirmation.
+    // Order 13's events now arrive in this sequence: the redriven `order.created`, a new cancellation, and the redriven
+    // confirmation. The cancellation must not be applied before the confirmation.
     inventory.accept_order_13().await;
     let dead = inventory.read_dead_letters().await;
     redrive_all(&[&dead[0]]).await;

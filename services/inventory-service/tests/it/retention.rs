@@ -12,8 +12,9 @@ use crate::fixture::{CONSUMER, Inventory};
 /// How long a test topic can keep a record: its `retention.ms` (one hour) plus the broker's `segment.ms` (one week).
 const TOPIC_MS: u64 = 3_600_000 + 604_800_000;
 
+/// With this retention, the inbox would prune an event's id while Kafka can still redeliver the event.
 #[tokio::test]
-async fn service_refuses_to_start_if_the_inbox_would_prune_ids_that_can_still_be_redelivered() {
+async fn service_refuses_to_start_if_the_inbox_retention_is_too_short() {
     let inventory = Inventory::new().await;
     let brokers = testkit::kafka().brokers;
     let settings = [
@@ -37,7 +38,7 @@ async fn service_refuses_to_start_if_the_inbox_would_prune_ids_that_can_still_be
     );
 }
 
-/// The lookup also fails if the broker is unreachable or the topic does not exist.
+/// Also checks that the lookup fails if the broker is unreachable or the topic does not exist.
 #[tokio::test]
 async fn topic_retention_lookup_returns_the_sum_of_retention_ms_and_segment_ms() {
     let inventory = Inventory::new().await;
@@ -53,7 +54,7 @@ async fn topic_retention_lookup_returns_the_sum_of_retention_ms_and_segment_ms()
 /// While the broker is down, the service cannot read the topics' retention. It does not know which events can still be
 /// redelivered, so it must not prune any inbox row. The gRPC API needs no broker, so the service still starts.
 #[tokio::test]
-async fn service_starts_and_prunes_no_inbox_rows_while_the_broker_is_down() {
+async fn inbox_is_not_pruned_while_the_broker_is_down() {
     let inventory = Inventory::new().await;
     let sql = "insert into processed_outbox_ids (outbox_id, source, event_id, consumer, processed_at)
                values (1, 'order-service', gen_random_uuid(), $1, now() - interval '90 days')";
@@ -91,8 +92,8 @@ async fn running_service_prunes_only_inbox_rows_older_than_the_retention() {
     let shutdown = CancellationToken::new();
     let service = serve(settings, Options::default(), Arc::new(Tally::default()), shutdown.clone());
     let watch = async {
-        // The inbox retention is one week plus 95 minutes. Only the nine ids whose age is one week plus 10 to 90
-        // minutes must remain.
+        // The inbox retention is one week plus 95 minutes. The 20 rows are one week plus 10, 20, ... 200 minutes old,
+        // so only the newest nine must remain.
         let left = "select count(*) from processed_outbox_ids";
         testkit::until("expired ids to be pruned", async || {
             (inventory.database.number(left).await == 9).then_some(())

@@ -1,5 +1,5 @@
-//! An order reserves all its lines or none, and stock never falls below zero. Each order results in a stock event that
-//! continues the order's trace.
+//! An order reserves stock either for all of its lines or for none of them. Stock never falls below zero. Each order
+//! results in a stock event that continues the order's trace.
 
 use crate::fixture::{Inventory, order};
 

@@ -1,5 +1,5 @@
 //! Checks the spans that an event produces in a service. These tests need their own process, because they install a
-//! global tracer, which would change the trace context in the outbox rows of other tests.
+//! global tracer. That tracer would change the trace context in the outbox rows of other tests.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test that cannot go on fails")]
 
 #[path = "../it/fixture.rs"]
@@ -63,8 +63,9 @@ fn processed(order: &Order) -> Vec<SpanData> {
     .collect()
 }
 
+/// Checks the name, kind, parent, links and attributes of the spans.
 #[tokio::test]
-async fn spans_of_a_consumed_event_have_the_expected_names_kinds_parents_links_and_attributes() {
+async fn consumed_event_produces_the_expected_spans() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let answers = testkit::topic(&testkit::kafka(), None).await;
@@ -130,12 +131,14 @@ async fn spans_of_a_consumed_event_have_the_expected_names_kinds_parents_links_a
     spans.iter().for_each(assert_documented);
 }
 
+/// The batch starts with duplicates. Their traces must not get the SQL spans.
 #[tokio::test]
-async fn sql_spans_join_the_trace_of_the_first_new_event_when_a_batch_starts_with_duplicates() {
+async fn sql_spans_belong_to_the_trace_of_the_first_new_event_in_a_batch() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
-    // Every Kafka partition gets at least one of these 40 orders. Consumer group `b` below starts at the first record,
-    // so it reads a duplicate before the new order, whichever partition the new order is in.
+    // Every Kafka partition gets at least one of these 40 orders. Whichever partition the new order lands in, an old
+    // order therefore comes before it. Consumer group `b` below starts at the first record, so it reads that old order
+    // as a duplicate.
     let old: Vec<Order> = (1..=40).map(|number| traced(number, "01").0).collect();
     inventory.send(&old).await;
     assert_eq!(inventory.consume("a").await, (40, 0, 0));
@@ -212,7 +215,7 @@ async fn unsampled_event_produces_no_spans_and_the_resulting_outbox_row_is_unsam
 }
 
 #[tokio::test]
-async fn sending_a_dead_letter_creates_a_span_in_the_trace_of_the_failed_record() {
+async fn dead_letter_is_sent_in_the_trace_of_the_failed_record() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     let (order, created) = traced(1, "01");
@@ -225,8 +228,9 @@ async fn sending_a_dead_letter_creates_a_span_in_the_trace_of_the_failed_record(
     assert_documented(dead_letter);
 }
 
+/// Only server spans and consumer spans may be the root of a trace.
 #[tokio::test]
-async fn only_server_and_consumer_spans_may_start_a_trace_while_the_service_is_idle() {
+async fn background_polling_starts_no_traces() {
     LazyLock::force(&SPANS);
     let inventory = Inventory::new().await;
     // The consumer joins its group and finds no records. The relay then polls an empty outbox.

@@ -15,8 +15,8 @@ use crate::{
     store,
 };
 
-/// Applies the events in `batch` that `consumer` has not applied yet, and appends the resulting order events to the
-/// outbox, addressed to `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
+/// Applies the events in `batch` that `consumer` has not applied yet. Appends the resulting order events to the outbox,
+/// to be published to `topic`. Returns the inbox's result for each event (such as new or duplicate), in batch order.
 ///
 /// Two batches cannot deadlock, because every batch takes its locks in the same sequence. It first locks rows in the
 /// inbox tables `dead_letter_waits` and `processed_outbox_ids`, and then locks the orders, sorted by id.

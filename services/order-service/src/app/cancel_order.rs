@@ -11,8 +11,8 @@ use crate::{
     store,
 };
 
-/// Cancels order `id`, appends `order.cancelled` to the outbox for `topic`, and returns the updated order. Cancelling
-/// an order again changes nothing.
+/// Cancels order `id`, appends `order.cancelled` to the outbox for `topic`, and returns the updated order. If the order
+/// is already cancelled, nothing changes.
 ///
 /// # Errors
 /// Returns [`Error::NoOrder`] if the order does not exist, and [`Error::Refused`] if it is completed. Also returns an

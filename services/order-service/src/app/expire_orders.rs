@@ -16,7 +16,8 @@ use crate::{
 const BATCH: i64 = 100;
 
 /// Cancels up to 100 pending orders that are past their deadline, and appends `order.cancelled` to the outbox for
-/// `topic`. Returns the number of cancelled orders. Several tasks can run this at once, because it skips locked orders.
+/// `topic`. Returns the number of cancelled orders. The function skips locked orders, so several tasks can run it at
+/// once.
 ///
 /// # Errors
 /// Returns an error if a query fails. The transaction is then rolled back.

@@ -24,7 +24,8 @@ pub struct Placed {
 }
 
 /// Stores the order `new`, and appends `order.created` to the outbox for `topic`. A repeated request gets its existing
-/// order back. The order is cancelled unless both the stock and the payment result arrive within `answer_timeout`.
+/// order back. If the stock result or the payment result does not arrive within `answer_timeout`, the order is
+/// cancelled later.
 ///
 /// # Errors
 /// Returns [`Error::KeyReused`] if the idempotency key was used with a different body, and [`Error::Invalid`] if a SKU
@@ -41,9 +42,9 @@ pub async fn place_order(
     let trace = telemetry::context::current();
     let tx = db.begin().await?;
     let priced = new.clone().price(&store::menu::find(&tx, &new.skus()).await?);
-    // Different customers may use the same idempotency key, but the key column is unique across all customers. The key
-    // is stored unchanged for the first customer who uses it. For any other customer, the customer's name is appended
-    // to the stored key.
+    // Different customers may use the same idempotency key, but the key column is unique across all customers. The
+    // first customer's key is stored unchanged. If a later customer uses the same key, it is stored with that
+    // customer's name appended.
     for key in [new.idempotency_key(), &new.customer_scoped_key()] {
         if let Ok(order) = priced.clone() {
             let placing = Placing { order, key, fingerprint: new.fingerprint(), trace: &trace };
@@ -65,9 +66,9 @@ pub async fn place_order(
     Err(priced.map_or_else(Error::Invalid, |_| Error::KeyReused))
 }
 
-/// Places many orders in one transaction, each in its own trace. Returns one result per request. The result is `None`
-/// if the request's idempotency key is already in use or its order cannot be priced. The caller must pass such a
-/// request to [`place_order`], which handles repeats and reports errors.
+/// Places many orders in one transaction. Each order keeps its own trace context. Returns one result per request. The
+/// result is `None` if the request's idempotency key is already in use or its order cannot be priced. The caller must
+/// pass such a request to [`place_order`], which handles repeats and reports errors.
 pub(crate) async fn place_orders(
     db: &DatabaseConnection,
     topic: &str,
@@ -92,8 +93,8 @@ pub(crate) async fn place_orders(
     Ok(requests.iter().map(|(new, _)| placed.remove(new.idempotency_key())).collect())
 }
 
-/// Stores the orders whose idempotency keys are not in use yet, with their lines and their outbox events. Returns the
-/// stored orders by idempotency key.
+/// Stores each order with its lines and its outbox event. Skips an order whose idempotency key is already in use.
+/// Returns a map from idempotency key to stored order.
 async fn insert<'a>(
     tx: &DatabaseTransaction,
     topic: &str,

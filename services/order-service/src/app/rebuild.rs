@@ -43,10 +43,10 @@ impl Rebuild for Rebuilder {
             && saga.status == OrderStatus::Pending
             && restored::has_own_event(tx, order_id).await?;
         let (step, cause) = if number_reused {
-            // A new order has taken the number of an old order that exists only in Kafka. This happens only if the
-            // service was started with an empty database while its topics already had events. The new order can never
-            // complete, because the other services already know its number and ignore it. Cancel the new order, but
-            // append no `order.cancelled` event, because the other services would apply that event to the old order.
+            // A new order has the same id as an old order that exists only in Kafka. This happens only if the service
+            // was started with an empty database while its topics already had events. The new order can never complete,
+            // because the other services have already seen its id and ignore the order. Cancel the new order without
+            // appending an `order.cancelled` event. The other services would apply that event to the old order.
             record_finding(tx, subject, "a new order took the number of a lost one and was cancelled")
                 .await?;
             (saga.apply(Input::TimedOut)?.pop(), "number_reused")

@@ -95,8 +95,8 @@ impl NewOrder {
     }
 
     /// Returns the idempotency key with the customer's name appended. This form is stored when another customer has
-    /// already used the same key. The result cannot collide with a client's key, because it contains a space, which
-    /// clients may not use.
+    /// already used the same key. The result contains a space, which a client's key may not contain, so the two cannot
+    /// collide.
     pub(crate) fn customer_scoped_key(&self) -> String {
         format!("{} {}", self.idempotency_key, self.customer)
     }
@@ -219,9 +219,10 @@ mod tests {
         }
     }
 
-    /// Also checks that the total of a valid order is the sum of its lines.
+    /// Covers an overflowing total, an unknown SKU and mixed currencies. Also checks that the total of a valid order is
+    /// the sum of its lines.
     #[test]
-    fn pricing_rejects_an_overflowing_total_an_unknown_sku_and_mixed_currencies() {
+    fn order_that_cannot_be_priced_is_rejected() {
         let order = |lines| NewOrder::parse("ada".to_owned(), lines, KEY.to_owned(), String::new()).unwrap();
         let menu = BTreeMap::from([
             (Sku("latte".to_owned()), item(420, "EUR")),

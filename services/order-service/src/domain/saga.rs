@@ -22,7 +22,8 @@ pub enum OrderStatus {
 }
 
 impl OrderStatus {
-    /// Whether the status can no longer change. The other services may still be undoing a cancelled order.
+    /// Whether the status can no longer change. `Cancelled` is final even while the other services are still undoing
+    /// the reservation and the payment.
     #[must_use]
     pub fn is_final(self) -> bool {
         match self {
@@ -195,7 +196,7 @@ impl Saga {
         Some(self.go(to, |_| event.clone()))
     }
 
-    /// Stores the stock or payment state from `event`, unless the order already has a more advanced state. A repeated
+    /// Stores the stock or payment state from `event`, unless the order has already recorded a later stage. A repeated
     /// or late event therefore cannot move the state backwards.
     fn note(&mut self, event: &Event) {
         let (stock, payment) = match event {

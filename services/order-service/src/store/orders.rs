@@ -48,8 +48,8 @@ impl ActiveModelBehavior for ActiveModel {}
 
 /// Inserts a batch of orders and their lines. The deadline `answer_due_at` comes from the database's clock, because the
 /// query for overdue orders uses that clock too. The `not exists` clause filters out repeated requests. With
-/// `on conflict` alone, each repeat would use up an order number from the sequence. The orders are inserted sorted by
-/// idempotency key, so that two batches cannot deadlock.
+/// `on conflict` alone, each repeated request would waste a value of the order id sequence. The orders are inserted
+/// sorted by idempotency key, so that two batches cannot deadlock.
 const INSERT: &str = "
     with new as (
         select *
@@ -79,9 +79,9 @@ pub(crate) struct Placing<'a> {
     pub(crate) trace: &'a BTreeMap<String, String>,
 }
 
-/// Stores `orders`, which must have distinct idempotency keys, and their lines. Returns each stored order's id and
-/// creation time by key. Skips an order whose key is already in use. If an uncommitted transaction has inserted the
-/// same key, waits for that transaction first.
+/// Stores `orders` and their lines. The orders must have distinct idempotency keys. Returns a map from each stored
+/// order's key to its id and creation time. Skips an order whose key is already in use. If an uncommitted transaction
+/// has inserted the same key, waits for that transaction first.
 pub(crate) async fn insert(
     tx: &impl ConnectionTrait,
     orders: &[Placing<'_>],

@@ -8,8 +8,8 @@ use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
 use super::statement;
 
 /// Extends the deadlines of pending orders by the time that each order spent waiting during a pipeline stall. A stall
-/// is a gap of more than five seconds between two calls of [`record_flowing`]. This query and the Kafka consumer both
-/// lock orders sorted by id, so they cannot deadlock.
+/// is a gap of more than five seconds between two calls of [`record_flowing`]. This query cannot deadlock with the
+/// Kafka consumer, because both lock the orders in ascending id order.
 const EXTEND_DEADLINES: &str = "
     with stalled as (
         select id, now() - greatest(flowing_at, created_at) as stall

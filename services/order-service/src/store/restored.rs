@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::statement;
 
-/// Recreates an order and its lines from the `order.created` event, after they were lost in a database restore. Events
-/// carry no personal data, so the customer is unknown.
+/// Recreates an order that was lost in a database restore. The order and its lines come from the `order.created` event.
+/// Events carry no personal data, so the customer is unknown.
 pub(crate) async fn insert(
     tx: &DatabaseTransaction,
     envelope: &Envelope,
@@ -47,9 +47,9 @@ pub(crate) async fn has_own_event(tx: &DatabaseTransaction, id: OrderId) -> Resu
     Ok(tx.query_one_raw(statement(sql, [id.0.into(), id.to_string().into()])).await?.is_some())
 }
 
-/// Prepares the sequence of order numbers after the database has been checked for lost transactions. If data was lost,
-/// advances the sequence past every number that may have been issued. If Postgres only restarted and lost no data, the
-/// numbers continue without a gap.
+/// Makes sure that no order id is issued twice. Call this after the database has been checked for lost transactions. If
+/// data was lost, it advances the id sequence past every id that may have been issued. If Postgres only restarted and
+/// lost no data, the ids continue without a gap.
 pub(crate) async fn update_numbering(tx: &DatabaseTransaction, data_lost: bool) -> Result<(), DbErr> {
     let resume = "
         update order_numbering set incarnation = database_incarnation()

@@ -1,4 +1,4 @@
-//! Reads and writes each order's state (its `Saga`) in table `orders`, and its state transitions in table
+//! Reads and writes each order's state (its `Saga`) in table `orders`. Also records the state transitions in table
 //! `order_history`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ select h.order_id, h.version, h.from_status, h.to_status, h.cause, nullif(h.even
   from unnest($1::bigint[], $2::bigint[], $3::text[], $4::text[], $5::text[], $6::text[])
        as h(order_id, version, from_status, to_status, cause, event_id)";
 
-/// Returns the age in seconds of the oldest open order, with one index lookup each for pending and confirmed orders.
+/// Returns the age in seconds of the oldest pending or confirmed order. It needs one index lookup for each status.
 /// Pending orders are indexed by their deadline, `answer_due_at`. That index also sorts them by age, because the
 /// deadline is a fixed time after an order's creation. The result is approximate if deadlines were extended after an
 /// outage.
@@ -159,8 +159,8 @@ fn read_locked(row: &QueryResult) -> Result<(OrderId, Locked), DbErr> {
         cancel_reason,
         version: row.try_get("", "version")?,
     };
-    // Treat an unreadable trace context as empty, so that it cannot make the order fail. Only this service writes the
-    // column, so it should always be readable.
+    // Treat an unreadable trace context as empty, so that a tracing problem cannot block the order. This should never
+    // happen, because only this service writes the column.
     let trace = serde_json::from_str(&text("trace")?).unwrap_or_default();
     Ok((order_id, Locked { saga, trace, age_s: row.try_get("", "age_s")? }))
 }

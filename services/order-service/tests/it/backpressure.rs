@@ -1,5 +1,6 @@
-//! Tests how `PlaceOrder` behaves when many orders are open. SQL statements change the orders in place of the pipeline
-//! (Kafka and the other services). The pipeline counts as stalled while no order makes progress.
+//! Tests how `PlaceOrder` behaves when many orders are open. The tests run without the pipeline (Kafka and the other
+//! services). They simulate it by updating orders with SQL. The pipeline counts as stalled while no order makes
+//! progress.
 
 use testkit::until;
 use tonic::Code;
@@ -9,7 +10,7 @@ use crate::fixture::{Shop, order};
 const FINISH: &str = "update orders set status = 'cancelled', cancel_reason = 'requested'";
 
 #[tokio::test]
-async fn place_order_is_rejected_at_the_open_order_limit_until_some_orders_finish() {
+async fn new_orders_are_rejected_while_too_many_orders_are_open() {
     let shop = Shop::open_with_all(|all| all.max_open = 3).await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     for _ in 0..3 {
@@ -25,8 +26,9 @@ async fn place_order_is_rejected_at_the_open_order_limit_until_some_orders_finis
     until("an order to be accepted", async || place().await.ok()).await;
 }
 
+/// With 5,000 open orders, a new order is rejected while the pipeline is running, but accepted while it is stalled.
 #[tokio::test]
-async fn large_backlog_causes_new_orders_to_be_rejected_only_while_orders_are_being_processed() {
+async fn backlog_limit_applies_only_while_orders_are_making_progress() {
     let shop = Shop::open().await;
     let place = async || shop.place(order(&[("latte", 1)])).await;
     let client = shop.database.client().await;

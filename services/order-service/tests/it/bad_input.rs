@@ -1,4 +1,4 @@
-//! An invalid request gets an error that names the field, and stores nothing.
+//! An invalid request stores nothing. Its error names the invalid field.
 
 use proto::order::v1::{GetOrderRequest, ListOrdersRequest, PlaceOrderRequest};
 use tonic::Code;
@@ -39,8 +39,9 @@ async fn place_order_names_the_invalid_field_in_its_error_and_stores_nothing() {
     assert_eq!(shop.rows().await, (0, 0, 0));
 }
 
+/// Covers the order id of `GetOrder`, and the page size, page token and customer of `ListOrders`.
 #[tokio::test]
-async fn get_order_and_list_orders_reject_invalid_ids_and_page_parameters() {
+async fn read_only_rpcs_reject_invalid_arguments() {
     let mut shop = Shop::open().await;
     for order_id in ["", "42", "order-", "order-0", "order-1; drop table orders"] {
         let request = GetOrderRequest { order_id: order_id.to_owned() };

@@ -1,4 +1,5 @@
-//! Test fixture: an order-service that consumes from a real Kafka, and stock and payment events to send to it.
+//! Test fixture: an order-service that consumes from a real Kafka. Also builds the stock and payment events that tests
+//! send to the service.
 
 use events::{
     Event, OrderId, PaymentAuthorized, PaymentCaptureFailed, PaymentCaptured, PaymentDeclined, PaymentVoided,

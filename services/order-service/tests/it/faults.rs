@@ -21,7 +21,7 @@ async fn place_order_stores_no_order_if_the_outbox_insert_fails() {
 
 /// A trigger terminates the Postgres session after the order's insert and before the event's insert.
 #[tokio::test]
-async fn place_order_stores_nothing_if_the_connection_dies_between_order_and_outbox_insert() {
+async fn order_is_not_stored_if_the_connection_dies_before_the_outbox_insert() {
     let shop = Shop::open().await;
     let client = shop.database.client().await;
     client
@@ -88,8 +88,8 @@ async fn grpc_call_over_the_concurrency_limit_is_rejected_and_the_earlier_calls_
     assert_eq!(shop.rows().await, (five, five, five));
 }
 
-/// In this test, a database connection takes longer to open than a gRPC call may wait. The calls time out, but their
-/// connection attempts must continue. Otherwise no connection would ever open under load.
+/// In this test, opening a database connection takes longer than a gRPC call is allowed to wait for one. The calls time
+/// out, but their connection attempts must continue. Otherwise no connection would ever open under load.
 #[tokio::test]
 async fn slow_database_connection_attempts_continue_after_their_grpc_calls_time_out() {
     let proxy = testkit::Proxy::start().await;

@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fixture::order;
 
-/// Two instances share a database, and each polls the outbox only every ten minutes. An order placed at either instance
-/// is still published immediately, in order and once. No other publisher runs, so the instances must also create the
-/// outbox table's partitions.
+/// Two instances share a database, and each polls the outbox only every ten minutes. Each order's event must still be
+/// published immediately, whichever instance took the order. No event may be duplicated or reordered. No other
+/// publisher runs, so the instances must also create the outbox table's partitions.
 #[tokio::test]
 async fn in_process_relays_publish_order_events_and_create_the_outbox_partitions() {
     let database = testkit::database(migrations()).await;

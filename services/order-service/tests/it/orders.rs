@@ -13,7 +13,7 @@ use tonic_reflection::pb::v1::{
 use crate::fixture::{Shop, order};
 
 #[tokio::test]
-async fn place_order_stores_the_order_its_lines_and_its_outbox_event() {
+async fn placed_order_is_stored_with_its_lines_and_its_outbox_event() {
     let shop = Shop::open().await;
     let placed = shop.place(order(&[("latte", 2), ("croissant", 1)])).await.unwrap();
     let order = placed.order.unwrap();
@@ -38,8 +38,9 @@ async fn place_order_stores_the_order_its_lines_and_its_outbox_event() {
     assert!(!row.get::<_, &str>(4).contains("ada"), "an event carries no personal data");
 }
 
+/// `ListOrders` returns the newest orders first.
 #[tokio::test]
-async fn get_order_finds_an_order_by_id_and_list_orders_returns_pages_newest_first() {
+async fn orders_can_be_fetched_by_id_or_listed_in_pages() {
     let mut shop = Shop::open().await;
     for quantity in 1..=5 {
         shop.place(order(&[("latte", quantity)])).await.unwrap();

@@ -1,5 +1,5 @@
-//! Tests span export as configured by the standard `OTEL_*` variables, including export to a collector that requires
-//! TLS.
+//! Tests that the service exports spans according to the standard `OTEL_*` variables. One test uses a collector that
+//! requires TLS.
 
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,

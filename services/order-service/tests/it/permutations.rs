@@ -1,5 +1,5 @@
-//! Delivers an order's stock and payment events twice each and in every possible sequence, over a real Kafka and
-//! Postgres. The order's final status must not depend on the sequence.
+//! Delivers an order's stock and payment events in every possible sequence, with each event sent twice. The test uses a
+//! real Kafka and Postgres. The order's final status must not depend on the sequence.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ async fn order_reaches_the_same_final_status_for_every_permutation_of_duplicated
         assert_eq!(row.get::<_, &str>(1), *status, "after {messages:?}");
     }
     // Check that no order has two outbox events of the same type. A second event would show that a duplicate was
-    // applied, which counting the inbox rows cannot detect.
+    // applied. The number of inbox rows would not reveal that.
     let twice =
         "select count(*) from (select from outbox group by aggregate_id, event_type having count(*) > 1) t";
     assert_eq!(shop.database.number(twice).await, 0);

@@ -58,7 +58,7 @@ async fn migrate_command_creates_the_schema_and_can_run_twice() {
 /// While a migration waits for a table lock, Postgres queues all writers behind it. The migration must therefore give
 /// up its wait and retry later.
 #[tokio::test]
-async fn migration_waiting_for_a_table_lock_times_out_and_retries_so_that_writers_proceed() {
+async fn migration_that_waits_for_a_table_lock_does_not_block_writers_indefinitely() {
     let database = testkit::database(Vec::new()).await;
     let pool = database.pool().await;
     let create_table = Migration::new("one", "create table t (id int)", "drop table t");

@@ -76,7 +76,7 @@ async fn status(shop: &Shop) -> (OrderStatus, String) {
 }
 
 #[tokio::test]
-async fn successful_order_is_confirmed_then_completed_and_both_steps_are_in_its_history() {
+async fn history_of_a_successful_order_records_its_confirmation_and_completion() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let pool = shop.database.pool().await;
@@ -170,7 +170,7 @@ async fn order_reaches_exactly_one_final_status_when_cancellation_and_completion
 
 /// Also checks that `CancelOrder` rejects a malformed or unknown order id.
 #[tokio::test]
-async fn cancelling_an_order_twice_appends_only_one_cancellation_event() {
+async fn repeated_cancellation_appends_no_second_event() {
     let mut shop = Shop::open().await;
     let cancel = |id: &str| CancelOrderRequest { order_id: id.to_owned() };
     assert_eq!(shop.client.cancel_order(cancel("42")).await.unwrap_err().code(), Code::InvalidArgument);
@@ -183,8 +183,9 @@ async fn cancelling_an_order_twice_appends_only_one_cancellation_event() {
     assert_eq!(outbox_event_types(&shop.database).await, ["order.created", "order.cancelled"]);
 }
 
+/// One event has the wrong amount, and the other refers to an unknown order.
 #[tokio::test]
-async fn applying_an_event_with_a_wrong_amount_or_an_unknown_order_fails_and_stores_nothing() {
+async fn invalid_event_is_rejected_and_nothing_is_stored() {
     let shop = Shop::open().await;
     shop.place(order(&[("latte", 1)])).await.unwrap();
     let pool = shop.database.pool().await;
@@ -195,9 +196,10 @@ async fn applying_an_event_with_a_wrong_amount_or_an_unknown_order_fails_and_sto
     assert_eq!(status(&shop).await.0, OrderStatus::Pending);
 }
 
-/// An invalid event becomes a dead letter with its reason. The valid events around it are applied.
+/// An invalid event goes to the dead-letter topic, with a header that says why it failed. The valid events before and
+/// after it are applied.
 #[tokio::test]
-async fn consumer_applies_valid_events_and_dead_letters_invalid_ones() {
+async fn invalid_events_are_dead_lettered_without_blocking_valid_ones() {
     let mut shop = ConsumingShop::open().await;
     shop.client.place_order(order(&[("latte", 1)])).await.unwrap();
     let unknown = answer(OrderId(99), "stock.committed");

@@ -130,8 +130,8 @@ async fn gateway_reports_ready_only_while_its_database_is_reachable() {
     testkit::assert_readiness_follows_database(program, &database, &[("BREW__HTTP__ADDRESS", &http)]).await;
 }
 
-/// The token `tok_delay_200` pauses each request after it has read the authorization and before it stores its response.
-/// All three requests therefore read the authorization before any of them changes it.
+/// The token `tok_delay_200` makes each request pause between reading the authorization and storing the response. All
+/// three requests therefore read the authorization before any of them changes it.
 #[tokio::test]
 async fn only_one_operation_succeeds_when_a_capture_races_with_a_void() {
     let gateway = Gateway::open().await;

@@ -66,9 +66,9 @@ pub(crate) async fn apply(tx: &DatabaseTransaction, events: &[(&Envelope, &Event
     Ok(calls.len())
 }
 
-/// Deletes each cancelled order's authorization call, if the call has never been attempted. A provider outage makes
-/// many orders time out. Sending their calls afterwards would delay the calls of open orders, which could then time out
-/// too.
+/// Deletes each cancelled order's authorization call, if the call has never been attempted. This matters after a
+/// provider outage, during which many orders time out and are cancelled. Sending their calls would delay the calls of
+/// open orders, and those orders could then time out too.
 async fn withdraw_cancelled(tx: &DatabaseTransaction, mut before: Payments) -> Result<(), Error> {
     before.retain(|_, payment| payment.wasted().is_some());
     if before.is_empty() {

@@ -4,8 +4,9 @@
 //! second execution, for two reasons. Providers expire keys. Also, Brew's first release used random keys, which cannot
 //! be reproduced by replaying the events.
 //!
-//! The rebuild therefore sets the flag `ask_provider` on every payment that it rebuilds or that has a pending call. The
-//! service looks up a flagged payment at the provider before it sends any call for it.
+//! The rebuild therefore sets the flag `ask_provider` on every rebuilt payment, and on every payment with a pending
+//! provider call. Before the service sends a call for a flagged payment, it queries the provider for the payment's
+//! state.
 
 use events::{Envelope, Event};
 use messaging::Delivery;

@@ -15,8 +15,8 @@ use crate::{
 };
 
 /// Applies `outcome`, which shows that the provider executed or refused `call`. Updates the payment, stores any
-/// follow-up call, and appends the payment event to the outbox for `topic`. Returns false if the response to another
-/// attempt at the same call was already applied.
+/// follow-up call, and appends the payment event to the outbox for `topic`. Returns false if `call` was attempted more
+/// than once and another attempt's response was already applied.
 ///
 /// # Errors
 /// Returns an error if a query fails, or if the provider refused a void or a refund. Nothing is changed after an error.
@@ -38,9 +38,9 @@ pub(crate) struct Settled {
 }
 
 /// Applies the provider's responses to several calls in one transaction. For each response, it updates the payment,
-/// stores any follow-up call, and appends the payment event to the outbox. It fails until the database has been checked
-/// for transactions that were lost in a restore. `Fence::Optional` also accepts a database on which that check was
-/// never started.
+/// stores any follow-up call, and appends the payment event to the outbox. The function fails if the database has not
+/// yet been checked for transactions that were lost in a restore. `Fence::Optional` makes an exception for a database
+/// on which no such check was ever started.
 pub(crate) async fn settle_calls(
     fence: Fence,
     db: &DatabaseConnection,
@@ -95,8 +95,8 @@ pub async fn give_up_call(db: &DatabaseConnection, call: &Call, why: &str) -> Re
     Ok(store::calls::mark_stuck(db, &call.idempotency_key, why).await?)
 }
 
-/// Deletes the authorization call of a cancelled order, after the provider has confirmed that it has no authorization
-/// for the order.
+/// Deletes the authorization call of a cancelled order. Use this after a lookup has shown that the provider has no
+/// authorization for the order.
 pub(crate) async fn withdraw_call(db: &DatabaseConnection, call: &Call) -> Result<(), Error> {
     let tx = Fence::Required.begin(db).await?;
     let before = store::payments::lock(&tx, [call.order_id].into()).await?;

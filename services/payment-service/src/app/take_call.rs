@@ -8,8 +8,8 @@ use crate::{Error, store};
 
 pub use store::calls::{Call, Pick};
 
-/// Leases one provider call that is due, chosen by `pick`, for at least `lease`. Returns `None` if no call is due. When
-/// the lease ends, any replica may repeat the call with the same idempotency key and body.
+/// Leases one provider call that is due. `pick` selects the call, and the lease lasts at least `lease`. Returns `None`
+/// if no call is due. When the lease ends, any replica may repeat the call with the same idempotency key and body.
 ///
 /// # Errors
 /// Returns an error if the query fails.

@@ -165,8 +165,8 @@ pub struct Payment {
 
 impl Payment {
     /// Creates the payment for an order that has none yet. `order.created` creates a payment that needs an
-    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. Any other event except
-    /// a confirmation results in `None`.
+    /// authorization. `order.cancelled` creates a cancelled payment, which is never authorized. `order.confirmed` is an
+    /// error. All other events result in `None`.
     ///
     /// # Errors
     /// Returns [`Impossible::Amount`] if the order's total is not positive, and [`Impossible::NotAuthorized`] if the
@@ -281,15 +281,15 @@ impl Payment {
         }
     }
 
-    /// Returns the pending provider operation if sending it would be pointless. This is the case only for the
-    /// authorization of a cancelled order, which would have to be voided at once.
+    /// Returns the pending provider operation if sending it would be pointless. The only pointless operation is the
+    /// authorization of a cancelled order. That authorization would have to be voided at once.
     #[must_use]
     pub fn wasted(&self) -> Option<Operation> {
         (self.status == Status::Authorizing && self.cancel_requested).then_some(Operation::Authorize)
     }
 
-    /// Marks the payment as cancelled, after its [unneeded authorization call](Self::wasted) was deleted without being
-    /// sent.
+    /// Marks the payment as cancelled. Use this after deleting its [unneeded authorization call](Self::wasted), which
+    /// was never sent.
     pub fn withdraw(&mut self) {
         if self.wasted().is_some() {
             self.cancel_requested = false;

@@ -43,9 +43,9 @@ pub struct Call {
 pub enum Pick {
     /// The call that has been due the longest.
     LongestDue,
-    /// A call that has never been attempted, or else the call with the latest first attempt. An open circuit breaker
-    /// picks its trial call this way, to test whether the provider is back. The oldest call would be a bad choice: if
-    /// that one call never gets a response, every trial fails.
+    /// A call that has never been attempted. If there is none, the call whose first attempt is the most recent. An open
+    /// circuit breaker picks its trial call this way, to test whether the provider is back. The oldest call would be a
+    /// bad choice: if that one call never gets a response, every trial fails.
     Newest,
 }
 
@@ -63,10 +63,10 @@ delete from gateway_calls c
 returning order_id";
 
 /// Marks provider calls as done. It finds them by idempotency key and not by row id, because a restored database may
-/// reuse the row id of a call in flight.
+/// give a new call the row id of a call that is still in flight.
 ///
-/// Every query that searches by key uses `state not in ('done', 'stuck')` instead of `state = 'pending'`. This keeps
-/// the planner from scanning a partial index of all pending calls.
+/// Every query that searches by key uses `state not in ('done', 'stuck')` instead of `state = 'pending'`. With the
+/// latter, the planner might scan the partial index of all pending calls instead of looking up the key.
 const FINISH: &str = "
 update gateway_calls set state = 'done', last_error = null
  where idempotency_key = any ($1::text[]) and state not in ('done', 'stuck')
@@ -86,7 +86,8 @@ const MARK_STUCK: &str = "update gateway_calls set state = 'stuck', last_error =
 
 /// Derives a provider call's idempotency key, so that replaying the same events produces the same key. For an
 /// authorization, `origin` is the id of the `order.created` event. For the other operations, it is the authorization
-/// id. The order id alone would not be unique, because a new order database would issue the same order numbers again.
+/// id. The order id alone would not be unique: if order-service's database were recreated, it would issue the same
+/// order ids again.
 fn idempotency_key(operation: Operation, order_id: OrderId, origin: Uuid) -> String {
     format!("{}:{order_id}:{origin}", operation.as_str())
 }
@@ -96,8 +97,9 @@ impl Call {
         self.request["authorization_id"].as_str()?.parse().ok()
     }
 
-    /// Returns a copy of this call that uses the authorization `id` in its body and its idempotency key. A payment that
-    /// was rebuilt from Kafka needs this, because its authorization id has to be looked up at the provider.
+    /// Returns a copy of this call with `id` as the authorization id, both in the body and in the idempotency key. A
+    /// payment that was rebuilt from Kafka needs this, because its authorization id has to be looked up at the
+    /// provider.
     pub(crate) fn with_authorization(&self, id: Uuid) -> Self {
         let mut call =
             Self { idempotency_key: idempotency_key(self.operation, self.order_id, id), ..self.clone() };
@@ -112,7 +114,7 @@ pub(crate) struct Leased {
     /// True if the provider may have executed the call before a database restore. The payment must then be looked up at
     /// the provider before the call is sent.
     pub(crate) ask_provider: bool,
-    /// True on the first attempt to authorize an order that is already cancelled.
+    /// True if this is the first attempt at an authorization call, and the order is already cancelled.
     pub(crate) unwanted: bool,
 }
 

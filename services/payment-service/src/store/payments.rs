@@ -108,7 +108,8 @@ pub(crate) async fn force_lookup(tx: &DatabaseTransaction, orders: Option<Vec<St
     tx.execute_raw(statement(sql, [orders.into()])).await.map(drop)
 }
 
-/// Copies the amount, currency and token from `order` to a payment that was restored from payment events alone.
+/// Copies the amount, currency and token from `order` to a payment that was rebuilt from Kafka. The payment events that
+/// it was rebuilt from contain no token, and some contain no amount or currency.
 pub(crate) async fn fill_in_from_order(tx: &DatabaseTransaction, order: &OrderCreated) -> Result<(), DbErr> {
     let sql = "
         update payments set amount_minor = $2, currency = $3, token = $4

@@ -130,8 +130,8 @@ async fn provider_call_is_stored_once_and_its_result_is_appended_to_the_outbox_o
     assert_eq!(fixture.database.number(traced).await, 2);
 }
 
-/// A replica that crashes may or may not have sent its provider call. The next attempt must therefore send exactly the
-/// same call.
+/// A replica that crashes may or may not have sent its provider call. The next attempt must send exactly the same call,
+/// so that the provider can recognise a duplicate.
 #[tokio::test]
 async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body() {
     let fixture = Fixture::open().await;
@@ -149,7 +149,7 @@ async fn provider_call_without_a_response_is_retried_with_the_same_key_and_body(
 /// trial call at a time to test the provider. If the breaker always picked the unanswered call, every trial would fail,
 /// and other customers' calls would never be sent.
 #[tokio::test]
-async fn circuit_breaker_prefers_a_never_attempted_call_for_testing_the_provider() {
+async fn circuit_breaker_prefers_a_new_call_as_its_trial_call() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.take(Duration::ZERO).await.unwrap();
@@ -174,7 +174,7 @@ async fn idempotency_key_of_a_provider_call_is_derived_from_the_event_id() {
 }
 
 #[tokio::test]
-async fn order_cancelled_during_the_capture_is_refunded() {
+async fn payment_is_refunded_if_the_order_is_cancelled_during_the_capture() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     fixture.answer(Operation::Authorize, &done()).await;
@@ -212,8 +212,10 @@ async fn cancellation_deletes_an_authorization_call_that_was_never_attempted() {
     assert!(fixture.outbox_event_types().await.is_empty());
 }
 
+/// The provider may have executed the first attempt. The service therefore retries the authorization until the provider
+/// responds, and then voids it.
 #[tokio::test]
-async fn authorization_is_completed_and_then_voided_if_the_order_is_cancelled_after_an_attempt() {
+async fn cancellation_voids_an_authorization_that_was_already_attempted() {
     let fixture = Fixture::open().await;
     fixture.deliver(1, &created(500)).await.unwrap();
     let call = fixture.take(Duration::ZERO).await.unwrap();
@@ -226,7 +228,7 @@ async fn authorization_is_completed_and_then_voided_if_the_order_is_cancelled_af
 }
 
 #[tokio::test]
-async fn invalid_order_events_fail_and_store_no_payment_or_inbox_row() {
+async fn invalid_order_events_are_rejected_and_nothing_is_stored() {
     let fixture = Fixture::open().await;
     for total in [0, -500] {
         assert!(matches!(fixture.deliver(1, &created(total)).await, Err(Error::Impossible(_))));

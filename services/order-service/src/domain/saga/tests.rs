@@ -55,7 +55,7 @@ fn emitted_events(saga: &mut Saga, answers: &[&str]) -> Vec<&'static str> {
 }
 
 #[test]
-fn order_is_confirmed_and_completed_whether_stock_or_payment_events_arrive_first() {
+fn order_completes_regardless_of_which_service_replies_first() {
     let mut orders = [
         ["stock.reserved", "payment.authorized", "stock.committed", "payment.captured"],
         ["payment.authorized", "stock.reserved", "payment.captured", "stock.committed"],
@@ -68,7 +68,7 @@ fn order_is_confirmed_and_completed_whether_stock_or_payment_events_arrive_first
 }
 
 #[test]
-fn stock_or_payment_failure_cancels_the_order_and_later_events_change_nothing() {
+fn order_is_permanently_cancelled_after_a_stock_or_payment_failure() {
     let cases = [
         (vec!["stock.rejected", "payment.authorized", "payment.voided"], CancelReason::OutOfStock),
         (vec!["stock.reserved", "payment.declined", "stock.released"], CancelReason::PaymentDeclined),
@@ -121,8 +121,9 @@ fn order_can_be_cancelled_until_it_is_completed() {
     assert_eq!(completed.apply(Input::CancelRequested), Err(Refused::Completed(ID)));
 }
 
+/// Covers a wrong amount and a wrong currency. The order must stay unchanged.
 #[test]
-fn payment_with_the_wrong_amount_or_currency_is_refused_and_leaves_the_order_unchanged() {
+fn payment_that_does_not_match_the_order_total_is_refused() {
     for (amount_minor, currency) in [(99, "EUR"), (100, "USD"), (i64::MAX, "EUR"), (-100, "EUR")] {
         let mut saga = saga();
         let currency = currency.to_owned();

@@ -43,8 +43,9 @@ fn effects(next: Next) -> (Option<&'static str>, Option<Operation>) {
     (next.event.map(|event| event.event_type()), next.call)
 }
 
+/// Both the order confirmation and the provider's response to the capture arrive twice.
 #[test]
-fn payment_is_captured_once_despite_a_repeated_order_confirmation_or_provider_response() {
+fn payment_is_captured_once_despite_duplicate_messages() {
     let mut payment = new_payment();
     assert_eq!(effects(payment.settle(&done()).unwrap()), (Some("payment.authorized"), None));
     assert_eq!(effects(payment.apply(&confirmed()).unwrap()), (None, Some(Operation::Capture)));
@@ -119,8 +120,9 @@ fn payment_is_not_authorized_if_the_order_created_event_arrives_after_the_cancel
     assert_eq!(payment.status, Status::Cancelled);
 }
 
+/// Covers an amount below one, a confirmation before the authorization, and a void that the provider refuses.
 #[test]
-fn payment_returns_an_error_for_a_bad_amount_a_premature_confirmation_or_a_refused_void() {
+fn payment_state_machine_rejects_invalid_inputs() {
     for amount in [0, -1, i64::MIN] {
         assert!(matches!(Payment::begin(&created(amount)), Err(Impossible::Amount(..))));
     }
