@@ -2,7 +2,7 @@
 //! run.
 //!
 //! The database has two unusual defaults: repeatable read isolation, and a time zone 12:45 ahead of UTC. They expose
-//! code that relies on the usual defaults. The connections of the code under test inherit these defaults.
+//! code that relies on the usual defaults. The connections of the code under test inherit the unusual ones.
 //! [`TestDatabase::client`] uses read committed and UTC instead.
 
 use std::{collections::BTreeSet, path::Path};
