@@ -1,5 +1,5 @@
--- Returns two sets of outbox_blocked entries: first the entries that are due for a retry in the locked shards $1, then
--- the entries of the aggregates $2. outbox_blocked can be large, so both parts are written to avoid a full scan.
+-- Returns two sets of outbox_blocked entries. The first set belongs to the locked shards $1 and is due for a retry. The
+-- second set belongs to the aggregates $2. outbox_blocked can be large, so both parts are written to avoid a full scan.
 (select aggregate_id, outbox_id, attempts, (extract(epoch from clock_timestamp() - since) * 1000)::bigint as age_ms,
         true as due, reason
    from outbox_blocked

@@ -1,8 +1,7 @@
 -- The oldest pending rows of some locked shards, in primary key order.
 -- $1: the row limit. $2: the shards, one bit each. $3: their watermark, the id above which to search.
--- The content of a row is returned only if its payload and headers are uncompressed and total at most 2,000 bytes, and
--- the database uses UTF-8.
--- load_rows.sql reads the other rows.
+-- In a UTF-8 database, this query also returns the content of small rows. A row is small if its payload and headers are
+-- uncompressed and total at most 2,000 bytes. load_rows.sql reads the content of all other rows.
 select o.id, o.created_at, o.shard, content.*
   from outbox o
   left join lateral (

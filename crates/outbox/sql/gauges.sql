@@ -1,5 +1,6 @@
--- The backlog's size and age in seconds, the number of parked rows, the WAL bytes that a replication slot retains, the
--- first pending id, and whether the outbox is paused. Beyond 10,000 rows, the size is estimated from the ids.
+-- Returns the backlog's size, its age in seconds, the number of parked rows, the WAL bytes that a replication slot
+-- retains, the first pending id, and whether the outbox is paused. Beyond 10,000 rows, the size is estimated from the
+-- ids.
 with watermark as materialized (
     -- The watermark is the id above which to search for pending rows. Use 0 instead of the stored watermark if the
     -- sequence has been set back below it (see observe_ids.sql).

@@ -1,9 +1,11 @@
--- Makes the role in the setting `brew.outbox_role` the owner of the outbox tables, and grants DML privileges to the
--- role in `brew.service_role`. Run this script after the migrations, as the role that ran them.
+-- Transfers ownership of the outbox tables to the outbox role, and grants DML privileges to the service role. The
+-- settings `brew.outbox_role` and `brew.service_role` name these roles. Run this script after the migrations, as the
+-- role that ran them.
 -- docs/operations/security.md lists the resulting privileges.
 --
--- The script blocks readers and writers only while it changes a table's owner, so a repeated run blocks neither. If a
--- table stays locked, the script fails with lock_not_available, changes nothing and can be retried.
+-- The script blocks readers and writers only while it changes a table's owner. A repeated run changes no owner, so it
+-- blocks nothing. If a table stays locked, the script fails with lock_not_available, changes nothing and can be
+-- retried.
 do $$
 declare
     service regrole := quote_ident(current_setting('brew.service_role'))::regrole;
@@ -60,9 +62,10 @@ begin
         execute format('alter function %s owner to %s', item.name, outbox_role);
     end loop;
 
-    -- 2. Revoke access to the outbox from PUBLIC and from the roles that receive default privileges. Writers that an
-    -- operator has granted access explicitly must still be able to insert. They are recognised by the column grant
-    -- `select (id)` from docs/outbox/writers.md, because default privileges never apply to a single column.
+    -- 2. Revoke access to the outbox from PUBLIC and from the roles that receive default privileges. If an operator has
+    -- explicitly granted access to a writer, that writer must still be able to insert. Such a writer is recognised by
+    -- its column grant `select (id)` (see docs/outbox/writers.md). That grant must be explicit, because default
+    -- privileges never apply to a single column.
     writers := array(
         select acl.grantee
           from pg_attribute, aclexplode(attacl) acl
@@ -87,8 +90,8 @@ begin
         execute format('grant insert, select (id) on outbox to %s', item.writer);
         execute format('grant usage on sequence outbox_id_seq to %s', item.writer);
     end loop;
-    -- Revoke the default privileges on tables that the outbox role creates, because they would give other roles access
-    -- to every future partition.
+    -- Revoke the default privileges that apply when the outbox role creates a table. These privileges would give other
+    -- roles access to every future partition.
     for item in
         select distinct case when defaclnamespace <> 0 then format('in schema %s', home) end as scope,
                coalesce(nullif(acl.grantee, 0)::regrole::text, 'public') as grantee

@@ -1,6 +1,6 @@
--- Lists the application's tables that are shadowed, for some role, by a table of the same name in Brew's schema $1. A
--- table is shadowed if Brew's schema comes first in the role's search_path. By default, a role's search_path starts
--- with the schema that is named after the role.
+-- Lists the application's tables that are shadowed by a table of the same name in Brew's schema $1. A table is shadowed
+-- for a role if Brew's schema comes first in that role's search_path. By default, a role's search_path starts with the
+-- schema that is named after the role.
 with paths as (
     select rolname, string_to_array(replace(translate(coalesce(
                (select substr(setting, length('search_path=') + 1)
@@ -15,6 +15,6 @@ select format('%I.%I hides %I.%I from the role %I, whose search_path has Brew''s
   from pg_class c join pg_namespace n on n.oid = relnamespace, paths
  where relkind in ('r', 'p', 'v') and array_position(path, $1) < array_position(path, nspname::text)
    and (relname = 'outbox' or relname ~ '^outbox_' and to_regclass(format('%I.%I', $1, relname)) is not null)
-   -- Skip the schemas that contain another of Brew's outboxes, because two in one search path are valid.
+   -- Skip the schemas that contain another of Brew's outboxes, because a search path may contain two outboxes.
    and not exists (select from pg_class where relnamespace = n.oid and relname = 'outbox_bound')
  order by 1

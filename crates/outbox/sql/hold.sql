@@ -1,5 +1,5 @@
--- Flags rows as held behind a rejected row of their aggregate, so that fetches skip them. Takes the same parameters as
--- mark_published.sql.
+-- Sets `held` on rows that must wait behind a rejected row of their aggregate. Fetches skip held rows. Takes the same
+-- parameters as mark_published.sql.
 update outbox
    set held = true
  where id = any ($1::bigint[])

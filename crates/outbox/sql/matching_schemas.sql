@@ -1,6 +1,6 @@
 -- Lists the schemas whose names match the LIKE pattern $1. Unless $2 is true, a schema must also contain the table
--- outbox_shard or the function outbox_set_source. Tools that drop unknown tables leave functions in place, so an outbox
--- without its tables is still listed, and its damage can be reported.
+-- outbox_shard or the function outbox_set_source. The function counts because some schema tools drop unknown tables but
+-- leave functions in place. An outbox that has lost its tables is thus still listed, and the damage can be reported.
 select nspname::text
   from pg_namespace n
  where nspname like $1 and nspname !~ '^pg_' and nspname <> 'information_schema'

@@ -9,9 +9,9 @@ with sequence as materialized (
            case when is_called then last_value end as last_value
       from outbox_id_seq)
 select bound.low as stored_watermark,
-       -- Sessions discard their watermarks when this value changes. It changes after TRUNCATE, a restart, a failover
-       -- and crash recovery, and if the outbox or its database is created again. A publisher keeps its watermarks
-       -- across connections, so it might not otherwise notice these events.
+       -- Sessions discard their watermarks when this value changes. It changes after a TRUNCATE, a Postgres restart, a
+       -- failover or crash recovery. It also changes if the outbox or its database is created again. A publisher keeps
+       -- its watermarks across connections, so it might not otherwise notice these events.
        bound.life + (date_part('epoch', greatest(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()))
                      * 1000000)::bigint
                   + 'outbox_id_seq'::regclass::oid::bigint

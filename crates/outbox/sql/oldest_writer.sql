@@ -1,6 +1,7 @@
--- Returns the id of the oldest open transaction that may have inserted into the outbox, or else this transaction's id.
--- A writer takes RowExclusiveLock on the outbox before it gets a row id from the sequence. A publisher takes the same
--- lock to mark rows, but inserts none. The query recognises publishers by their lock on outbox_shard, and ignores them.
+-- Returns the id of the oldest open transaction that may have inserted into the outbox. If there is none, returns this
+-- transaction's id. A writer takes RowExclusiveLock on the outbox before it gets a row id from the sequence. A
+-- publisher takes the same lock to mark rows, but inserts none. The query recognises publishers by their lock on
+-- outbox_shard, and ignores them.
 -- pg_locks shows 32-bit transaction ids that wrap around, so the query compares them by their distance from this
 -- transaction's id.
 select coalesce(min(this.id - own.before) filter (where own.before < 2147483648), this.id) as oldest_xid

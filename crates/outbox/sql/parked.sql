@@ -1,5 +1,5 @@
--- Lists the rows that cannot be sent, oldest first, each with the number of later rows of its aggregate that wait
--- behind it.
+-- Lists the rows that cannot be sent, oldest first. `behind` counts the later rows of the same aggregate that are
+-- waiting for the listed row.
 -- $1 and $2: the range of ids. $3: the row limit.
 -- If a row was parked as unreadable, its aggregate id and topic are escaped, because they may not be valid UTF-8. The
 -- aggregate id is not escaped if the row has an entry in outbox_blocked, because that table contains only readable

@@ -1,6 +1,6 @@
 
--- Restores the objects and rows that another tool has removed from an outbox of any released version. It does not
--- change any event.
+-- Restores the objects and rows that another tool has removed from an outbox. It works for every released version of
+-- the outbox, and does not change any event.
 -- A repair produces the current schema, so it records every outbox migration as applied.
 -- src/install/repair.rs replaces the placeholders that start with a colon.
 declare
@@ -47,8 +47,8 @@ begin
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then
             execute :set_source;
-            -- Reset the exactly-once lanes' Kafka offsets. They refer to a topic that is named after the outbox, and
-            -- the outbox may now have another name.
+            -- Reset each lane's Kafka offset. A lane is a group of shards for exactly-once delivery. The offsets refer
+            -- to a topic that is named after the outbox, and the outbox may now have another name.
             update outbox_lane set progress_offset = 0;
         elsif not had_sequence then
             alter table outbox
@@ -60,8 +60,8 @@ begin
         insert into outbox_shard (shard) select generate_series(0, 63) on conflict do nothing;
         insert into outbox_lane (lane) select generate_series(0, 3) on conflict do nothing;
         insert into outbox_stream default values on conflict do nothing;
-        -- If the outbox was adopted from an existing table, protect its rows from pruning until an operator allows it.
-        -- Such an outbox is recognised by its first partition, which starts in 1999.
+        -- If the outbox was adopted from an existing table, keep its rows until an operator allows pruning them. Such
+        -- an outbox is recognised by its first partition, which starts in 1999.
         insert into outbox_control (keep_through_id)
         select max(id) from outbox
          where exists (select from pg_class join pg_partition_tree('outbox') on relid = oid

@@ -28,9 +28,9 @@ pub struct NewEvent {
     pub payload: Json,
     /// Additional record headers.
     ///
-    /// If `telemetry::init` has enabled span export, appending creates a span and uses the `traceparent` header as its
-    /// parent. The new span's context then replaces the header's value. Without span export, the header is stored
-    /// unchanged.
+    /// If `telemetry::init` has enabled span export, each appended event gets a new span. The `traceparent` header
+    /// identifies that span's parent. The new span's context then replaces the header's value. Without span export, the
+    /// header is stored unchanged.
     pub headers: BTreeMap<String, String>,
 }
 

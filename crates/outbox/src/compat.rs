@@ -210,7 +210,7 @@ impl Session {
     }
 
     /// Returns a lower bound on the ids of the pending rows, as of the last call of [`Self::pending_shards`]. Returns
-    /// `None` if [`Self::claim`] has been called since.
+    /// `None` if [`Self::claim`] has run since that call.
     #[must_use]
     pub fn oldest_pending(&self) -> Option<i64> {
         self.last_polled_id
@@ -254,7 +254,7 @@ impl Session {
 
 impl Claim<'_> {
     /// Returns the ids and the `created_at` range of the rows at `positions` in [`Self::rows`], or `None` if
-    /// `positions` is empty. Unlike the result of [`Self::progress`], it contains no event ids.
+    /// `positions` is empty. Unlike [`Self::progress`], this method returns no event ids.
     ///
     /// # Errors
     /// This method never returns an error.

@@ -19,7 +19,7 @@ pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
     Ok(client)
 }
 
-/// Connects to the first server in `url` that accepts writes, for [`install`](crate::install()).
+/// Connects to the first server in `url` that accepts writes. The client is meant for [`install`](crate::install()).
 ///
 /// # Errors
 /// Returns the same errors as [`connect`].
@@ -80,8 +80,8 @@ fn check_version(connection: &Connection<Socket, TlsStream<Socket>>) -> Result<(
 }
 
 /// Connects to `url` (see [`SessionOptions::url`]) after `set` has adjusted the configuration. The caller must poll the
-/// returned `Connection`. Brew's session settings are applied if `application_name` starts with `brew` and the
-/// connection does not go through a pooler.
+/// returned `Connection`. On a direct connection whose `application_name` starts with `brew`, this function also
+/// applies Brew's session settings. Behind a pooler, it does not.
 ///
 /// # Errors
 /// Returns an error if the URL is invalid, or the server is unreachable or refuses the connection.

@@ -44,13 +44,12 @@ pub struct Progress {
     /// The earliest `created_at` of the rows, in Unix microseconds. `last_us` is the latest.
     pub(crate) first_us: i64,
     pub(crate) last_us: i64,
-    /// The event id of each row in `ids`. Empty in records from publishers before version 1.1.0.
+    /// The event id of each row in `ids`. Empty if a publisher older than version 1.1.0 wrote the record.
     #[serde(default)]
     pub(crate) event_ids: Vec<Uuid>,
 }
 
-/// What [`Session::mark_progress`] did with a lane's progress records: how many rows it marked, and how many records
-/// matched no row.
+/// The result of [`Session::mark_progress`]: how many rows it marked, and how many progress records matched no row.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct CaughtUp {
@@ -93,8 +92,8 @@ impl Progress {
                 keys.push(key);
             }
         }
-        // A record without event ids matches only if each of its ids belongs to exactly one row, and the earliest and
-        // latest `created_at` of those rows equal the record's.
+        // A record without event ids must pass two checks to match. Each of its row ids must belong to exactly one row.
+        // The earliest and latest `created_at` of those rows must equal `first_us` and `last_us`.
         let (ids, created) = RowKey::columns(&keys);
         let is_same_batch = ids.len() == self.ids.len()
             && ids.iter().collect::<HashSet<_>>() == self.ids.iter().collect()
@@ -112,8 +111,8 @@ impl Progress {
 
 impl Session {
     /// Tries to take the lane's advisory lock, which lasts as long as the session. The lock's only purpose is to stop
-    /// publishers from repeatedly fencing each other's Kafka producers. It does not work behind a pooler in transaction
-    /// mode.
+    /// publishers from repeatedly fencing each other's Kafka producers. The lock does not work behind a pooler in
+    /// transaction mode.
     ///
     /// # Errors
     /// Returns an error if a query fails. The session must then be dropped.
@@ -145,8 +144,8 @@ impl Session {
         Ok((row.try_get("source")?, row.try_get("progress_offset")?))
     }
 
-    /// Marks the rows listed in the progress `records` as published. Stores `offset` as the Kafka offset of the next
-    /// progress record to read for the lane.
+    /// Marks the rows of each progress record in `records` as published. Stores `offset` as the Kafka offset of the
+    /// next progress record to read for the lane.
     ///
     /// # Errors
     /// Returns an error if a statement fails. The session must then be dropped. The call can be repeated on a new

@@ -2,8 +2,8 @@
 //!
 //! A service calls [`append_already_locked`] in the transaction of its business change. A relay opens a [`Session`],
 //! [polls](Session::poll) for pending rows, [locks their shards](Session::lock_shards) and [fetches](Claim::fetch) the
-//! rows. The transaction that holds the shard locks is a claim. After sending the rows, the relay
-//! [settles](Claim::settle) the claim, which marks the acknowledged rows as published and commits.
+//! rows. A shard is a group of aggregates, and a claim is the transaction that holds the shard locks. After sending the
+//! rows, the relay [settles](Claim::settle) the claim, which marks the acknowledged rows as published and commits.
 //! [`migrations()`] returns the migrations that create the tables.
 
 #![allow(unexpected_cfgs, reason = "cargo fuzz sets `fuzzing`")]
@@ -60,12 +60,13 @@ pub use requeue_scan::requeue_late_rows;
 pub use session::{Pending, Session, SessionOptions};
 pub use wake::{Wake, WakeOptions, listen, notify, notify_queue_usage};
 
-/// The number of shards, the groups of aggregates that publishers lock. It must never change, because a change would
-/// put an aggregate's old and new rows in different shards. They could then be published out of order.
+/// The number of shards. A shard is a group of aggregates that a publisher locks as a unit. The number must never
+/// change, because a change would put an aggregate's old and new rows in different shards. The rows could then be
+/// published out of order.
 pub const SHARDS: i16 = 64;
 
-/// The largest JSON payload that [`append_already_locked`] accepts, in bytes. It leaves space for headers within a
-/// broker's default limit of 1 MiB.
+/// The largest JSON payload that [`append_already_locked`] accepts, in bytes. A broker's default limit is 1 MiB per
+/// record, so this leaves space for the headers.
 pub const MAX_PAYLOAD_BYTES: usize = 950_000;
 
 /// An error from an outbox operation.
@@ -105,8 +106,8 @@ pub enum Error {
     /// The `sslrootcert` file contains no certificate.
     #[error("no certificate in {}, the sslrootcert of the URL", .0.display())]
     NoCertificate(std::path::PathBuf),
-    /// An operator tried to redrive, skip or discard a row that is neither parked nor waiting for a retry. The row is
-    /// pending, is published or does not exist.
+    /// An operator tried to redrive, skip or discard a row that is neither parked (set aside for an operator) nor
+    /// waiting for a retry. The row is pending, is published or does not exist.
     #[error("row {0} is not parked or waiting for a retry (`brewctl outbox parked` lists the rows that are)")]
     NotParked(i64),
     /// The event is too large for the outbox.

@@ -13,15 +13,15 @@ pub struct Replica {
     pub id: Uuid,
     /// The replica's host name and process id.
     pub name: String,
-    /// The fraction of the outbox's recently published rows that this replica has published, from 0 to 1.
+    /// This replica's share of the rows that all live replicas have published recently, from 0 to 1.
     pub share: f64,
     recent_rows: f64,
     seen_at_s: f64,
 }
 
 impl Replica {
-    /// This replica's publishing rate in rows per second since `earlier`, an older snapshot of the same replica. `None`
-    /// if the replica has not updated its row in `outbox_replicas` since that snapshot.
+    /// This replica's publishing rate since `earlier`, in rows per second. `earlier` is an older snapshot of the same
+    /// replica. `None` if the replica has not updated its row in `outbox_replicas` since that snapshot.
     #[must_use]
     pub fn rate_since(&self, earlier: &Self) -> Option<f64> {
         // `recent_rows` halves every 30 seconds (see announce_replica.sql), so decay the earlier count before

@@ -3,8 +3,8 @@
 //! Publishers fetch only the rows above an id called the watermark. A **late** row is a pending row below the
 //! watermark. Such a row appears only if a writer supplies its own id, or if an operator resets `published_at` by hand.
 //! The scan **requeues** late rows: it lists them in `outbox_recalled`, which publishers read regardless of the
-//! watermark. The scan also repairs `outbox_blocked` after an operator has deleted either an entry of that table or a
-//! parked row.
+//! watermark. The scan also repairs `outbox_blocked`, which lists the aggregates that wait behind a rejected row. A
+//! repair is needed if an operator has deleted such an entry, or the parked row that an entry refers to.
 
 use std::time::{Duration, Instant};
 
@@ -27,8 +27,8 @@ const RECORD_SCAN: &str = "
     update outbox_bound set looked_at = clock_timestamp()
      where looked_at < clock_timestamp() - $1::float8 * interval '1 second'";
 
-/// Lists each partition with its size in pages, and whether it has the partial index on rows that are neither published
-/// nor discarded.
+/// Lists each partition with its size in pages, and whether it has the `_unsettled` index. That partial index covers
+/// the rows that are neither published nor discarded.
 const PARTITIONS: &str = "
     select relid::regclass::text as name,
            pg_relation_size(relid) / current_setting('block_size')::bigint as pages,
@@ -125,8 +125,9 @@ pub(crate) async fn requeue(tx: &Transaction<'_>, keys: &[RowKey]) -> Result<u64
     tx.execute(sql, &[&ids, &created]).await
 }
 
-/// Schedules an immediate retry for each entry in `outbox_blocked` whose parked row was deleted. A publisher then finds
-/// no row to retry, and unblocks the aggregate. Without a scheduled retry, the aggregate would stay blocked forever.
+/// Unblocks the aggregates whose parked row was deleted, by scheduling an immediate retry in `outbox_blocked`. A
+/// publisher then finds no row to retry, and removes the aggregate's entry. Without a scheduled retry, the aggregate
+/// would stay blocked forever.
 async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'").await?;
@@ -155,8 +156,9 @@ async fn release_orphaned_blocks(client: &mut Client) -> Result<(), Error> {
     Ok(tx.commit().await?)
 }
 
-/// Recreates the `outbox_blocked` entries that were deleted by hand while their aggregates still have rows flagged as
-/// `held`. Each new entry is due for a retry at once. Without an entry, no publisher would ever fetch the held rows.
+/// Recreates the `outbox_blocked` entry of each aggregate that has rows flagged as `held` but no entry. This happens if
+/// an operator deletes an entry by hand. Each new entry is due for a retry at once. Without an entry, no publisher
+/// would ever fetch the held rows.
 async fn restore_deleted_blocks(client: &mut Client) -> Result<(), Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'; set local enable_seqscan = off").await?;

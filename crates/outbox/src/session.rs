@@ -28,7 +28,7 @@ pub struct SessionOptions {
     /// The approximate time after which TCP keepalive detects that the server has become unreachable.
     pub keepalive: Duration,
     /// Whether statements are prepared once and called by name. Otherwise they are sent as text and planned each time.
-    /// Set it to false behind a pooler in transaction mode that loses prepared statements (PgBouncer before 1.21).
+    /// Set it to false if a pooler loses prepared statements, as PgBouncer before 1.21 does in transaction mode.
     pub prepared: bool,
     /// Whether `url` is known to point to a pooler in transaction mode. If so, the session applies its Postgres
     /// settings again in each transaction. If this is false, the session still tries to detect a pooler.
@@ -57,7 +57,8 @@ pub struct Pending {
     pub backlog: i64,
 }
 
-/// What a session has learned about its outbox. It can be kept while the connection serves other outboxes.
+/// What a session has learned about its outbox, such as the watermarks. The caller can keep this state while the
+/// connection serves other outboxes.
 pub struct ScanState {
     pub(crate) watermarks: Watermarks,
     pub(crate) fairness: Fairness,
@@ -84,7 +85,8 @@ pub struct Session {
     /// True if the session claims only the shards that are assigned to CDC, and false if it claims only those assigned
     /// to polling. The column `outbox_shard.streamed` stores each shard's assignment.
     pub(crate) streamed: bool,
-    /// Whether the connection serves several outboxes in turn, and therefore has a lock timeout.
+    /// Whether the connection serves several outboxes in turn. Such a connection has a lock timeout, so that one locked
+    /// outbox cannot hold up the others.
     pub(crate) is_shared: bool,
     pub(crate) scan: Box<ScanState>,
     /// A lower bound on the ids of the pending rows, as of the last [`Self::pending_shards`] call. It is kept only for
@@ -112,8 +114,8 @@ impl Session {
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());
         let statements = Box::new(Statements::new(&client, options.prepared && !names_pooler).await?);
         // Turn off synchronous_commit. If a Postgres crash undoes the marking of a row, the only harm is that the row
-        // is sent twice. Set tcp_user_timeout to end the claim of a publisher that freezes while the server is sending
-        // it rows.
+        // is sent twice. Set tcp_user_timeout, so that the server ends the claim if the publisher freezes in the middle
+        // of receiving rows.
         let mut local_settings = format!(
             "{}set local synchronous_commit = off;
              set local idle_in_transaction_session_timeout = {timeout}; set local tcp_user_timeout = {timeout};",
@@ -233,8 +235,8 @@ impl Session {
     }
 
     /// Runs `queries` in a short transaction of their own, outside any claim. Behind a pooler, the transaction is
-    /// needed to apply the session's settings. Its table locks also keep partition maintenance from moving rows between
-    /// the queries.
+    /// needed to apply the session's settings. The transaction also holds its table locks until the last query ends, so
+    /// partition maintenance cannot move rows in the meantime.
     ///
     /// tokio-postgres pipelines joined futures: they take one round trip, and run in the order of the arguments.
     pub(crate) async fn in_transaction<T>(
@@ -255,17 +257,16 @@ impl Session {
         self.statements.observe_ids.row(&self.client, &[&id, &created_at]).await
     }
 
-    /// Checks the watermarks against `ids`, the result of [`Self::observe_ids`], and updates them. Returns false if
-    /// they had to be discarded, because ids may have been reused. In that case, any open claim has been rolled back,
-    /// and the caller must start again.
+    /// Checks and updates the watermarks, using `ids`, the result of [`Self::observe_ids`]. If row ids may have been
+    /// reused, discards the watermarks, rolls back any open claim and returns false. The caller must then start again.
     pub(crate) async fn validate_watermarks(&mut self, ids: &Row) -> Result<bool, Error> {
         let observation = Observation::from_row(ids)?;
         if self.scan.watermarks.ids_were_reused(&observation) {
             tracing::warn!("outbox_id_seq was set back; scanning the whole outbox for pending rows");
             self.roll_back_claim().await?;
-            // Increment the counter `outbox_bound.life`, which makes every `Session` discard its watermarks. The
-            // counter is part of the `generation` value that sessions read with `observe_ids.sql` before each poll and
-            // claim.
+            // Increment the counter `outbox_bound.life`, which makes every `Session` discard its watermarks. Sessions
+            // notice the change before their next poll or claim, because the counter is part of the `generation` value
+            // in `observe_ids.sql`.
             self.in_transaction(
                 self.client.batch_execute("update outbox_bound set low = 0, life = life + 1"),
             )

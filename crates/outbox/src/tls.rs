@@ -47,8 +47,8 @@ pub(crate) fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
 }
 
 /// A session's TLS connector, or `None` with `sslmode=disable`. With TLS disabled, no connector is built, because
-/// building one always loads the system's CA certificates. That takes tens of milliseconds and permanently uses 2 MB of
-/// memory.
+/// building one always loads the system's CA certificates. Loading them takes tens of milliseconds and permanently uses
+/// 2 MB of memory.
 pub(crate) struct Connector(Option<MakeTlsConnector>);
 
 /// A [`Connector`] for one host.
@@ -120,8 +120,8 @@ fn read_file(path: &PathBuf) -> Result<Vec<u8>, Error> {
     std::fs::read(path).map_err(|source| Error::TlsFile { path: path.clone(), source })
 }
 
-/// Adapts `tls` for a replication connection to `host`. The connection trusts the same CA certificates as a session,
-/// and verifies an IP address like any other host name.
+/// Adapts `tls` for a replication connection to `host`. The connection trusts the same CA certificates as a session. If
+/// `host` is an IP address, it is verified in the same way as a host name.
 pub(crate) fn for_replication(tls: TlsConfig, host: &str) -> TlsConfig {
     let ca_pem_path = tls.ca_pem_path.clone().or_else(|| openssl_probe::probe().cert_file);
     TlsConfig { ca_pem_path, sni_hostname: Some(host.to_owned()), ..tls }

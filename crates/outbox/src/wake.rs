@@ -49,8 +49,8 @@ impl Wake {
     }
 }
 
-/// Forwards this process's wake-ups to publishers in other processes, until `shutdown`. The first NOTIFY is sent at
-/// once, and further ones at most every ten milliseconds. Each NOTIFY runs in its own transaction.
+/// Forwards this process's wake-ups to publishers in other processes. Runs until `shutdown` is cancelled. The first
+/// NOTIFY is sent at once, and further ones at most every ten milliseconds. Each NOTIFY runs in its own transaction.
 ///
 /// # Errors
 /// This function never returns an error. A failed NOTIFY is dropped, and publishers find the rows at their next poll.

@@ -76,8 +76,9 @@ begin
 end
 $$;
 
--- CREATE TRIGGER waits for open writer transactions to end, so no row is missed. A row that commits before last_id is
--- read below is copied by copy_batch. A row that is written later is logged by a trigger.
+-- CREATE TRIGGER waits for open writer transactions to end, so no row is missed. The last statement of this script
+-- reads last_id. copy_batch copies the rows that were committed before that statement, and the triggers log all later
+-- changes.
 set local lock_timeout = '500ms';
 create trigger brew_adopt after insert or update or delete on outbox
     for each row execute function brew_adopt.log_change();

@@ -1,5 +1,5 @@
--- Replaces the old table with the new one. This is one statement, so that statement_timeout limits how long writers
--- wait. A waiting writer resolves the table name again when the lock is released.
+-- Replaces the old table with the new one. The swap is a single statement, so that statement_timeout limits the total
+-- time that writers wait. A waiting writer resolves the table name again when the lock is released.
 do $$
 declare
     old regclass := 'outbox';

@@ -5,8 +5,8 @@ begin
     perform {function}_copy(null);
     if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge') then
         -- A deferred trigger takes the outbox id from the sequence at commit, when the writer holds all its locks.
-        -- Transactions that lock the same row therefore get their ids in commit order, without an extra lock on Brew's
-        -- part.
+        -- Transactions that lock the same row therefore get their ids in commit order. Brew's trigger needs no lock of
+        -- its own for this.
         create constraint trigger brew_bridge after insert on {table} deferrable initially deferred
             for each row execute function {function}();
     end if;

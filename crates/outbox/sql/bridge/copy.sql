@@ -8,8 +8,9 @@ declare
     brew_still_pending boolean;
     brew_copied bigint := 0;
 begin
-    -- Copy nothing without --done, or if the trigger is already enabled. An enabled trigger may have appended a row
-    -- that is still pending, because --done failed or was added to the mapping later.
+    -- Copy nothing if the bridge has no --done option. Also copy nothing if the trigger is already enabled, because the
+    -- trigger may have appended some of the pending rows. An appended row stays pending if --done failed, or if --done
+    -- was added to the mapping later.
     if not {has_done} or (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
                            where tgfoid = (select tgfoid from pg_trigger
                                             where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge')) then

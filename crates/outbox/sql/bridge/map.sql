@@ -1,8 +1,8 @@
 -- The body of a bridge's `_map` function, which converts a row of the application's table to an outbox row. It returns
 -- no row unless the source row is pending. src/bridge/script.rs fills in the placeholders, which are in braces.
 --
--- Every variable's name starts with `brew_`. Otherwise, if a mapped column were dropped, the mapping could silently
--- read a variable of the same name instead.
+-- Every variable's name starts with `brew_`. Without the prefix, a variable could have the same name as a mapped
+-- column. If that column were dropped, the mapping would silently read the variable instead.
 declare
     brew_id text;
     brew_payload_type regtype;
@@ -11,7 +11,8 @@ declare
     brew_cause text;
     brew_part_length integer;
 begin
-    -- This block writes nothing, so its subtransaction needs no transaction id.
+    -- The exception handler makes this block a subtransaction. That is cheap here, because the block writes nothing and
+    -- so needs no transaction id.
     begin
         select ({key})::text, ({topic})::text, ({id})::text, nullif(({event_type})::text, ''), ({headers})::jsonb,
                pg_typeof(brew_value),
@@ -65,8 +66,8 @@ begin
                      else 'text/plain; charset=utf-8' end));
         end if;
     exception when others then
-        -- The mapping failed, so append the source row with an invalid topic. A publisher parks it in order, like any
-        -- row that it cannot send.
+        -- The mapping failed, so append the source row with an invalid topic. When a publisher reaches the row, it
+        -- parks the row for an operator, like any row that it cannot send.
         brew_headers := jsonb_build_object(
             'outbox-bridge', '{name}',
             'outbox-bridge-error', format('the bridge of %s cannot map a row: %s', {table_literal}, left(sqlerrm, 500)));

@@ -1,5 +1,6 @@
--- Retries the source rows that the bridge $1 failed to map, and requeues each row that now maps. The rows keep their
--- outbox ids, and thus their order. The caller must have locked every shard, and must unblock the returned aggregates.
+-- Retries the source rows that the bridge $1 failed to map. If the mapping now succeeds, the row is requeued. The rows
+-- keep their outbox ids, and thus their order. The caller must have locked every shard, and must unblock the returned
+-- aggregates.
 with unmapped as materialized (
     select id, created_at, payload #>> '{{}}' as source
       from outbox
@@ -14,7 +15,7 @@ mapped as (
       from unmapped, {function}_map_saved(unmapped.source)
      where (o.id, o.created_at) = (unmapped.id, unmapped.created_at) and brew_topic <> '(unmapped)'
     returning o.shard, o.id, o.created_at, o.aggregate_id),
--- Requeued rows are sent before all others. The other pending rows of their aggregates are therefore requeued too.
+-- Requeued rows are sent before all others. To keep each aggregate in order, requeue its other pending rows too.
 requeued as (
     insert into outbox_recalled (shard, id, created_at)
     select shard, id, created_at from mapped

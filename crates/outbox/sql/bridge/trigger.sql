@@ -13,8 +13,8 @@ begin
         end if;
     end if;
 
-    -- With the --done option, publish the committed version of the row, as a relay that polls the table would. The
-    -- writer may have updated the row after inserting it, so find its latest version.
+    -- If the bridge has the --done option, publish the committed version of the row. A relay that polls the table would
+    -- see that version too. The writer may have updated the row after inserting it, so find its latest version.
     if {has_done} then
         begin
             brew_ctid := currtid2(tg_relid::regclass::text, brew_ctid);
@@ -34,8 +34,9 @@ begin
     get diagnostics brew_appended = row_count;
 
     if brew_appended > 0 and {has_done} then
-        -- Update or delete the source row as --done specifies, and find the row by its ctid. An index scan would take
-        -- predicate locks on index pages, which would cause serialization failures among serializable writers.
+        -- Update or delete the source row as --done specifies. Find the row by its ctid, because an index scan would
+        -- take predicate locks on index pages. Those locks would cause serialization failures among serializable
+        -- writers.
         begin
             {done};
             if brew_still_pending then

@@ -2,7 +2,7 @@
 select p.pubinsert and not p.pubupdate and not p.pubdelete and not p.pubtruncate as inserts_only,
        p.pubviaroot as via_root,
        exists (select from pg_publication_rel r where r.prpubid = p.oid and r.prrelid = 'outbox'::regclass) as has_outbox,
-       -- Detects a row filter, a column list, or another schema's outbox table in the publication. The row filter and
+       -- Whether the publication has a row filter, a column list, or another schema's outbox table. The row filter and
        -- the column list are read through to_jsonb, because the catalog has prqual and prattrs only since Postgres 15.
        exists (select from pg_publication_rel r join pg_class c on c.oid = r.prrelid
                 where r.prpubid = p.oid and c.relname = 'outbox'

@@ -20,8 +20,9 @@ pub struct Explanation {
     /// The milliseconds since the row was published, discarded or parked. For any other row, the milliseconds since it
     /// was created.
     pub age_ms: i64,
-    /// The Postgres processes that may have locked the row's shard, or `None` if it is not locked. Every process with a
-    /// shard lock is listed, with its client address if the current database role may see it.
+    /// The Postgres processes that may have locked the row's shard, or `None` if it is not locked. The list has every
+    /// process that holds any shard lock. A process's client address is included if the current database role may see
+    /// it.
     pub held_by: Option<String>,
     /// Who paused the outbox and why, or `None` if the outbox is not paused.
     pub paused: Option<String>,
@@ -82,7 +83,7 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
 
 impl Explanation {
     /// Suggests the operator's next step, using `brewctl outbox` commands. `selector` is the command-line option that
-    /// selects this outbox, or is empty.
+    /// selects this outbox. It may be empty.
     #[must_use]
     pub fn advice(&self, selector: &str) -> String {
         let id = self.outbox_id;

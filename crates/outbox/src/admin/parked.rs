@@ -27,8 +27,9 @@ pub struct Parked {
     pub reason: String,
     /// The number of attempts to send the row.
     pub attempts: i32,
-    /// The milliseconds since the first failed attempt. The clock restarts after a redrive, and when a retry is
-    /// scheduled for a different reason. If the row does not block its aggregate, the milliseconds since it was parked.
+    /// The milliseconds since the first failed attempt. The count restarts after a redrive, and when a retry fails with
+    /// a different reason than before. If the row does not block its aggregate, this is the time since the row was
+    /// parked.
     pub age_ms: i64,
     /// The number of later rows of the same aggregate that wait behind this row. Rows that no publisher has fetched yet
     /// are not counted.
@@ -82,7 +83,7 @@ impl RejectedRow {
     }
 }
 
-/// Returns up to `limit` rows that cannot be sent and have an id above `after`, oldest first.
+/// Lists the rows that cannot be sent, oldest first. Starts above the id `after`, and returns up to `limit` rows.
 ///
 /// # Errors
 /// Returns an error if the query fails.

@@ -6,9 +6,9 @@ use tokio_postgres::Client;
 use crate::{Error, LANES, lane::LOCK_KEY};
 
 /// Renames the outbox, and returns its previous name. New rows carry the new name in their `outbox-source` header.
-/// Exactly-once delivery also uses the name in its Kafka transactional ids, and in the name of its progress topic,
-/// where it records which rows were sent. Existing rows keep the old name, because the name is part of an event's
-/// identity. The rename blocks writers for at most two seconds.
+/// Existing rows keep the old name, because the name is part of an event's identity. With exactly-once delivery, the
+/// rename also changes the Kafka transactional ids and the name of the progress topic. That topic records which rows
+/// were sent. The rename blocks writers for at most two seconds.
 ///
 /// # Errors
 /// Returns an error if the name is invalid, a publisher with exactly-once delivery is active, or a statement fails.

@@ -27,8 +27,8 @@ pub struct Status {
 pub struct Gauges {
     /// The number of rows waiting to be published, which is the sum of three counts. The rows that are ready to send
     /// are counted up to 10,000, and estimated from their ids beyond that. The held rows, which wait for a retry or
-    /// behind a rejected row, are counted up to 100,000. The requeued rows, which became pending again after publishers
-    /// had passed their ids, are also counted up to 100,000.
+    /// behind a rejected row, are counted up to 100,000. The requeued rows, which are old rows that have become pending
+    /// again, are also counted up to 100,000.
     pub pending: i64,
     /// The age of the oldest pending row in seconds, or 0 if no row is pending. Rows behind a parked row are ignored.
     pub oldest_pending_age_s: f64,

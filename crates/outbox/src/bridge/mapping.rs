@@ -1,4 +1,4 @@
-//! The SQL expressions that convert a source row to an event, and their validation.
+//! Defines and validates the SQL expressions that convert a source row to an event.
 
 use tokio_postgres::{Client, types::Type};
 

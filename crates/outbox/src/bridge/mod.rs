@@ -1,7 +1,8 @@
 //! Publishes from an outbox table that an application already has, whatever its columns are.
 //!
-//! A **bridge** is a deferred trigger on that **source table**, which appends each new row to Brew's outbox. Its
-//! [`Mapping`] has one SQL expression for each part of the event. [`Bridge::install`] takes these steps:
+//! The application's table is the **source table**. A **bridge** is a deferred trigger that appends each new row of the
+//! source table to Brew's outbox. The bridge's [`Mapping`] has one SQL expression for each part of the event.
+//! [`Bridge::install`] takes these steps:
 //!
 //! 1. **Define.** It installs Brew's outbox, and creates the bridge's functions in the outbox's schema.
 //! 2. **Copy.** It appends, in chunks, the rows that the application's previous relay has not published. Each chunk's
@@ -35,7 +36,8 @@ pub const ERROR_HEADER: &str = "outbox-bridge-error";
 const CHUNK_ROWS: i64 = 10_000;
 /// The source table is locked once a chunk has fewer than this number of rows.
 const ACTIVATE_BELOW_ROWS: i64 = 2_000;
-/// The maximum number of activation attempts that may hit the statement timeout. Each such attempt blocks the writers.
+/// Activation fails once this many attempts have hit the statement timeout. The number is small, because each such
+/// attempt blocks the writers.
 const MAX_SLOW_ACTIVATIONS: u32 = 3;
 /// The activation is retried for about five minutes while other transactions keep the source table locked.
 const MAX_ACTIVATIONS: u32 = 300;
@@ -49,7 +51,7 @@ const SHORT_TIMEOUTS: &str = "set local lock_timeout = '500ms'; set local statem
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The table, the mapping or the login is unsuitable. The text names the flag to correct.
+    /// The table, the mapping or the login is unsuitable. The message says which command-line flag to correct.
     #[error("{0}")]
     Unsuitable(String),
     /// A statement failed.
@@ -69,7 +71,7 @@ pub struct Bridge {
     alias: String,
     /// The quoted name of the outbox's schema.
     schema: String,
-    /// The trigger function's name, which needs no quotes. The other functions add a suffix to it.
+    /// The trigger function's name, which needs no quotes. The bridge's other functions have this name plus a suffix.
     name: String,
     /// The script that installs or upgrades the outbox, and may pause it.
     prepare_outbox: String,
@@ -107,7 +109,8 @@ impl Bridge {
     /// [`install`](crate::install()).
     ///
     /// # Errors
-    /// Returns an error if the name does not identify one table that this login owns, or if a query fails.
+    /// Returns an error if the name does not identify exactly one table, if this login does not own the table, or if a
+    /// query fails.
     pub async fn find(
         client: &Client,
         table: &str,
@@ -185,8 +188,8 @@ impl Bridge {
     /// Creates the bridge, or replaces its mapping. Call [`Self::try_out`] first, and stop the old relay.
     ///
     /// # Errors
-    /// Returns an error if a statement fails, or if the source table cannot be locked briefly within five minutes. The
-    /// call can then be repeated.
+    /// Returns an error if a statement fails, or if the attempts to lock the source table still fail after five
+    /// minutes. The call can then be repeated.
     pub async fn install(&self, client: &mut Client, mapping: &Mapping) -> Result<Installed, Error> {
         let define = transaction_sql() + &self.checked_define_sql(client, mapping).await?;
         retry_on_locks(|| client.batch_execute(&define)).await?;
@@ -283,8 +286,8 @@ pub async fn removal_sql(client: &Client, table: &str) -> Result<String, Error> 
 /// Drops the bridge of `table`. Its events stay in the outbox.
 ///
 /// # Errors
-/// Returns an error if there is no such bridge, if a statement fails, or if the source table cannot be locked briefly
-/// within five minutes.
+/// Returns an error if there is no such bridge, or if a statement fails. Also returns an error if the attempts to lock
+/// the source table still fail after five minutes.
 pub async fn remove(client: &Client, table: &str) -> Result<(), Error> {
     let sql =
         transaction_sql() + "set local client_min_messages = warning;" + &removal_sql(client, table).await?;

@@ -102,8 +102,8 @@ impl Bridge {
             self.prepare_outbox.clone(),
             create(&format!("_map(brew_row anyelement) {RETURNS_EVENT}"), &map),
             create(&format!("_map_saved(brew_json text) {RETURNS_EVENT}"), &map_saved),
-            // Forbid a sequential scan when the trigger applies `Mapping::done` to the source row, because the scan
-            // would take a predicate lock on the whole table.
+            // Forbid sequential scans, because the trigger updates or deletes the source row (see `Mapping::done`). In
+            // a serializable transaction, a sequential scan would take a predicate lock on the whole table.
             create("() returns trigger set enable_seqscan = off set jit = off", &trigger),
             // Fail if a row-level security policy could hide pending rows.
             create("_copy(brew_limit bigint) returns bigint set row_security = off", &copy),
@@ -113,8 +113,8 @@ impl Bridge {
         .concat()
     }
 
-    /// Returns the statements that enable binary payloads in an unused outbox. If `are_needed` is true, the statements
-    /// raise an error if binary payloads remain disabled.
+    /// Returns the statements that enable binary payloads if the outbox is still unused. With `are_needed`, the
+    /// statements then raise an error if binary payloads are still disabled.
     pub(super) fn binary_payloads_sql(&self, are_needed: bool) -> String {
         let check = format!(
             "begin if {are_needed} and not {}.outbox_binary_enabled() then
@@ -127,8 +127,8 @@ impl Bridge {
         format!("{enable}do {};\n", quoted(&check))
     }
 
-    /// Pauses the outbox during the bridge's first installation, if a Debezium connector's replication slot `slot`
-    /// exists at that time.
+    /// Adds a step to the bridge's first installation. The step pauses the outbox if `slot`, the replication slot of a
+    /// Debezium connector, exists.
     pub fn pause_if_slot_exists(&mut self, slot: &str) {
         self.prepare_outbox += &format!(
             include_str!("../../sql/bridge/pause.sql"),

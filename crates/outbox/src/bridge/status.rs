@@ -1,4 +1,4 @@
-//! Finds the bridges of an outbox and their faults, and the tables that could be bridged.
+//! Lists an outbox's bridges and checks them for problems. Also finds the tables that could be bridged.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::Error;
 /// The type category of each column, by the column's name.
 type Columns = BTreeMap<String, String>;
 
-/// The comment on a bridge's trigger function, which `describe.sql` writes.
+/// The JSON that `describe.sql` stores as the SQL comment on a bridge's trigger function.
 #[derive(Deserialize)]
 struct Description {
     table: String,

@@ -17,10 +17,10 @@ use crate::{Error, SessionOptions, tls};
 /// The number of messages buffered between the connection and [`Changes`]. While the buffer is full, the server has to
 /// wait before it sends more.
 const BUFFER_MESSAGES: usize = 128;
-/// How many times in a row [`Changes::next`] yields to the connection's task while no row arrives. After that, it
-/// returns a partial batch.
+/// If no row is buffered, [`Changes::next`] yields so that the connection's task can run. After this many consecutive
+/// yields without a new row, it returns a partial batch.
 const MAX_YIELDS: u32 = 2;
-/// The size limit of one message. The table's checks keep a row at or below 8 MB.
+/// The size limit of one message. No row reaches it, because the table's size checks limit a row to 8 MB.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// The size limit of a batch, which keeps large rows from exhausting memory.
 const MAX_BATCH_BYTES: usize = 8 << 20;
@@ -42,7 +42,7 @@ pub struct Batch {
 /// An open replication stream. The server retains the WAL after the [confirmed](Self::confirm) LSN.
 pub struct Changes {
     client: ReplicationClient,
-    /// The columns of each table that a Relation message has described, by relation id. The value is `None` if the
+    /// Maps each relation id to the table's columns, as described by its Relation message. The value is `None` if the
     /// table is not the outbox.
     tables: HashMap<u32, Option<Columns>>,
     /// The transaction whose rows are being received.

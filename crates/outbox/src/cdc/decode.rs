@@ -25,8 +25,8 @@ pub struct Change {
     pub created_at: OffsetDateTime,
     /// The 32-bit id of the transaction that inserted the row.
     pub xid: u32,
-    /// Whether the row was already published, parked or discarded when it was inserted, for example from an archive.
-    /// Such a row must not be sent.
+    /// Whether the row was already published, parked or discarded when it was inserted. This happens, for example, if
+    /// rows are restored from an archive. Such a row must not be sent.
     pub(super) settled: bool,
     event_id: Uuid,
     aggregate_id: Range<usize>,
@@ -358,8 +358,9 @@ mod tests {
             prop_assert_eq!((change.row().payload, change.row().event_type), (&*payload, &*event_type));
         }
 
+        // The decoder may also reject the corrupt Insert message.
         #[test]
-        fn decoding_an_insert_with_one_corrupt_byte_fails_or_changes_at_most_one_field(at: Index, byte: u8) {
+        fn one_corrupt_byte_changes_at_most_one_decoded_field(at: Index, byte: u8) {
             let mut data = insert_message("{}", Some("order.placed")).to_vec();
             *at.get_mut(&mut data) = byte;
             if let Some(change) = decode_pair(&relation_message("outbox"), &data) {

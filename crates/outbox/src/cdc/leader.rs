@@ -1,4 +1,5 @@
-//! The session that holds the CDC leader lock, starts the replication stream and hands the shards back to polling.
+//! The CDC leader's session. It holds the leader lock and starts the replication stream. When CDC is turned off, it
+//! hands the shards back to the polling publishers.
 
 use std::collections::HashSet;
 
@@ -20,8 +21,8 @@ use crate::{
 pub enum StreamStart {
     /// Resume at `outbox_stream.marked_lsn`, if it is set. All rows up to that LSN are marked as published.
     ReadOn,
-    /// Query the table and publish its pending rows before reading the stream, because it is not known which row was
-    /// sent last.
+    /// Query the table and publish its pending rows before reading the stream. This is needed if it is not known which
+    /// row was sent last.
     Anew,
     /// Like [`Self::Anew`], but also recreate the slot. This is needed if the slot's WAL cannot be read, or if the
     /// publication has changed.
@@ -46,11 +47,11 @@ pub struct StreamStatus {
 pub struct StartedStream {
     /// The stream of inserted rows.
     pub changes: Changes,
-    /// Whether the table's pending rows must be published first, because the replication stream does not deliver the
-    /// rows that were committed before it started.
+    /// Whether the caller must first query the table and publish its pending rows. The replication stream does not
+    /// deliver the rows that were committed before its starting LSN.
     pub sweep: bool,
     /// The end of the WAL at the time of the last sweep. A sweep queries the table for pending rows and publishes them.
-    /// Up to this LSN, the stream may deliver the swept rows again.
+    /// Until the stream passes this LSN, it may deliver rows that the sweep has already published.
     pub swept: u64,
     /// The value of [`StreamStatus::epochs`] at the time of the last sweep.
     pub epochs: i64,
@@ -181,8 +182,8 @@ impl Leader {
     }
 
     /// Advances the slot to the end of the WAL without publishing anything. Call it after closing the replication
-    /// stream. No row is lost. The next stream finds the slot ahead of `outbox_stream.marked_lsn`, where it would have
-    /// resumed. It therefore starts by publishing the table's pending rows.
+    /// stream. No row is lost. The slot is then ahead of `outbox_stream.marked_lsn`, so the next stream cannot resume
+    /// at that LSN. The leader therefore starts by publishing the table's pending rows.
     ///
     /// # Errors
     /// Returns an error if a query fails.
@@ -220,7 +221,8 @@ impl Leader {
         Ok(self.client.query_one(sql, &[]).await?.try_get(0)?)
     }
 
-    /// Whether the table has a pending row with an id up to `id`, or any requeued row.
+    /// Whether the table has a pending row with an id up to `id`. Also true if any row is requeued (listed in
+    /// `outbox_recalled`).
     ///
     /// # Errors
     /// Returns an error if the query fails.
@@ -279,7 +281,7 @@ impl Leader {
     }
 
     /// Writes a logical decoding message to the WAL, so that the slot can advance while the outbox is idle. The slot
-    /// would otherwise retain the WAL that the rest of the server writes.
+    /// would otherwise retain all the WAL that is written for other tables and databases.
     ///
     /// # Errors
     /// Returns an error if the query fails.

@@ -134,8 +134,8 @@ impl Marks {
     }
 }
 
-/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. If ids were reused, the result
-/// may also contain other rows in those states that have the same id as one of `keys`.
+/// Returns the `keys` whose rows are published, parked, discarded or flagged as `held`. The query matches by id, so if
+/// ids were reused, the result may also contain rows that are not in `keys`.
 pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<HashSet<RowKey>, Error> {
     let (ids, created) = RowKey::columns(keys);
     let rows = client.query(SETTLED, &[&ids, &created.iter().min(), &created.iter().max()]).await?;

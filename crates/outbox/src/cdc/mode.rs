@@ -51,7 +51,8 @@ pub async fn is_streaming(client: &Client) -> Result<bool, Error> {
 /// Returns an error if a query fails.
 pub async fn is_polling(client: &Client) -> Result<bool, Error> {
     let is_polling = mode(client).await? == Mode::Polling && !is_streaming(client).await?;
-    // A database has only one slot for all its outboxes. Do not drop it if the publication is for another outbox.
+    // A database has only one slot for all its outboxes. Do not drop the slot if the Postgres publication is for
+    // another outbox.
     let is_for_another = "
         select from pg_publication p
          where pubname = $1

@@ -92,8 +92,9 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
     Ok((true, u64::from(lsn)))
 }
 
-/// Creates the slot before the switch to CDC, so that polling continues while creation waits for open transactions.
-/// If the login role may not replicate, does nothing and leaves the creation to the CDC leader.
+/// Creates the slot before the switch to CDC. Creating a slot waits for open transactions, and polling can continue
+/// during that wait. If the login role lacks the replication privilege, this function does nothing, and the CDC leader
+/// creates the slot later.
 pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Result<(), Error> {
     let is_needed = |slot: &SlotState| !matches!(slot, SlotState::Usable { .. } | SlotState::Making { .. });
     if !setup.may_replicate || !is_needed(&setup.slot) {
@@ -110,9 +111,10 @@ pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Resu
     Ok(())
 }
 
-/// Tells the server to end this session if its client disconnects during a query. A session that is creating a slot
-/// would otherwise keep its locks while it waits for open transactions, and then leave an unread slot behind. A failure
-/// is only logged, because some operating systems do not support this setting.
+/// Tells the server to end this session if its client disconnects during a query. This matters during slot creation,
+/// which waits for open transactions. Without the setting, an abandoned session would keep its locks during that wait,
+/// and then leave an unread slot behind. A failure to apply the setting is only logged, because some operating systems
+/// do not support it.
 pub(super) async fn detect_client_disconnect(client: &Client) {
     if let Err(error) = configure_session(client, "set client_connection_check_interval = 1000").await {
         tracing::debug!(%error, "failed to set client_connection_check_interval");
@@ -127,8 +129,8 @@ pub(super) async fn drop_slot(client: &Client, if_active: IfActive) -> Result<bo
     Ok(!query_as_login(client, sql, &[&(if_active == IfActive::Keep)]).await?.is_empty())
 }
 
-/// Drops the outbox's slot. If the role lacks the privilege, logs that instead of returning an error, because such a
-/// role can still publish by polling.
+/// Drops the outbox's slot. If the role lacks the privilege to do so, only logs a warning, because such a role can
+/// still publish by polling.
 pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> Result<(), Error> {
     match drop_slot(client, if_active).await {
         Err(Error::Session(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {

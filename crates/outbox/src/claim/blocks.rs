@@ -34,9 +34,10 @@ impl Blocks {
     /// Removes the rows of blocked aggregates from `rows`. If a rejected row in one of `retry_shards` is due for a
     /// retry, adds it at the front of `rows`.
     ///
-    /// The caller must not list a shard in `retry_shards` while that shard has requeued rows. A successful retry
-    /// requeues its aggregate's held rows, and a shard's requeued rows are sent before its new rows. If many aggregates
-    /// recovered at once, retrying in every claim would keep adding requeued rows, and the new rows would starve.
+    /// The caller must not list a shard in `retry_shards` while that shard has requeued rows. This rule keeps the
+    /// shard's new rows from starving, because they are sent only after its requeued rows. Each successful retry
+    /// requeues its aggregate's held rows. If many aggregates recovered at once, retries in every claim would keep
+    /// adding requeued rows.
     pub(super) async fn apply(
         &mut self,
         reader: &mut Reader<'_>,
@@ -95,7 +96,7 @@ impl Blocks {
         settlement: Settlement<'_>,
     ) -> Result<Vec<String>, DbError> {
         let Session { client, statements, .. } = &*claim.session;
-        // Pipeline these statements, because a Kafka partition without a leader can cause thousands of rejected rows.
+        // Pipeline these statements, because there can be thousands of them when a Kafka partition has no leader.
         let retries = settlement.waiting.iter().map(|(position, reason, delay)| async move {
             let Some(FetchedRow { key, .. }) = claim.rows.get(*position) else { return Ok(0) };
             let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);

@@ -19,7 +19,7 @@ pub(super) struct Reader<'s> {
     pub(super) client: &'s Client,
     pub(super) statements: &'s Statements,
     /// The unreadable rows to park, each with Postgres's error message. A row is listed only if it came first in its
-    /// fetch, so no pending row of its aggregate precedes it.
+    /// fetch. This ensures that no pending row of the same aggregate precedes a parked row.
     pub(super) unreadable: Vec<(RowKey, String)>,
 }
 

@@ -6,8 +6,9 @@
 use super::FetchedRow;
 use crate::SHARDS;
 
-/// Sets the threshold for a hot shard: this factor times the average number of fetched rows per locked shard, plus
-/// [`HOT_SHARD_MARGIN`]. When a fetch reaches its limit, a shard with more rows than the threshold becomes hot.
+/// The factor in the threshold for a hot shard. The threshold is the average number of fetched rows per locked shard,
+/// multiplied by this factor, plus [`HOT_SHARD_MARGIN`]. When a fetch reaches its limit, a shard with more rows than
+/// the threshold becomes hot.
 const HOT_SHARD_FACTOR: usize = 4;
 /// The number of rows added to the threshold for a hot shard. This margin keeps random variation in a small batch from
 /// making a shard hot.

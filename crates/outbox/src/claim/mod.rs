@@ -3,8 +3,8 @@
 //!
 //! * A **shard** is one of 64 groups of aggregates. A claim locks the shard's row in `outbox_shard`, which keeps the
 //!   events of those aggregates in order.
-//! * A **requeued** row has become pending again, possibly below the watermark, the id at which fetches start.
-//!   `outbox_recalled` lists the requeued rows.
+//! * A **requeued** row has become pending again. Its id may be below the watermark, the id at which fetches start, so
+//!   `outbox_recalled` lists the requeued rows separately.
 //! * [`watermark`] decides where a fetch starts, [`fairness`] divides the batch among the shards, [`content`] limits
 //!   the batch's size, and [`blocks`] handles aggregates with a rejected row.
 
@@ -32,8 +32,8 @@ pub(crate) use watermark::{Observation, Watermarks};
 /// producer keeps its own copy.
 const MAX_BYTES: usize = 8 << 20;
 
-/// Locked shards and their fetched rows. If a claim is dropped, nothing is marked, and the locks are released when the
-/// session is next used or dropped.
+/// Locked shards and their fetched rows. If a claim is dropped, no row is marked as published. The shards then stay
+/// locked until the session is next used or dropped.
 pub struct Claim<'s> {
     pub(crate) session: &'s mut Session,
     shards: Vec<i16>,
@@ -43,7 +43,7 @@ pub struct Claim<'s> {
     pub(crate) rows: Vec<FetchedRow>,
     scans: Vec<Scan>,
     /// The changes to blocked aggregates that [`Self::settle`] must write. `None` if no aggregate in the outbox is
-    /// blocked and no unreadable row was found.
+    /// blocked, and Postgres could read every fetched row.
     blocks: Option<Blocks>,
     truncated: bool,
     /// The outbox is paused, or no shard was requested.
@@ -63,13 +63,13 @@ pub struct Settlement<'a> {
     pub acknowledged: &'a [usize],
     /// Rows to retry, each with the reason and the delay. Later rows of their aggregates wait until the retry succeeds.
     pub waiting: &'a [(usize, String, Duration)],
-    /// Rows to park for an operator, with the reason.
+    /// Rows to park, each with the reason. A parked row is not retried, and waits for an operator's decision.
     pub parked: &'a [(usize, String)],
     /// Whether later rows may overtake a parked row of their aggregate.
     pub pass_parked: bool,
-    /// For exactly-once delivery: a lane (a group of shards), and the Kafka offset that follows the newest record in
-    /// the lane's partition of the progress topic. If set, the offset is stored with [`Claim::record_progress`] before
-    /// the commit. The relay leaves this `None`.
+    /// For exactly-once delivery: a lane (a group of shards), and the Kafka offset that follows the lane's newest
+    /// progress record. A progress record lists the rows sent in one Kafka transaction. If this is set,
+    /// [`Claim::record_progress`] stores the offset before the commit. The relay leaves this `None`.
     pub progress: Option<(i16, i64)>,
 }
 
@@ -88,7 +88,7 @@ impl Session {
         self.roll_back_claim().await?;
         self.check_open_writers().await?;
         // A shared connection has a lock timeout. Marking rows as published needs a table lock, so take that lock now.
-        // If the wait for it times out, no record has been sent yet.
+        // A timeout here causes no duplicates, because no record has been sent yet.
         let table_lock = if self.is_shared { "; lock table outbox in row exclusive mode" } else { "" };
         let begin = format!("{}{table_lock}", self.begin_sql);
         let (locked, state) = loop {
@@ -213,7 +213,7 @@ impl Claim<'_> {
     }
 
     /// Runs `work` while periodically sending an empty query to Postgres. The queries keep the idle-in-transaction
-    /// timeout from ending the claim, unless the publisher is frozen.
+    /// timeout from ending the claim. A frozen publisher sends no queries, so it still loses its claim.
     pub async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
         with_heartbeat(&self.session.client, self.session.idle_timeout, work).await
     }
@@ -237,9 +237,9 @@ impl Claim<'_> {
         }
         let to_unblock = blocks.record_rejections(&self, settlement).await?;
 
-        // Mark the rows before unblocking the aggregates. Otherwise a retried row that was just sent would still be
-        // pending, and unblocking would requeue it. If either statement fails, Postgres turns the commit into a
-        // rollback.
+        // Mark the rows before unblocking the aggregates. Unblocking requeues an aggregate's held rows. In the other
+        // order, it would also requeue the retried row that was just sent. If either statement fails, Postgres turns
+        // the commit into a rollback.
         let (marked, (), ()) = try_join3(
             update_rows(client, &statements.mark_published, &acknowledged),
             blocks::unblock(client, statements, &to_unblock),
@@ -300,8 +300,8 @@ impl Claim<'_> {
         !self.idle && self.shards.is_empty()
     }
 
-    /// Whether [`Self::settle`] will flag rows of a blocked aggregate as `held`, unblock an aggregate or park an
-    /// unreadable row. Such a claim makes progress even if it sends nothing.
+    /// Whether [`Self::settle`] will unblock an aggregate, park an unreadable row, or flag rows as `held` (waiting
+    /// behind a rejected row). Such a claim makes progress even if it sends nothing.
     #[must_use]
     pub fn updates_blocks(&self) -> bool {
         self.blocks.as_ref().is_some_and(Blocks::has_updates)

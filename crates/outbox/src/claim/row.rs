@@ -125,8 +125,9 @@ pub(crate) async fn update_rows(client: &Client, update: &Query, keys: &[RowKey]
     update.execute(client, &[&ids, &created.iter().min(), &created.iter().max(), &created]).await
 }
 
-/// Parses the `headers` column. Parsing never fails, because an error would stop publishing for the row's whole shard.
-/// A header whose value is null is omitted, and any other value that is not a string becomes its JSON text.
+/// Parses the `headers` column. This function is lenient and never fails, because an error would keep the row's whole
+/// shard from being published. A header whose value is null is omitted, and any other value that is not a string
+/// becomes its JSON text.
 pub(crate) fn parse_headers(column: Option<&str>) -> BTreeMap<String, String> {
     let Some(column) = column else { return BTreeMap::new() };
     // The common case: every value is a string.

@@ -1,6 +1,7 @@
 //! Watermarks let a fetch skip the rows that have been published.
 //!
-//! * A shard's **watermark** is an id at or below which the shard has no pending row, apart from requeued rows.
+//! * A shard's **watermark** is an id at or below which the shard has no pending row. Requeued rows, which have become
+//!   pending again, are the exception.
 //! * The **horizon** is an id at or below which no new row can appear.
 //! * A **generation** is a period in which no id is used twice. It ends, for example, when the sequence is set back or
 //!   Postgres restarts. The watermarks are discarded when a generation ends.
@@ -16,8 +17,8 @@
 //!    still pending, and never beyond the horizon.
 //!
 //! The same proof applies to the sequence's last value, which may belong to a transaction that is still open or has
-//! rolled back. That value is proved once every transaction that could have taken an id up to it has ended. If a later
-//! poll finds no pending row, the outbox is **quiet**: no row can appear until the sequence moves.
+//! rolled back. Any transaction that could have taken that value or a lower id must end before the value counts as
+//! proved. If a later poll finds no pending row, the outbox is **quiet**: no row can appear until the sequence moves.
 //!
 //! Before every poll and claim, `observe_ids.sql` checks what the proof assumes: that the sequence ascends and that
 //! `outbox.id` still has its default. The proof does not cover rows whose writer supplies its own id.
@@ -88,11 +89,11 @@ pub(crate) struct Watermarks {
     horizon_candidate: Option<Candidate<i64>>,
     proved_sequence: Option<Sequence>,
     sequence_candidate: Option<Candidate<Sequence>>,
-    /// When the current wait for open transactions began. The wait restarts whenever a `Candidate` is proved or
+    /// The start time of the current wait for open transactions. The wait restarts whenever a `Candidate` is proved or
     /// `oldest_writer.sql` runs. `None` if no candidate is waiting.
     waiting_since: Option<Instant>,
-    /// The sequence's proved last value while the outbox is quiet. It is set only if the last query was a poll that
-    /// found no pending row.
+    /// The sequence's last value, if the outbox is quiet. It is set only if that value has been proved and the last
+    /// query was a poll that found no pending row.
     pub(crate) quiet_at: Option<Sequence>,
     ids_ascend: bool,
 }
@@ -133,8 +134,8 @@ impl Watermarks {
         seen.stored_id_reused || (seen.newest_id_reused && seen.generation == self.generation)
     }
 
-    /// Updates `horizon`, the id at or below which no new row can appear, from the newest row and the open transactions
-    /// in `seen`. Discards the watermarks first if ids may have been reused. This is step 1 of the proof in the module
+    /// Uses the newest row and the open transactions in `seen` to update `horizon`, the id at or below which no new row
+    /// can appear. Discards the watermarks first if ids may have been reused. This is step 1 of the proof in the module
     /// documentation.
     pub(crate) fn observe(&mut self, seen: &Observation) {
         if seen.generation != self.generation {
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn watermark_of_each_shard_stays_below_the_oldest_pending_row_of_that_shard() {
+    fn shard_watermark_stays_below_its_oldest_pending_row() {
         let mut watermarks = Watermarks::default();
         watermarks.observe(&seen(100, 10, 10));
         watermarks.polled(Some(41), Some(3));
@@ -249,8 +250,9 @@ mod tests {
         assert_eq!(watermarks.of(&[1]), 60);
     }
 
+    /// The outbox is quiet only if no row is pending, and no writer can still commit one.
     #[test]
-    fn outbox_counts_as_quiet_only_when_no_row_is_pending_and_no_writer_can_commit_one() {
+    fn outbox_is_not_quiet_while_a_pending_row_may_exist() {
         let (mut watermarks, sequence) = (Watermarks::default(), Sequence { oid: 1, last_value: Some(101) });
         for (oldest_xid, pending, expected) in
             [(9, None, None), (10, Some(101), None), (10, None, Some(sequence))]

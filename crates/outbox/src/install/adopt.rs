@@ -111,8 +111,8 @@ pub async fn adopt(client: &Client, source: &str) -> Result<Table, Error> {
     Ok(found)
 }
 
-/// Allows partition maintenance to prune the rows copied from the adopted table, as it prunes any other rows. Returns
-/// false if pruning them was already allowed.
+/// Allows partition maintenance to prune the rows that were copied from the adopted table. They then expire like any
+/// other rows. Returns false if pruning them was already allowed.
 ///
 /// # Errors
 /// Returns an error if a query fails.

@@ -1,9 +1,10 @@
 //! Installs Brew's tables in a database that belongs to another application.
 //!
 //! All migrations run as one SQL script, which skips any migration that is already applied. The same script works
-//! behind a pooler, and in Flyway or any other migration tool. It records the applied migrations in
-//! `outbox_migrations`, because an application's SeaORM migrator fails on unknown entries in `seaql_migrations`. If the
-//! outbox's earlier migrations are already recorded in `seaql_migrations`, the script keeps using that table.
+//! behind a pooler, and in Flyway or any other migration tool. It records the applied migrations in its own table,
+//! `outbox_migrations`. It avoids SeaORM's table `seaql_migrations`, because an application's SeaORM migrator fails on
+//! unknown entries there. However, if the outbox's earlier migrations are already recorded in `seaql_migrations`, the
+//! script keeps using that table.
 
 pub mod adopt;
 pub(crate) mod migrations;
@@ -33,7 +34,8 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
             quoted(&format!("\n{up}"))
         )
     };
-    // An inbox alone can be installed beside an application's own table named `outbox`.
+    // If only the inbox is installed, an application's own table named `outbox` is no conflict, so skip the check for
+    // such a table.
     let has_outbox = migrations.iter().any(|migration| migration.name.starts_with("outbox_"));
     let is_foreign_table = if has_outbox { IS_FOREIGN_TABLE } else { "false" };
     let body = format!(
@@ -46,8 +48,8 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     format!("do {};\n", quoted(&body))
 }
 
-/// Returns a script that makes `outbox_role` the owner of the outbox tables, and grants `service_role` the privileges
-/// that a service needs, without any DDL rights.
+/// Returns a script that makes `outbox_role` the owner of the outbox tables. The script also grants `service_role` the
+/// privileges that a service needs. These include no DDL rights.
 #[must_use]
 pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
     format!(
@@ -91,8 +93,9 @@ pub async fn missing_migrations(
         .collect())
 }
 
-/// Describes each application table that is shadowed in some role's `search_path` by a table of the same name in Brew's
-/// `schema`. If that role uses the unqualified name, it gets Brew's table instead. The schema need not exist yet.
+/// Describes each application table that one of Brew's tables shadows. This happens if the two tables have the same
+/// name, and Brew's `schema` comes first in some role's `search_path`. If that role uses the unqualified name, it gets
+/// Brew's table. The schema need not exist yet.
 ///
 /// # Errors
 /// Returns an error if the query fails.

@@ -1,8 +1,8 @@
 //! Finds and restores the parts of an outbox that another tool has removed.
 //!
-//! Restoring a schema-only dump, or truncating all tables between tests, removes the migration history and the **fixed
-//! rows**. The fixed rows are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. A schema
-//! management tool may also drop Brew's tables, because they are not in the application's schema definition.
+//! The **fixed rows** are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. These rows and
+//! the migration history are lost if someone restores a schema-only dump, or truncates all tables between tests. A
+//! schema management tool may also drop Brew's tables, because they are not in the application's schema definition.
 
 use database::Migration;
 use tokio_postgres::{Client, error::SqlState, types::Type};
@@ -72,8 +72,8 @@ pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the PL/pgSQL block that `install_sql` uses to repair a damaged outbox. Returns an empty string unless
-/// `wanted` includes every outbox migration.
+/// Returns the PL/pgSQL block that `install_sql` uses to repair a damaged outbox. Returns an empty string if `wanted`
+/// lacks any of the outbox's migrations.
 pub(super) fn repair_sql(wanted: &[Migration]) -> String {
     let names: Vec<&str> = migrations("any").iter().map(|migration| migration.name).collect();
     let outbox: Vec<&Migration> = wanted.iter().filter(|migration| names.contains(&migration.name)).collect();

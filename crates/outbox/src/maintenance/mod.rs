@@ -6,8 +6,8 @@
 //! 3. Drop the partitions whose rows have all been settled for longer than the retention period.
 //!
 //! A step that locks the table has a lock timeout and a statement timeout. If either timeout expires, the step is
-//! postponed to the next run, and the report gives the reason. Postponing loses no rows, because they stay where they
-//! are until a run succeeds.
+//! postponed to the next run, and the report gives the reason. No row is lost when a step is postponed, because the
+//! rows stay where they are until a run succeeds.
 
 mod partitions;
 mod prune;

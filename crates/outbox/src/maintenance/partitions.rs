@@ -64,13 +64,12 @@ pub(super) async fn create_missing(
     Ok(())
 }
 
-/// Creates the table for `day`'s partition, without attaching it. Fails if another table already has the name, unless
-/// partition maintenance created that table and has yet to attach it. For example, a partition that an operator has
-/// detached causes a failure.
+/// Creates the table for `day`'s partition, without attaching it. Reuses a table that an earlier run has created but
+/// not attached. Fails if any other table has the same name, such as a partition that an operator has detached.
 async fn create_table(client: &Client, day: Date) -> Result<(), DbError> {
     let (table, (from, to)) = (partition_name(day), day_range(day));
-    // The check constraint lets Postgres attach the table without scanning it. The fillfactor leaves space in each page
-    // for the HOT update that marks a row (see migration 0010).
+    // The check constraint lets Postgres attach the table without scanning it. The fillfactor leaves space in each
+    // page, so that marking a row as published can be a HOT update (see migration 0010).
     let create = format!(
         "create table if not exists {table} (like outbox including all,
              constraint {table}_day check (created_at >= '{from}' and created_at < '{to}')) with (fillfactor = 48);
@@ -90,8 +89,8 @@ async fn shrink_default_partition(
     days: &BTreeSet<Date>,
     report: &mut MaintenanceReport,
 ) -> Result<bool, Error> {
-    // Count only the rows of `days`. The rows of other days stay in the default partition, so they are not moved under
-    // the lock.
+    // Count only the rows of `days`. The rows of other days stay in the default partition, so `attach` does not have to
+    // move them while it blocks writers.
     let count = format!(
         "select count(*) as total, count(*) filter (where {UNSETTLED}) as unsettled
            from outbox_default where (created_at at time zone 'UTC')::date = any ($1)"
@@ -113,9 +112,9 @@ async fn shrink_default_partition(
         client.batch_execute("vacuum outbox_default").await?;
     }
 
-    // `attach` scans the default partition while it blocks writers. To test whether that scan will be fast enough,
-    // count the rows again, with the same plan and a tenth of the timeout. The scan can be slow even if few rows
-    // remain, because an old snapshot can keep the deleted rows from being vacuumed.
+    // `attach` scans the default partition while it blocks writers. Test whether that scan will be fast enough, by
+    // counting the rows again. The count uses the same planner setting, and a tenth of the timeout. The scan can be
+    // slow even if few rows remain, because an old snapshot can keep the deleted rows from being vacuumed.
     let trial = MaintenanceOptions { statement_timeout: options.statement_timeout / 10, ..options };
     let tx = begin_with_timeouts(client, trial).await?;
     let recount = async {
@@ -177,10 +176,10 @@ async fn attach(
     let tx = begin_with_timeouts(client, options).await?;
     // Lock the shards first. Otherwise this transaction could deadlock with a publisher, which reads the default
     // partition and then updates its rows through the parent table.
-    // Lock the parent table against writers. An insert that was already routed to the default partition would fail once
-    // its day has a partition.
-    // Lock the parent table against readers too. A poll that was planned with the old partitions would miss the moved
-    // rows. The watermark, the id at which publishers start reading, could then advance past them.
+    // Lock the parent table against writers. Otherwise Postgres could route an insert to the default partition, and the
+    // insert would fail when the partition for its day is attached.
+    // Lock the parent table against readers too. Otherwise a poll that was planned with the old partitions would miss
+    // the moved rows. The watermark, the id at which publishers start reading, could then advance past them.
     tx.batch_execute(
         "set local enable_seqscan = off;
          select from outbox_shard order by shard for update;

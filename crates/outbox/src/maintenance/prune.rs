@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{Error, connection::configure_session};
 
-/// Indexes the rows that are neither published nor discarded, in each partition older than yesterday's.
+/// Adds a partial index to each partition that is older than yesterday's. The index covers the rows that are neither
+/// published nor discarded.
 pub(super) async fn index_past_days(
     client: &Client,
     options: MaintenanceOptions,
@@ -106,8 +107,8 @@ async fn has_adopted_rows(client: &Client, table: &str) -> Result<bool, DbError>
 }
 
 /// Returns the number of rows in `table` if all were published or discarded before `cutoff`. The count may be slow, but
-/// it blocks no writer. A row inserted after the count is not lost, because it cannot have been published before the
-/// cutoff. [`drop_if_settled`] finds such a row when it checks again under the lock, and keeps the table.
+/// it blocks no writer. A row that is inserted after the count is not lost. Such a row cannot have been published
+/// before the cutoff, so [`drop_if_settled`] finds it when checking again under the lock, and keeps the table.
 async fn count_if_settled(
     client: &Client,
     table: &str,
@@ -127,7 +128,8 @@ async fn count_if_settled(
 }
 
 /// Creates a partial index on the rows of `table` that are neither published nor discarded, so that they can be found
-/// without a full scan. The index would slow down marking, so it is created only after the partition's day has ended.
+/// without a full scan. The index makes it slower to mark rows as published, so it is created only after the
+/// partition's day has ended.
 async fn index_unsettled(client: &Client, options: MaintenanceOptions, table: &str) -> Result<(), DbError> {
     ensure_index(client, options, table, "unsettled", &format!("(id) where {UNSETTLED}")).await
 }

@@ -17,8 +17,8 @@ pub struct Sequence {
     pub(crate) last_value: Option<i64>,
 }
 
-/// Returns, for each of `sequences`, whether its last value in the database now differs from the given one. A sequence
-/// that cannot be read counts as changed, for example if it was dropped or is locked.
+/// Returns, for each of `sequences`, whether its last value in the database now differs from the given one. An
+/// unreadable sequence, such as a dropped or locked one, counts as changed.
 ///
 /// # Errors
 /// Returns an error if the connection fails.
