@@ -1,9 +1,10 @@
-//! Deduplicates an event in the caller's transaction, through the SQL function that other languages call.
+//! Deduplicates an event in the caller's transaction. It calls the SQL function `inbox_accept`, as consumers in other
+//! languages do.
 
 use crate::Transaction;
 
-/// Records that `consumer` applies the event `event_id` in `tx`, and returns whether the event is new. Apply the event
-/// only if it is new, in the same transaction. Commit the Kafka offset after `tx` has committed.
+/// Records `event_id` in the inbox of `consumer`, as part of `tx`. Returns whether the event is new. If it is new,
+/// apply it in the same transaction. Otherwise, skip it. Commit the Kafka offset after `tx` has committed.
 ///
 /// For Brew's records, `event_id` is the header `event-id`. The inbox's schema must be in the connection's
 /// `search_path`. A concurrent call for the same event waits until `tx` ends.

@@ -1,4 +1,4 @@
-//! Appends an event in the caller's transaction, through the same SQL functions that writers in other languages call.
+//! Appends an event in the caller's transaction. Writers in other languages call the same SQL functions as this module.
 
 use serde_json::{Map, Value};
 
@@ -97,8 +97,8 @@ pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error
 }
 
 /// An open transaction: `&sea_orm::DatabaseTransaction`, `&mut sqlx::PgTransaction` or `&tokio_postgres::Transaction`.
-/// Pools and connections do not implement this trait, because an event that is appended outside the business
-/// transaction would not commit atomically with the business change.
+/// Pools and connections deliberately do not implement this trait. An event that is appended through them would not
+/// commit atomically with the business change.
 pub trait Transaction {
     /// The driver's error.
     type Error;

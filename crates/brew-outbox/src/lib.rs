@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`] and [`accept`] in that driver's transactions, without Kafka. |
 //! | `batch` | `append_already_locked`, which appends many events in one statement but takes no locks. |
-//! | `relay` | `Relay`, which publishes in this process. The `outbox-publisher` program does the same on its own. |
+//! | `relay` | `Relay`, which publishes in this process. `outbox-publisher` does the same as a separate program. |
 //! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
 //!
 //! The `relay` and `consumer` features also provide `migrate` and `create_topic`. `examples/library.rs` shows all parts

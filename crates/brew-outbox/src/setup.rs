@@ -27,8 +27,8 @@ pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
     Ok(outbox::install(&outbox::connect_to_primary(url).await?, &migrations, parsed.get("schema")).await?)
 }
 
-/// Creates a topic unless it exists. The topic gets `kafka.partitions` partitions, a week's retention, and a
-/// replication factor of 3, or the number of brokers if there are fewer.
+/// Creates a topic unless it exists. The topic gets `kafka.partitions` partitions and a week's retention. Its
+/// replication factor is the number of brokers, up to 3.
 ///
 /// # Errors
 /// Returns an error if the broker is unreachable or refuses to create the topic.

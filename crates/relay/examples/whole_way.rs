@@ -22,7 +22,8 @@ const GROUP: &str = "shelf";
 const TABLES: &str = "create table books (title text primary key, holder text not null);
                       create table shelf (title text primary key, holder text not null)";
 
-/// A consumed event: its envelope, the topic, partition and offset at which it was first published, and its payload.
+/// A consumed event's envelope, `Place` and payload. The `Place` is the topic, partition and offset at which the event
+/// was first published.
 type Loan = (Envelope, Place, serde_json::Value);
 
 #[tokio::main]
@@ -40,7 +41,8 @@ pub async fn whole_way(url: &str) -> Result<(usize, u64), Box<dyn Error>> {
     let all = [outbox::migrations("library"), inbox::migrations(), vec![tables]].concat();
     database::migrate_at(&db_options, all).await?;
     let db = database::connect(&db_options).await?;
-    // Start an in-process Kafka broker with the event topic and its dead-letter topic. A real cluster needs both too.
+    // Start an in-process Kafka broker with the event topic and its dead-letter topic. Both topics must also exist if
+    // you use a real cluster.
     let broker = EmbeddedBroker::start(&[(TOPIC.to_owned(), 1), (topic::dead_letter(TOPIC, GROUP), 1)])?;
     let kafka = KafkaOptions { partitions: 1, ..KafkaOptions::new(broker.brokers()) };
 
@@ -100,7 +102,7 @@ fn decode(record: &Received) -> Result<Loan, DecodeError> {
     Ok((envelope, record.first_place(), serde_json::from_slice(&record.payload)?))
 }
 
-/// Records the events in the inbox and applies them in one transaction. Duplicates have no effect.
+/// In one transaction, records the events in the inbox and applies them. Duplicates have no effect.
 async fn apply_loans(db: &DatabaseConnection, batch: &[Arc<Loan>]) -> Result<Vec<HeldBack>, DbErr> {
     let tx = db.begin().await?;
     let arrivals: Vec<_> = batch.iter().map(|loan| Arrival::new(&loan.0, &loan.1, false)).collect();

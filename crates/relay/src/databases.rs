@@ -44,8 +44,9 @@ impl SharedOptions {
     }
 }
 
-/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. A batch
-/// in progress is finished first. Failures are logged and retried, with a backoff that grows from 50 ms to 5 s.
+/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. At
+/// shutdown, the relay finishes its current batch before it returns. Failures are logged and retried, with a backoff
+/// that grows from 50 ms to 5 s.
 ///
 /// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
 ///

@@ -1,4 +1,5 @@
-//! Runs the relay in the publish mode that is stored in the outbox, and switches modes when the stored mode changes.
+//! Runs the relay in the outbox's publish mode, which is polling or CDC. The mode is stored in the database, and the
+//! relay switches when the stored mode changes.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::{
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
 const MODE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the publish mode is read during a switch to polling, while polling must wait for the CDC leader to stop
-/// reading the WAL.
+/// How often the publish mode is read during a switch from CDC to polling. Polling cannot start until the CDC leader,
+/// which is the replica that reads the WAL, has stopped.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes one outbox until `shutdown`, or until it is drained in [`Mode::UntilDrained`]. In [`Mode::Forever`], this
@@ -50,9 +51,8 @@ async fn follow_mode(setup: &RunSetup, shutdown: &CancellationToken) -> Result<R
     Ok(tracker.report)
 }
 
-/// Returns the publish mode to run in. Polling cannot claim the shards that a CDC leader has taken over, so a switch to
-/// polling first releases those shards. Returns `None` if they cannot be released yet, because another replica is still
-/// reading the WAL.
+/// Returns the publish mode to run in. In CDC mode, the shards are reserved for the CDC leader, so a switch to polling
+/// must first release them. Returns `None` if the switch has to wait because another replica is still reading the WAL.
 async fn prepare_mode(
     setup: &RunSetup,
     setting_applied: &mut bool,
@@ -140,8 +140,9 @@ async fn mode_changed(setup: &RunSetup, mode: PublishMode, setting_applied: &mut
     let session = setup.options.direct_session(&setup.source);
     let mut last_error = String::new();
     loop {
-        // Switch to the configured publish mode here, concurrently with publishing. A switch to CDC creates a
-        // replication slot, which waits for all open transactions and would otherwise delay publishing.
+        // Switch to the configured publish mode here, while the relay is already publishing. A switch to CDC creates a
+        // replication slot, and must wait for all open transactions to do so. Switching before the relay starts would
+        // therefore delay publishing.
         if let Err(error) = apply_mode_setting(setup, setting_applied).await {
             let error = TurnError::from(error);
             metrics::failed(&setup.source.name, &error);

@@ -1,5 +1,6 @@
-//! Records the outbox and CDC gauges. Also requeues pending rows below the watermark, so that they are published. The
-//! watermark is the id at which workers start to fetch, so no worker would otherwise find those rows.
+//! Records the outbox and CDC gauges. Also searches for pending rows that the workers have missed. Workers start to
+//! fetch at an id called the watermark, so they never find a pending row with a lower id. This module requeues such
+//! rows, so that they are published.
 
 use std::{
     convert::Infallible,
@@ -18,8 +19,8 @@ const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
 /// only one replica searches per interval.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// After each check of the outbox's status, the relay waits at least this many times as long as the check took. This
-/// limits the load on Postgres, because the check keeps getting slower while another session holds an old snapshot and
-/// prevents vacuuming.
+/// limits the load on Postgres when the check is slow. The check keeps getting slower while another session's old
+/// snapshot prevents vacuuming.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
 const STATUS_GAUGES: [&catalogue::Metric; 5] = [
@@ -32,9 +33,9 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 
 /// Updates the gauges periodically.
 ///
-/// Reports the relay as not ready while a Kafka ACL denies writes to a topic. It does the same while a row from the
-/// migrations is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable, the gauges keep their
-/// last values, and the workers report the failure.
+/// Reports the relay as not ready while a Kafka ACL denies writes to a topic. The relay is also not ready if a row that
+/// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable, the gauges
+/// keep their last values, and the workers report the failure.
 pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
     let RunSetup { source, health, .. } = setup;
     let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));
@@ -80,8 +81,8 @@ pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
     }
 }
 
-/// Clears the readiness checks and gauges that [`record_status`] set for an outbox that no longer exists. A metric
-/// series cannot be removed, so the gauges are set to 0, which resolves their alerts.
+/// Called when an outbox no longer exists. Clears the readiness checks and gauges that [`record_status`] set for it. A
+/// metric series cannot be removed, so the gauges are set to 0, which resolves their alerts.
 pub(crate) fn clear(setup: &RunSetup) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());

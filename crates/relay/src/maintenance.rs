@@ -16,12 +16,12 @@ pub struct UpkeepOptions {
     /// Whether maintenance runs. Disable it if the publisher's role may not alter tables.
     pub enabled: bool,
     /// The interval between maintenance runs. If a run had to postpone part of its work, the next run starts within 30
-    /// s.
+    /// seconds.
     pub every_ms: u64,
     /// The number of days after today for which partitions are created.
     pub days_ahead: u16,
-    /// A partition is dropped once all its rows were published or discarded more than this many hours ago. 0 disables
-    /// dropping.
+    /// How many hours a row is retained after it was published or discarded. A partition is dropped once all its rows
+    /// are past this retention. A value of 0 disables dropping.
     pub retention_hours: u64,
     /// How long to wait for a table lock. Keep it short, because other queries on the table queue behind the waiting
     /// lock request.

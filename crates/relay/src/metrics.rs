@@ -1,4 +1,4 @@
-//! The relay's metrics, and a span for each record whose trace is sampled.
+//! Records the relay's metrics. Also creates a span for each Kafka record whose trace is sampled.
 
 use std::{
     sync::LazyLock,
@@ -47,8 +47,8 @@ impl BatchMetrics {
     pub(crate) fn new(setup: &crate::RunSetup) -> Self {
         let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
-        // All outboxes that match one schema pattern share their histograms, because each histogram has up to 19
-        // series.
+        // All outboxes that match one schema pattern share their histograms. This limits the number of time series,
+        // because each histogram has up to 19.
         let histogram_label = &[KeyValue::new("source", setup.configured_name.clone())];
         Self {
             sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::Error;
 
-/// The time that a worker may need after sending a batch, to mark the rows as published and commit.
+/// The time that a worker may need to mark a sent batch as published and to commit.
 const MARGIN_MS: u64 = 5_000;
 
 /// Batch sizes and timeouts, shared by all outboxes of a publisher. outbox-publisher has the same defaults.
@@ -18,11 +18,11 @@ const MARGIN_MS: u64 = 5_000;
 pub struct Options {
     /// The maximum number of rows in one batch.
     pub batch_size: usize,
-    /// The maximum number of shards in one batch. An outbox has 64 shards. With a value below 64, replicas publish in
-    /// parallel even at low load, and none of them stands by.
+    /// The maximum number of shards in one batch. An outbox has 64 shards. With a value of 64, one replica publishes at
+    /// low load while the others stand by. With a lower value, replicas always publish in parallel.
     pub max_shards: usize,
-    /// The minimum time between the starts of two batches, so that more rows accumulate. It does not apply if the last
-    /// batch left pending rows behind.
+    /// The minimum time between the starts of two batches. Waiting lets more rows accumulate for the next batch. The
+    /// worker does not wait if the last batch left pending rows behind.
     pub gather_ms: u64,
     /// The initial wait before polling an empty outbox again. It doubles after each empty poll, up to `poll_max_ms`.
     pub poll_min_ms: u64,
@@ -110,8 +110,9 @@ pub struct Source {
     pub name: String,
     /// The database URL, in the form `postgres://user:password@host:port/name`.
     pub url: String,
-    /// A URL that bypasses the connection pooler, if `url` points to a pooler in transaction mode. The relay uses this
-    /// URL for work that needs its own session, such as `LISTEN` and partition maintenance.
+    /// A URL that connects directly to Postgres. It differs from `url` only if `url` points to a connection pooler in
+    /// transaction mode. The relay uses the direct URL for work that needs its own session, such as `LISTEN` and
+    /// partition maintenance.
     pub direct_url: String,
     /// Whether to `LISTEN` for wake-ups from writers in other processes.
     pub listen: bool,
@@ -122,7 +123,7 @@ pub struct Source {
     /// prepared statements, such as PgBouncer before 1.21.
     pub prepared: bool,
     /// The number of workers, each with its own connection and producer. Only the first worker runs at low load. The
-    /// others join it under a backlog.
+    /// other workers start publishing when there is a backlog.
     pub workers: usize,
     /// The delivery guarantee. [`Delivery::ExactlyOnce`] always runs four workers and ignores `workers`.
     pub delivery: Delivery,
@@ -277,8 +278,8 @@ impl Target {
         self.check(|topic| found.get(topic).copied())
     }
 
-    /// Fails if `partitions` reports a partition count other than the declared one for any topic. A different count
-    /// would move aggregates to other partitions and break their order.
+    /// Fails if a topic's actual partition count, which `partitions` returns, differs from its declared count. A
+    /// different count would move aggregates to other partitions and break their order.
     pub(crate) fn check(&self, partitions: impl Fn(&str) -> Option<usize>) -> Result<(), messaging::Error> {
         for (topic, declared) in &self.declared {
             if let Some(found) = partitions(topic)

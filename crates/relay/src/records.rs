@@ -87,7 +87,8 @@ fn record<'c>(row: &'c PendingRow<'c>, binary: Option<&'c Binary<'c>>, format: R
         ("ce_subject", row.aggregate_id),
         ("ce_time", &created_at),
     ];
-    // Add each of these headers unless it is empty, or the writer has set a header of that name itself.
+    // Add the creation time, and the CloudEvents headers if `format` asks for them. Omit headers with an empty value.
+    // If the writer has set a header of the same name, the writer's value wins.
     let headers = [(header::CREATED_AT, created_at.as_str())]
         .into_iter()
         .chain(cloud_events.into_iter().filter(|_| format == RecordFormat::CloudEvents))

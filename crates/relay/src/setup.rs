@@ -97,7 +97,7 @@ impl RunSetup {
         }
     }
 
-    /// Derives the setup of one tenant, which is an outbox that matches this setup's schema pattern.
+    /// Derives the setup of one tenant. A tenant is an outbox whose schema matches this setup's schema pattern.
     pub(crate) fn for_tenant(&self, source: Source) -> Self {
         Self { schema: schema_of(&source.url), moment: fastrand::f64(), source, ..self.clone() }
     }

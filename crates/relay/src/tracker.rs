@@ -7,9 +7,9 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
 use crate::{Report, RunSetup, TurnError, metrics};
 
-/// How long a replica that cannot reach Kafka waits before it tries to retake the CDC leader lock, or the lock of a
-/// lane (a group of shards in exactly-once delivery). The other replicas try every second, so one of them can take over
-/// in the meantime.
+/// A replica that cannot reach Kafka releases the CDC leader lock, or the lock of its lane (a group of shards in
+/// exactly-once delivery). It waits this long before it tries to retake the lock. The other replicas try every second,
+/// so one of them can take over in the meantime.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tracker<'a> {

@@ -1,4 +1,4 @@
-//! The result of one iteration of the publish loop, which the public API calls a turn.
+//! The result of one iteration of the publish loop. The public API calls an iteration a "turn".
 
 use std::sync::Arc;
 
@@ -27,10 +27,11 @@ pub enum Turn {
     Idle,
     /// Rows may be pending, but other workers are publishing them.
     Elsewhere,
-    /// Rows are pending, but another replica owns their lane, which is a group of shards in exactly-once delivery. That
-    /// replica keeps the lane until its Postgres connection closes.
+    /// Rows are pending, but another replica owns their lane. A lane is a group of shards in exactly-once delivery. The
+    /// owner keeps the lane until its Postgres connection closes.
     Standby,
-    /// Rows were fetched, but none could be sent, scheduled for a retry or parked.
+    /// Rows were fetched, but the batch made no progress. No row was published, no retry was scheduled, and no row was
+    /// parked (set aside for an operator).
     Held,
     /// The batch made progress. Kafka may still have rejected some of its rows. The relay logs those rejections.
     Moved {
@@ -39,8 +40,8 @@ pub enum Turn {
     },
 }
 
-/// Why an iteration failed. Acknowledged rows are still marked, unless the database failed. All other rows stay
-/// pending.
+/// Why an iteration failed. Unless the database failed, the rows that Kafka acknowledged are still marked as published.
+/// All other rows stay pending.
 #[derive(Debug, thiserror::Error)]
 pub enum TurnError {
     /// Postgres is unreachable or has ended the session. The batch's transaction is lost, so no row was marked as

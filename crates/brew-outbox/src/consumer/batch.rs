@@ -27,7 +27,8 @@ pub trait BatchHandler {
     /// Decodes a record's payload. Returns `None` if the consumer should ignore the record.
     ///
     /// # Errors
-    /// Returns the reason if the record can never be applied. The record then becomes a dead letter.
+    /// If the record can never be applied, returns an error that gives the reason. The record then becomes a dead
+    /// letter.
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<Self::Event>, String>;
 
     /// Begins the transaction of a batch, at the database's default isolation level. If the transaction later has a
@@ -79,8 +80,8 @@ pub struct Outcome<'a> {
 enum Transacted<O> {
     /// The outcome of each record, and the handler's output if any event was new.
     Committed(Vec<Accepted>, Option<O>),
-    /// The transaction was rolled back, because the database has lost earlier commits, for example in a restore. The
-    /// value is the Kafka offsets that the database has stored.
+    /// The transaction was rolled back, because the database has lost earlier commits, for example in a restore. This
+    /// variant holds the Kafka offsets that are stored in the database.
     Behind(Offsets),
 }
 
@@ -111,8 +112,8 @@ impl Consumer {
         .await
     }
 
-    /// Consumes as [`Self::consume`] does, and also stores the Kafka offsets in the table `inbox_offsets`, if that
-    /// table exists.
+    /// Consumes as [`Self::consume`] does. If the table `inbox_offsets` exists, this also stores the Kafka offsets
+    /// there.
     pub(super) async fn consume_tracked<H: BatchHandler>(
         &self,
         handler: &H,
@@ -163,8 +164,8 @@ impl Consumer {
             return Ok(database::with_timeout(self.take_steps_alone(&steps)).await.map_err(Failure::from)?);
         }
         let wanted: Vec<&Decoded<H::Event>> = records.iter().flat_map(Arc::as_ref).collect();
-        // Work on copies of the envelopes, because each attempt at the batch overwrites their trace context to point to
-        // the attempt's own spans.
+        // Each attempt at the batch overwrites the envelopes' trace context with its own spans. Work on copies, so that
+        // a retry starts from the original trace context.
         let mut envelopes: Vec<Envelope> = wanted.iter().map(|one| one.envelope.clone()).collect();
         let processing =
             Processing::of(self.name, envelopes.iter_mut().zip(wanted.iter().map(|one| &one.place)));

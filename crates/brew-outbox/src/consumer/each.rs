@@ -23,9 +23,8 @@ pub struct Each<E, F> {
     event: PhantomData<fn() -> E>,
 }
 
-/// Creates a [`BatchHandler`] that calls `handler` for each new event, with the open transaction. A record whose
-/// payload cannot be deserialized as `E` becomes a dead letter. A tombstone is read as JSON `null`, so `Option<E>`
-/// accepts it.
+/// Creates a [`BatchHandler`] that passes each new event and the open transaction to `handler`. A record whose payload
+/// cannot be deserialized as `E` becomes a dead letter. A tombstone is read as JSON `null`, so `Option<E>` accepts it.
 ///
 /// If the transaction is rolled back, `handler` is called again with the same event. It must therefore have no side
 /// effects outside the transaction.
@@ -46,8 +45,9 @@ where
     type Output = ();
 
     fn decode(&self, envelope: &Envelope, record: &Received) -> Result<Option<E>, String> {
-        // Brew marks its tombstones with a header, but other producers do not. Records from other producers have an
-        // empty `envelope.source`.
+        // An empty payload from Brew is a tombstone only if the record has the tombstone header. Other producers do not
+        // set that header, so their empty payloads always count as tombstones. Their records are recognised by an empty
+        // `envelope.source`.
         let is_marked = record.header(events::header::TOMBSTONE).is_some() || envelope.source.is_empty();
         let is_tombstone = record.payload.is_empty() && is_marked;
         let json = if is_tombstone { b"null" } else { &record.payload[..] };

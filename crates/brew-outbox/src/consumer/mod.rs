@@ -1,4 +1,4 @@
-//! Consumers that apply each event once. Deduplication, commits, offsets, retries and dead letters are handled here.
+//! Consumers that apply each event once. This module handles deduplication, commits, offsets, retries and dead letters.
 
 mod batch;
 mod each;
@@ -69,10 +69,10 @@ impl Consumer {
         Self { name, db: db.clone(), kafka: kafka.clone(), event_id_header: None, options, inbox }
     }
 
-    /// Identifies events by the header `name` alone, so that the consumer can read other producers' records. Debezium's
-    /// outbox router writes `id`, and CloudEvents producers write `ce_id`. The id must be unique among all producers of
-    /// the consumer's topics, so serial ids from two different tables are not suitable. A `ce_id` that is not a UUID is
-    /// combined with `ce_source`.
+    /// Makes the consumer identify each event by a single header, which is given in `name`. This lets the consumer read
+    /// records from producers other than Brew. Debezium's outbox router writes the header `id`, and CloudEvents
+    /// producers write `ce_id`. The id must be unique among all producers of the consumer's topics, so serial ids from
+    /// two different tables are not suitable. A `ce_id` that is not a UUID is combined with `ce_source`.
     ///
     /// With this setting, the consumer writes the same inbox rows as [`accept`](crate::accept) does. Each [`Envelope`]
     /// has the outbox id 0 and an empty source. Do not add or remove this call for an existing consumer: it would no
@@ -82,14 +82,14 @@ impl Consumer {
         Self { event_id_header: Some(name), ..self }
     }
 
-    /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates each topic's dead-letter
-    /// topic, `<topic>.<name>.dlq`, if that is missing.
+    /// Consumes events and prunes the inbox until `shutdown` is cancelled. It first creates any missing dead-letter
+    /// topics, which are named `<topic>.<name>.dlq`.
     ///
     /// If the database is restored or loses commits in a failover, the consumer applies the missing events again.
     ///
     /// # Errors
-    /// Returns an error if Kafka is unreachable or a topic is missing at start-up, or if the Kafka client has a fatal
-    /// error. Later outages are logged with `tracing` and retried.
+    /// At start-up, returns an error if Kafka is unreachable or a topic is missing. A fatal error of the Kafka client
+    /// is returned at any time. Outages after start-up are logged with `tracing` and retried.
     pub async fn run(self, handler: impl BatchHandler, shutdown: CancellationToken) -> Result<(), Error> {
         let Some(prepared) = shutdown.run_until_cancelled(self.prepare_topics()).await else { return Ok(()) };
         prepared?;
@@ -109,8 +109,8 @@ impl Consumer {
     /// Consumes events until it reaches the end of the topics, and then returns.
     ///
     /// # Errors
-    /// Returns an error if Kafka is unreachable or a topic is missing at start-up, or if the Kafka client has a fatal
-    /// error.
+    /// At start-up, returns an error if Kafka is unreachable or a topic is missing. A fatal error of the Kafka client
+    /// is returned at any time.
     pub async fn drain(self, handler: impl BatchHandler) -> Result<Consumption, Error> {
         self.prepare_topics().await?;
         Ok(self.consume_tracked(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)

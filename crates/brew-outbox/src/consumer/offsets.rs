@@ -14,7 +14,7 @@ const CHECK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Consumer {
     /// Whether the inbox can store offsets. Waits while the database or Kafka is unreachable. Returns an error if the
-    /// inbox stored offsets earlier but no longer can, because the database may have been restored from an older
+    /// inbox stored offsets earlier but no longer can. In that case, the database may have been restored from an older
     /// backup.
     pub(super) async fn can_track(&self) -> Result<bool, messaging::Error> {
         let ConsumerOptions { group, topics, .. } = &self.options;

@@ -4,8 +4,9 @@ use brew_outbox::{Consumer, Message, accept, consumer::each};
 use messaging::Record;
 use sea_orm::{ConnectionTrait, TransactionTrait};
 
+/// Checks `accept` with each database driver: SeaORM, SQLx and tokio-postgres.
 #[tokio::test]
-async fn accept_commits_or_rolls_back_with_the_callers_transaction_in_every_database_driver() {
+async fn accepted_event_id_is_remembered_only_if_the_transaction_commits() {
     let database = testkit::database(inbox::migrations()).await;
     let (mut client, pool) = (database.client().await, database.application_pool().await);
     for (commit, is_new) in [(false, true), (true, true), (true, false)] {

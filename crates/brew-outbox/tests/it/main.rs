@@ -15,8 +15,9 @@ use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionTrait};
 use serde_json::json;
 use testkit::until;
 
+/// Checks `append` with each database driver: SeaORM, SQLx and tokio-postgres.
 #[tokio::test]
-async fn append_commits_or_rolls_back_with_the_callers_transaction_in_every_database_driver() {
+async fn appended_event_is_published_only_if_the_transaction_commits() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (url, topic) = (format!("{}?schema=box", database.url), testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&url, "library").await.unwrap();
@@ -61,8 +62,9 @@ async fn add(tx: &DatabaseTransaction, message: Message<'_, i32>) -> Result<(), 
     }
 }
 
+/// The consumer skips duplicates, retries after a temporary failure, and sends invalid events to the dead-letter topic.
 #[tokio::test]
-async fn consumer_skips_duplicates_retries_temporary_failures_and_dead_letters_bad_events() {
+async fn consumer_applies_each_valid_event_exactly_once() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let (pool, topic) = (database.application_pool().await, testkit::topic(&kafka, None).await);
     brew_outbox::migrate(&database.url, "library").await.unwrap();
@@ -123,7 +125,7 @@ async fn consumer_retries_its_handler_after_a_serialization_failure_under_repeat
 }
 
 #[test]
-fn enabling_only_a_database_driver_feature_pulls_in_at_most_15_crates_besides_the_driver() {
+fn each_database_driver_feature_needs_at_most_15_crates_besides_the_driver() {
     for driver in ["sea-orm", "sqlx", "tokio-postgres"] {
         let tree = format!(
             "tree --offline -p brew-outbox -e normal,build --prefix none --features {driver} --prune {driver}"

@@ -46,7 +46,7 @@ impl Fixture {
         Relay::new(&self.producer.url, &testkit::kafka()).drain().await.unwrap();
     }
 
-    /// Copies the tables from one snapshot.
+    /// Copies all of the consumer's tables to backup tables, using a single snapshot.
     async fn back_up(&self) {
         let copies = TABLES.map(|table| {
             format!("drop table if exists {table}_backup; select * into {table}_backup from {table};")
@@ -75,8 +75,9 @@ impl Fixture {
     }
 }
 
+/// The database is restored while the consumers run. In the end, it must contain each event once and in order.
 #[tokio::test]
-async fn consumers_apply_each_event_once_and_in_order_even_if_their_database_is_restored_while_they_run() {
+async fn running_consumers_reapply_the_events_that_a_database_restore_lost() {
     let (mut fixture, shutdown) = (Fixture::new().await, CancellationToken::new());
     fixture.consumer.options.members = NonZeroUsize::new(2).unwrap();
     let relay = tokio::spawn(Relay::new(&fixture.producer.url, &testkit::kafka()).run(shutdown.clone()));
@@ -124,7 +125,8 @@ async fn consumer_rereads_only_the_lost_events_when_it_starts_on_a_restored_data
     let unreadable = format!("select outbox_append('0', '{}', '\"text\"')", fixture.topic);
     fixture.publish(&format!("{}; {unreadable}", fixture.append_sql(1, 30))).await;
     assert_eq!(drain().await.dead_letters, 1);
-    // The dead-lettered record is the last one in its partition, and must not be mistaken for a lost event.
+    // The dead-lettered record is the last one in its partition, and was never applied. The next run must not mistake
+    // it for an event that the database has lost.
     assert_eq!(drain().await.records, 0);
 
     fixture.back_up().await;

@@ -58,8 +58,8 @@ impl Marker {
         Ok(())
     }
 
-    /// Marks the queued rows that become visible within [`CLOSE_GRACE`], and stops the task. Returns the LSN up to
-    /// which all sent rows are marked, and the task's result.
+    /// Marks the queued rows and stops the task. Waits up to [`CLOSE_GRACE`] for rows that are not yet visible. Returns
+    /// the LSN up to which all sent rows are marked, and the task's result.
     pub(crate) async fn close(self) -> (u64, Result<(), outbox::Error>) {
         let Self { commands, marked_lsn, task } = self;
         drop(commands);
@@ -77,7 +77,7 @@ impl Marker {
         }
     }
 
-    /// Returns the error that ended the task. Before `close`, the task ends only if it fails.
+    /// Returns the error that ended the task. Until `close` is called, only a failure can end the task.
     async fn task_error(&mut self) -> Result<(), outbox::Error> {
         match self.task.take() {
             Some(task) => match task.await {

@@ -3,13 +3,17 @@
 //! The **leader** is the replica that holds the leader lock, an advisory lock that [`Leader`] takes. Only the leader
 //! reads the WAL. The other replicas stand by.
 //!
-//! The **stream** is the leader's logical replication stream. Each row from the stream gets one attempt to be sent. If
-//! that fails, the row stays pending. A **sweep** publishes such rows by reading the outbox table, with the ordinary
-//! publish loop.
+//! The **stream** is the leader's logical replication stream. The leader tries only once to send each row from the
+//! stream. If that attempt fails, the row stays pending. A **sweep** publishes such rows by reading the outbox table,
+//! with the ordinary publish loop.
 //!
-//! Every stream starts with a sweep, because only the table shows every pending row. A sweep also runs when rows from
-//! the stream were left unsent, when the stream has missed a row, when a retry is due, and when published or parked
-//! rows have been made pending again.
+//! Every stream starts with a sweep, because only the table shows every pending row. A sweep also runs in each of these
+//! cases:
+//!
+//! * Rows from the stream were left unsent.
+//! * The stream has missed a row.
+//! * A retry is due.
+//! * Published or parked rows have been made pending again.
 
 mod handover;
 mod marker;
@@ -47,8 +51,8 @@ const BUSY_BATCH_ROWS: usize = 100;
 /// How long a batch waits for more rows if the previous batch had at least [`BUSY_BATCH_ROWS`]. Larger batches cost
 /// less per row.
 const BATCH_LINGER: Duration = Duration::from_millis(15);
-/// How long to wait until the rows that arrived from the WAL are visible to queries. Rows that are still invisible
-/// after this wait are skipped, and are later published from the table.
+/// A row can arrive from the WAL before it is visible to queries. This is the longest wait for such rows to become
+/// visible. Rows that are still invisible after this wait are skipped, and are later published from the table.
 const VISIBILITY_WAIT: Duration = Duration::from_millis(100);
 /// The time limit for closing the replication connection cleanly.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +65,7 @@ enum Exit {
     PublicationChanged,
     /// Another replica is the leader.
     Standby,
-    /// A stop was requested, or the outbox is paused and the relay runs in [`Mode::UntilDrained`].
+    /// A stop was requested. In [`Mode::UntilDrained`], a paused outbox also causes this exit.
     Stopped,
     /// Nothing is left to publish in [`Mode::UntilDrained`].
     Drained,
@@ -110,15 +114,15 @@ struct Stream<'s> {
     setup: &'s RunSetup,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
-    /// The Postgres connection that this replica keeps while it stands by, for its next attempt to take the leader
+    /// While this replica stands by, it keeps this Postgres connection open for its next attempt to take the leader
     /// lock.
     leader: Option<Leader>,
     /// Kafka partitions that recently refused writes. They are kept here so that a replacement producer avoids them
     /// too.
     avoided: Avoided,
     next_start: StreamStart,
-    /// The start LSN of the last replication stream that Postgres ended with an error. If a second stream from the same
-    /// LSN fails too, the replication slot is recreated.
+    /// If Postgres ends a replication stream with an error, the stream's start LSN is stored here. If a second stream
+    /// from the same LSN fails too, the replication slot is recreated.
     failed_start_lsn: Option<u64>,
     tracker: Tracker<'s>,
 }
@@ -137,15 +141,16 @@ struct StreamState {
     unswept: Vec<(Mark, String)>,
     /// The LSN to which the replication slot may advance once a sweep has found all the unsent rows in `unswept`.
     deferred_lsn: Option<u64>,
-    /// [`Stream::sweep`] may already have published the rows that were committed up to this LSN. Such rows are looked
-    /// up in the table before they are sent from the WAL.
+    /// [`Stream::sweep`] may already have published the rows that were committed up to this LSN. When such a row
+    /// arrives from the WAL, the leader first checks in the table whether the row still needs to be sent.
     swept_lsn: u64,
     /// The sum of the counter `outbox_shard.epoch` over all shards, read before the last [`Stream::sweep`]. A shard's
     /// counter grows when its rows become pending again, so a changed sum means that the table must be read again.
     epochs: i64,
     /// The replication stream has delivered every transaction that was committed up to this LSN.
     received_lsn: u64,
-    /// The size of the previous batch. See [`BUSY_BATCH_ROWS`].
+    /// The number of rows in the previous batch. If it is at least [`BUSY_BATCH_ROWS`], the next batch waits for more
+    /// rows.
     last_batch_rows: usize,
     /// The commit time of the newest transaction received.
     committed_at: Option<time::OffsetDateTime>,
@@ -207,9 +212,9 @@ impl Stream<'_> {
                 source = self.setup.source.name,
                 "the publication has changed; restarting the stream"
             );
-            // Recreate the replication slot. Open transactions may have written rows that the changed publication omits
-            // from the stream. Creating a slot waits for those transactions, so the next sweep finds their rows in the
-            // table.
+            // Recreate the replication slot. Because of the publication change, the stream may omit rows that open
+            // transactions have written. Creating a slot waits for those transactions, so the next sweep finds their
+            // rows in the table.
             self.next_start = StreamStart::NewSlot;
         }
         // In `Mode::UntilDrained`, rows are published only from the table, and the replication slot is never read.
@@ -345,7 +350,7 @@ impl Stream<'_> {
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let started = SystemTime::now();
         let StreamState { producer, changes: stream, .. } = state;
-        // Collect the next batch from the WAL during the send, because larger batches cost less per row.
+        // Keep reading the WAL during the send. This makes the next batch larger, and larger batches cost less per row.
         let outcome = tokio::select! {
             outcome = producer.send(decoded.records(*format), deadline) => outcome,
             never = stream.gather(options.batch_size) => match never {},

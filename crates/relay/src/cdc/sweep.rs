@@ -1,4 +1,5 @@
-//! A sweep reads the outbox table in CDC mode, and publishes the pending rows that were not sent from the WAL.
+//! In CDC mode, some pending rows are not sent from the WAL. A sweep reads those rows from the outbox table and
+//! publishes them.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -23,8 +24,8 @@ const NO_PROGRESS_WAIT: Duration = Duration::from_millis(10);
 /// How long to poll the table before the next attempt to start the replication stream.
 const RETRY_STREAM: Duration = Duration::from_secs(5);
 
-/// The strategy for publishing from the table in CDC mode. It claims the shards with pending rows, but only if the CDC
-/// leader has taken them over from polling (`outbox_shard.streamed`).
+/// The strategy for publishing from the table in CDC mode. It claims the shards that have pending rows. It considers
+/// only shards that are assigned to CDC (`outbox_shard.streamed`).
 pub(super) struct Sweep;
 
 impl Strategy for Sweep {
@@ -69,8 +70,8 @@ impl Stream<'_> {
     }
 
     /// Checks for changes that the replication stream does not report: a paused outbox, retries that are due, and rows
-    /// that an operator has made pending again. Writes the WAL heartbeat if it is due, and calls [`Self::sweep`] if
-    /// rows must be published from the table. Returns false if `stop` is cancelled.
+    /// that an operator has made pending again. Also writes the WAL heartbeat when it is due. If rows must be published
+    /// from the table, this calls [`Self::sweep`]. Returns false if `stop` is cancelled.
     pub(super) async fn check_outbox(
         &mut self,
         leader: &Leader,
@@ -96,9 +97,9 @@ impl Stream<'_> {
         {
             return Ok(true);
         }
-        // Wait until the rows that were sent from the WAL are marked. A row cannot be marked until its commit is
-        // visible, and that commit may be waiting for an unavailable synchronous standby. The wait must therefore be
-        // cancellable.
+        // Wait until the rows that were sent from the WAL are marked as published, so that the sweep does not send them
+        // again. A row cannot be marked until its commit is visible, and that commit may be waiting for an unavailable
+        // synchronous standby. The wait must therefore be cancellable.
         tokio::select! {
             flushed = state.marker.flush() => flushed?,
             () = stop.cancelled() => return Ok(false),
@@ -121,8 +122,8 @@ impl Stream<'_> {
         state.polled_at = Instant::now();
         let poll = async |_: &mut _, session: &mut Session| {
             let pending = session.poll().await?;
-            // Save the watermark, which is the id at which searches for pending rows start. Fetching a batch from the
-            // table normally advances it, but no such fetch runs while rows are published from the WAL.
+            // Save the watermark, which is the id at which searches for pending rows start. Normally, each fetch from
+            // the table advances the watermark. No such fetch runs while rows are published from the WAL.
             session.save_watermark().await?;
             Ok(pending.oldest_id)
         };
@@ -140,8 +141,8 @@ impl Stream<'_> {
     }
 
     /// Publishes the table's pending rows up to the highest id that was allocated before this call. It skips rows that
-    /// await a retry or whose aggregate is blocked. Returns false if `stop` is cancelled, or if the outbox is paused in
-    /// [`Mode::UntilDrained`].
+    /// await a retry, and rows whose aggregate is blocked. Returns false if `stop` is cancelled. In
+    /// [`Mode::UntilDrained`], it also returns false if the outbox is paused.
     pub(super) async fn sweep(
         &mut self,
         leader: &Leader,
@@ -169,10 +170,9 @@ impl Stream<'_> {
                 return Ok(false);
             }
             let retries = drains && self.sweeper.has_scheduled_retries().await;
-            // Run at least one iteration even if no row seems pending, because the iteration checks that the watermark
-            // is still valid and sends the retries that are due. Do not wait for all retries here, because with
-            // thousands of blocked aggregates some retry is always due. The next `check_outbox` handles the remaining
-            // retries.
+            // Run at least one iteration even if no row seems pending. The iteration sends the retries that are due,
+            // and checks that the watermark is still valid. Do not wait for all retries here, because with thousands of
+            // blocked aggregates some retry is always due. The next `check_outbox` handles the remaining retries.
             if tried && !retries && !leader.has_pending_up_to(highest).await? {
                 break;
             }
@@ -187,8 +187,8 @@ impl Stream<'_> {
                     CHECK_INTERVAL
                 }
                 Ok(_) => NO_PROGRESS_WAIT,
-                // Return the error, which releases the CDC leader lock, because another replica may be able to reach
-                // Kafka.
+                // Returning the error releases the CDC leader lock. Another replica may be able to reach Kafka, and can
+                // then take over.
                 Err(error @ TurnError::Kafka(_)) => return Err(error),
                 Err(error) => self.tracker.failed(&error, false),
             };

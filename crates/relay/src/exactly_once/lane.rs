@@ -15,8 +15,8 @@ use crate::{RunSetup, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
-/// Progress records are read and applied in chunks of this size. After a database restore, several days of progress
-/// records may have to be read again.
+/// Progress records are read and applied in chunks of this size. The limit matters after a database restore, when
+/// several days of progress records may have to be read again.
 const CHUNK_BYTES: usize = 4 << 20;
 
 /// A worker's state for its lane.
@@ -31,8 +31,9 @@ impl Lane {
         Self { number, topic: String::new() }
     }
 
-    /// Connects a producer with the lane's transactional id, which makes Kafka fence the previous producer. Then marks
-    /// the rows that earlier Kafka transactions published, and returns the new producer.
+    /// Connects a producer with the lane's transactional id, which makes Kafka fence the previous producer. If earlier
+    /// Kafka transactions published rows that are still pending, this marks those rows as published. Returns the new
+    /// producer.
     pub(crate) async fn open(
         &mut self,
         session: &mut Session,
@@ -174,8 +175,8 @@ fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(100))
 }
 
-/// Classifies the failure to write a progress record. If the record is too large, the result is `BadRecord`, which
-/// makes the worker retry with fewer rows.
+/// Classifies the failure to write a progress record. If the record is too large and lists more than one event, the
+/// result is `BadRecord`, which makes the worker retry with fewer rows.
 fn progress_failure(sent: &Progress, outcome: &SendOutcome) -> ProducerFailure {
     let why = format!("failed to write the progress record: {}", outcome.why().unwrap_or_default());
     let too_large = matches!(outcome.failure, Some(ProducerFailure::BadRecord(_)))

@@ -1,12 +1,13 @@
 //! Exactly-once delivery: each batch is one Kafka transaction (`docs/design/exactly-once.md`).
 //!
-//! A **lane** is a quarter of the shards with its own transactional id. One worker of one replica owns it at a time.
-//! Each transaction also contains a **progress record** that identifies its events.
+//! A **lane** is a quarter of the shards. Each lane has its own transactional id, and is owned by one worker of one
+//! replica at a time. Besides its events, each Kafka transaction contains a **progress record** that lists those
+//! events.
 //!
 //! A new producer first fences the lane's previous producer, which makes the broker commit or abort any open
-//! transaction. The worker then reads the progress records and marks the rows that they list. It claims pending rows
-//! only after that marking. A row is therefore sent again only if its record never became visible to `read_committed`
-//! consumers.
+//! transaction. The worker then reads the progress records and marks the rows that they list. It fetches pending rows
+//! only after it has marked the listed rows as published. A row is therefore sent again only if its event never became
+//! visible to `read_committed` consumers.
 
 mod lane;
 

@@ -32,7 +32,7 @@ const TAKEOVER_AFTER: Duration = Duration::from_millis(200);
 /// worker also polls the table at this interval, even under a backlog.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long this replica's other workers may still hold shard locks after its first worker last saw a backlog.
+/// After the lead worker last saw a backlog, this replica's helpers may still hold shard locks for this long.
 const BACKLOG_TAIL: Duration = Duration::from_secs(2);
 /// After this many iterations in a row have published rows, the worker expects more rows and claims without polling
 /// first.
@@ -85,9 +85,11 @@ pub(crate) struct Polling {
     /// The time of the first poll that returned the current `oldest_id`.
     oldest_since: Instant,
     backlog_seen_at: Option<Instant>,
-    /// When the replica's first worker must next poll the table and record in `outbox_replicas` that it is alive.
+    /// The time at which the lead worker must next poll the table and record in `outbox_replicas` that its replica is
+    /// alive.
     poll_due: Instant,
-    /// Whether `max_shards` and `batch_size` are large enough for a claim to lock all 64 shards without polling first.
+    /// Whether the worker may skip the poll and try to lock all 64 shards. This requires a `max_shards` of 64 and a
+    /// `batch_size` of at least `BACKLOG_ROWS`.
     may_lock_all: bool,
     /// How many iterations in a row have published rows.
     streak: u32,
@@ -168,8 +170,8 @@ impl Strategy for Polling {
         let was_woken = self.wake_ups.borrow_and_update().has_changed();
         if matches!(self.role, Role::Lead { .. }) && self.poll_due <= Instant::now() {
             self.poll_due = Instant::now() + ANNOUNCE_INTERVAL;
-            // Do not record this replica as alive while its first worker is failing, so that other replicas take over
-            // its shards.
+            // While the lead worker is failing, stop recording this replica as alive. The other replicas then take over
+            // this replica's shards.
             if !self.replica.is_failing(self.index) {
                 self.replica.announce(session).await?;
             }
@@ -179,8 +181,9 @@ impl Strategy for Polling {
 
         let pending = session.poll().await?;
         let oldest_moved = pending.oldest_id.is_some() && pending.oldest_id != self.oldest_id;
-        // Restart the `TAKEOVER_AFTER` timer if the oldest row has changed, or if no shard can be claimed. The second
-        // case covers a pause: while the outbox is paused, the oldest row stays the same although no worker is stuck.
+        // Restart the `TAKEOVER_AFTER` timer if the oldest row has changed, or if no shard can be claimed. No shard can
+        // be claimed while an operator has paused the outbox. The oldest row then stays the same, although no worker is
+        // stuck.
         if oldest_moved || pending.shards.is_empty() {
             (self.oldest_id, self.oldest_since) = (pending.oldest_id, Instant::now());
         }
@@ -209,8 +212,8 @@ impl Strategy for Polling {
 
     fn claimed(&mut self, claim: &Claim<'_>) {
         if self.state != State::Backlog {
-            // Do not stand by within `BACKLOG_TAIL` of a backlog, because the shard locks may belong to this replica's
-            // own workers and not to another replica.
+            // Do not stand by until `BACKLOG_TAIL` has passed since the last backlog. Before that, the shard locks may
+            // belong to this replica's own workers and not to another replica.
             let locked_by_other_replica =
                 claim.is_shut_out() && self.backlog_seen_at.is_none_or(|seen| seen.elapsed() > BACKLOG_TAIL);
             self.state =

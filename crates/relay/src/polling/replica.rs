@@ -1,4 +1,4 @@
-//! Divides the shards among the live replicas, and each replica's part among its workers.
+//! Divides the shards among the live replicas. Each replica divides its shards again, into one slice per worker.
 //!
 //! A worker keeps the same slice of the shards from batch to batch. Each worker's `Session` tracks its own watermarks,
 //! which are the ids at which its searches for pending rows start. A worker that switched to other shards would
@@ -109,8 +109,9 @@ mod tests {
         assert_eq!(replica.slice(0), (0..64).collect::<Vec<_>>());
     }
 
+    /// The slices overlap only if there are more than 64 of them.
     #[test]
-    fn shard_slices_cover_all_64_shards_and_overlap_only_if_there_are_more_than_64_slices() {
+    fn shard_slices_together_cover_all_64_shards() {
         for count in 1..200 {
             let mut shards: Vec<usize> =
                 (0..count).flat_map(|index| part(&ALL_SHARDS, index, count)).collect();

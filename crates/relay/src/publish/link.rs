@@ -12,15 +12,15 @@ use tokio::time::{Instant, timeout};
 use crate::{Options, Target, TurnError};
 
 const TOPIC_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the producer sends each record in its own request, after the broker has rejected a request as invalid. One
-/// invalid record makes the broker reject the whole request. Sending one record per request shows which record is
-/// invalid.
+/// One invalid record makes the broker reject a whole request. After such a rejection, the producer sends one record
+/// per request for this long, to find out which record is invalid.
 const ISOLATION_TIME: Duration = Duration::from_secs(10);
 /// The maximum batch size while the producer sends each record in its own request to identify an invalid record.
 const ISOLATION_ROWS: usize = 500;
 const ACL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const ACL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The minimum time between two ACL checks, even for different topics, because each check delays a batch.
+/// The minimum time between two ACL checks, even if they are for different topics. Checks must be rare, because each
+/// one delays a batch.
 const ACL_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct KafkaLink {
@@ -98,8 +98,8 @@ impl KafkaLink {
         Instant::now() + Duration::from_millis(self.deadline_ms)
     }
 
-    /// Creates the topics that the broker does not know, if `kafka.client.allow_auto_create_topics` is set. Their rows
-    /// are sent at a later retry, after [`Self::finish_batch`] has refreshed the topic metadata.
+    /// If `kafka.client.allow_auto_create_topics` is set, creates the topics that the broker does not know. The rows
+    /// for those topics are sent at a later retry, after [`Self::finish_batch`] has refreshed the topic metadata.
     pub(super) async fn create_unknown_topics(
         &self,
         target: &Target,
@@ -194,7 +194,8 @@ fn unknown_topics<'r>(rows: &[PendingRow<'r>], outcome: &SendOutcome) -> impl It
     unknown.filter_map(|(position, _)| Some(rows.get(*position)?.topic))
 }
 
-/// Refreshes the topic metadata if a row named an unknown topic, at most once per [`TOPIC_REFRESH_INTERVAL`].
+/// Refreshes the topic metadata if the broker did not know a row's topic. The refresh runs at most once per
+/// [`TOPIC_REFRESH_INTERVAL`].
 pub(crate) async fn refresh_unknown_topics(
     producer: &mut Producer,
     outcome: &SendOutcome,

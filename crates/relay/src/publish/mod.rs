@@ -4,7 +4,9 @@
 //! [`Strategy`] chooses which shards to try. Event order does not depend on that choice. A shard's lock is held from
 //! the fetch to the commit, so the shard's next batch cannot start before its previous batch has ended.
 //!
-//! `outbox/src/claim/mod.rs` defines shards, claims, watermarks and blocked aggregates.
+//! A **shard** is one of 64 groups of aggregates. A **claim** is the Postgres transaction that locks shards and fetches
+//! their rows. A **watermark** is the id at which a fetch starts. `outbox/src/claim/mod.rs` explains these terms, and
+//! how a rejected row blocks its aggregate.
 
 mod link;
 mod rejections;
@@ -37,8 +39,8 @@ pub(crate) use strategy::{Batch, Choice, Strategy};
 
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
 const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
-/// An idle worker goes to sleep once its poll interval has grown to this value. While the interval is shorter, more
-/// rows are likely to arrive soon.
+/// An idle worker goes to sleep once its poll interval has grown to this value. A shorter interval means that the
+/// worker has recently found rows, so more are likely to arrive soon.
 const SLEEP_AFTER: Duration = Duration::from_millis(50);
 /// A sleeping worker still polls at this interval, to find rows that have been made pending again. It polls less often
 /// if the database has many outboxes (see `shared/mod.rs`).
@@ -54,8 +56,8 @@ const STANDBY_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct Worker<S> {
     setup: RunSetup,
     strategy: S,
-    /// The `Session` is taken out of this field during an iteration, so that a database error or a cancellation drops
-    /// it and closes its connection.
+    /// The `Session` is taken out of this field during an iteration. A database error or a cancellation therefore drops
+    /// the `Session`, which closes its connection.
     session: Option<Session>,
     /// Set while `session` is borrowed from the pool.
     lease: Option<Lease>,
@@ -64,7 +66,7 @@ pub(crate) struct Worker<S> {
     kafka: KafkaLink,
     deferred: DeferredRejections,
     metrics: BatchMetrics,
-    /// The shard from which the next claim starts locking.
+    /// The first shard that the next claim tries to lock.
     next_shard: i16,
     /// Whether the last fetch reached its limit, and so may have left pending rows behind.
     truncated: bool,
@@ -156,7 +158,8 @@ impl<S: Strategy> Worker<S> {
         }
 
         match outcome.failure {
-            // The broker has identified the invalid row, so the other rows can be retried without a delay.
+            // The broker has identified the invalid row. Report progress instead of an error, so that the other rows
+            // are retried without a backoff.
             Some(ProducerFailure::BadRecord(_)) if found_invalid_row => {
                 Ok(Turn::Moved { rows: acknowledged })
             }
@@ -252,7 +255,8 @@ impl<S: Strategy> Worker<S> {
         tracker.report
     }
 
-    /// Runs `work` with a connected `Session`, and keeps the `Session` for the next call unless it has become unusable.
+    /// Runs `work` with a connected `Session`. If the `Session` is still usable afterwards, it is kept for the next
+    /// call.
     pub(crate) async fn with_session<T>(
         &mut self,
         work: impl AsyncFnOnce(&mut Self, &mut Session) -> Result<T, TurnError>,
@@ -283,7 +287,8 @@ impl<S: Strategy> Worker<S> {
         timeout(limit, connected).await.unwrap_or(Err(outbox::Error::Silent(limit).into()))
     }
 
-    /// Borrows a `Session` from the pool, together with its producer if it has one.
+    /// Borrows a `Session` from the pool. If a Kafka producer is pooled with that `Session`, this borrows the producer
+    /// too.
     async fn borrow(&mut self) -> Result<Session, outbox::Error> {
         self.lease = None;
         let scan_state = self.scan_state.take();
@@ -317,7 +322,8 @@ impl<S: Strategy> Worker<S> {
         self.setup.database.workers.give_back(connections, lease);
     }
 
-    /// Returns the state of the outbox's id sequence, if this worker may sleep until that state changes.
+    /// Returns the state of the outbox's id sequence, so that this worker can sleep until the state changes. Returns
+    /// `None` if the worker must keep polling.
     async fn quiet_at(&self) -> Option<Sequence> {
         let session = self.session.as_ref().filter(|_| self.strategy.may_sleep())?;
         let sequence = session.quiet_at()?;

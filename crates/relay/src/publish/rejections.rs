@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::options::Options;
 
-/// The limits of the retry delay for a row whose topic is missing or whose partition refuses writes. The delay doubles
-/// with each attempt.
+/// The shortest and longest delay before a row is retried. A row is retried if its topic is missing or its partition
+/// refuses writes. The delay doubles with each attempt.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -28,8 +28,8 @@ const REMEMBERED: Duration = Duration::from_secs(10);
 pub(crate) struct DeferredRejections(HashMap<(i64, OffsetDateTime), (String, Instant)>);
 
 impl DeferredRejections {
-    /// Returns the positions in `rows` that the broker has already rejected and that must not be sent again, each with
-    /// the reason.
+    /// Finds the `rows` that the broker has already rejected, which must not be sent again. Returns each row's position
+    /// and the reason for its rejection.
     pub(crate) fn among(&self, rows: &[PendingRow<'_>]) -> BTreeMap<usize, RefusedReason> {
         if self.0.is_empty() {
             return BTreeMap::new();
@@ -43,8 +43,8 @@ impl DeferredRejections {
 
     /// Postpones the rejection of a row if an earlier row of its aggregate is still unsent, because parking the row
     /// would block the earlier one too. Removes the postponed rejections from `outcome`. If the broker rejected such a
-    /// row as invalid, this remembers the row for the next batch. Returns whether the broker identified an invalid row
-    /// that was not known before.
+    /// row as invalid, this remembers the row for the next batch. Returns true if `outcome` reveals an invalid row that
+    /// was not already remembered.
     pub(crate) fn defer(&mut self, rows: &[PendingRow<'_>], outcome: &mut SendOutcome) -> bool {
         if outcome.refused.is_empty() {
             return false;
@@ -86,7 +86,7 @@ pub(crate) struct Rejections {
     pub(crate) parked: Vec<(usize, String)>,
 }
 
-/// Sorts the rejected rows of a batch into retries and rows to park, and logs them.
+/// Decides for each rejected row of a batch whether to retry it or park it, and logs the decisions.
 pub(crate) fn classify(
     source: &str,
     rows: &[PendingRow<'_>],
@@ -130,7 +130,7 @@ fn unknown_topic(
     let state = if is_denied { "not authorized by the ACLs" } else { "unknown to the broker" };
     let waits = format!("topic {} is {state}", row.topic);
     // Only the time spent retrying this topic counts towards `unknown_topic_grace_ms`. Count at most `MAX_RETRY_DELAY`
-    // per attempt, to exclude periods in which no publisher was running.
+    // per attempt. A longer gap between attempts means that no publisher was running.
     let age = row.blocked.filter(|blocked| blocked.reason == waits).map_or(Duration::ZERO, |blocked| {
         blocked.age.min(MAX_RETRY_DELAY * u32::try_from(blocked.attempts).unwrap_or_default())
     });
@@ -150,7 +150,7 @@ fn retry_delay(row: &PendingRow<'_>) -> Duration {
 }
 
 fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate_waits: bool) {
-    // Log only the first row that will be retried and the number of others, because there may be thousands.
+    // Thousands of rows may be waiting for a retry, so log only the first one and a count of the others.
     if let Some((position, reason, pause)) = rejections.waiting.first()
         && let Some(PendingRow { id, aggregate_id, topic, .. }) = rows.get(*position)
     {

@@ -25,8 +25,8 @@ impl Choice {
 /// The rows to send to Kafka in one iteration.
 pub(crate) struct Batch<'a> {
     pub(crate) rows: &'a [PendingRow<'a>],
-    /// The positions in `rows` that the broker has already rejected. These rows are not sent, and neither are later
-    /// rows of their aggregates.
+    /// The rows that the broker has already rejected, keyed by their position in `rows`. These rows are not sent, and
+    /// neither are later rows of their aggregates.
     pub(crate) skip: BTreeMap<usize, RefusedReason>,
     pub(crate) deadline: Instant,
     pub(crate) format: RecordFormat,

@@ -1,15 +1,16 @@
-//! The connections and tasks that the outboxes of one database share. Sharing them makes the cost depend on the number
-//! of events, not on the number of outboxes.
+//! The connections and tasks that the outboxes of one database share. With this sharing, the relay's cost depends on
+//! the number of events, not on the number of outboxes.
 //!
 //! * An outbox is **asleep** once a poll has found no pending row. The poll must also prove that no open transaction
-//!   can still commit a row with an id that is already allocated. A sleeping outbox holds no connection, and sends
-//!   queries only in the slow round (see below).
+//!   has taken an id and can still commit a row with that id. A sleeping outbox holds no connection, and sends queries
+//!   only in the slow round (see below).
 //! * The [`watcher`] reads the id sequences of all sleeping outboxes, up to 100 per statement, and wakes each outbox
 //!   whose sequence has changed.
 //! * A polling worker borrows a connection and a Kafka producer from a [`pool`], for one iteration at a time.
-//! * The **slow round** is a cycle in which each outbox does the periodic work that no sequence change triggers. The
-//!   outbox checks for requeued rows and for a new publish mode, updates its gauges, and searches for pending rows that
-//!   the workers have missed. Each outbox has its own position (`moment`) in the round, which spreads the load evenly.
+//! * The **slow round** is a cycle in which each outbox does its periodic work, whether or not its sequence has
+//!   changed. The outbox checks for requeued rows and for a new publish mode, updates its gauges, and searches for
+//!   pending rows that the workers have missed. Each outbox has its own position (`moment`) in the round, which spreads
+//!   the load evenly.
 //!
 //! None of this affects the order of events, which rests on the shard locks alone. A missed wake-up delays an event
 //! until the slow round, and cannot lose it. [`tenants`] discovers and publishes the outboxes that match a schema
@@ -32,12 +33,12 @@ use tokio_postgres::Client;
 pub(crate) use pool::{Lease, Pool, schema_of};
 use watcher::Watcher;
 
-/// The number of connections per database that are not used for publishing: one each for the watcher, `LISTEN`, checks
-/// and maintenance.
+/// The number of connections per database that are reserved for work other than publishing. The watcher, `LISTEN`,
+/// `Database::checks` and `Database::maintenance` have one each.
 pub(crate) const OTHER_CONNECTIONS: usize = 4;
 
-/// Each additional outbox lengthens the slow round by this much, up to [`LONGEST_ROUND`]. Below that limit, the round's
-/// load on Postgres therefore stays constant.
+/// Each additional outbox lengthens the slow round by this much, up to [`LONGEST_ROUND`]. Until the round reaches that
+/// length, more outboxes therefore do not increase its queries per second.
 const ROUND_PER_OUTBOX: Duration = Duration::from_millis(250);
 const LONGEST_ROUND: Duration = Duration::from_secs(60);
 
@@ -83,8 +84,8 @@ impl Database {
         self.outboxes.fetch_add(change, Relaxed);
     }
 
-    /// The time until the slow round next reaches `moment`, a fraction of the round. If the whole round is shorter than
-    /// `interval`, as it is with few outboxes, this returns `interval`.
+    /// The time until the slow round next reaches `moment`, which is a position in the round from 0 to 1. If the whole
+    /// round is shorter than `interval`, as it is with few outboxes, this returns `interval`.
     pub(crate) fn round_wait(&self, moment: f64, interval: Duration) -> Duration {
         let others = u32::try_from(self.outboxes.load(Relaxed) - 1).unwrap_or(0);
         let round = (ROUND_PER_OUTBOX * others).min(LONGEST_ROUND);
@@ -105,8 +106,9 @@ impl Database {
 mod tests {
     use super::*;
 
+    /// The interval between two runs grows to at most one minute.
     #[test]
-    fn interval_of_periodic_work_grows_with_the_number_of_outboxes_up_to_a_minute() {
+    fn periodic_work_runs_less_often_as_the_number_of_outboxes_grows() {
         let (database, second) = (Database::new("shop", true, 1), Duration::from_secs(1));
         let wait_s = |moment| database.round_wait(moment, second).as_secs_f64().round();
         database.count_outboxes(1);

@@ -1,5 +1,6 @@
-//! A bounded pool of Postgres connections, which moves a connection from one outbox to another by changing its search
-//! path. Borrowers are served in the order of their arrival, so a busy outbox cannot starve the others.
+//! A bounded pool of Postgres connections. The pool moves a connection from one outbox to another by changing the
+//! connection's `search_path`. Borrowers are served in the order of their arrival, so a busy outbox cannot starve the
+//! others.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -18,8 +19,9 @@ use super::Connections;
 
 /// An unused connection is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection that has published rows is reserved for its outbox for this time, unless the pool is exhausted. Moving
-/// it to another outbox and back would make Postgres plan every statement twice.
+/// After a connection has published rows, it stays reserved for the same outbox for this long. Moving it to another
+/// outbox and back would make Postgres plan every statement twice. Other outboxes get a reserved connection only if the
+/// pool is exhausted.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// A pooled value that contains a Postgres connection.
@@ -61,14 +63,14 @@ struct State {
     published_at: Option<Instant>,
 }
 
-/// The right to use one of the pool's connections. Drop it, together with the connection, after an error.
+/// The right to use one of the pool's connections. After an error, drop both the lease and the connection.
 pub(crate) struct Lease {
     state: State,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Lease {
-    /// Records that the connection has just published rows.
+    /// Records that the connection has just published rows, which reserves it for its outbox for `RESERVED_FOR`.
     pub(crate) fn reserve(&mut self) {
         self.state.published_at = Some(Instant::now());
     }
@@ -80,7 +82,7 @@ impl<T: Pooled> Pool<T> {
         Self { is_shared, idle_timeout: IDLE_TIMEOUT, permits, idle: Mutex::default() }
     }
 
-    /// Creates a pool of one connection that is closed after each use, for rare work on a single outbox.
+    /// Creates a pool of one connection, which is closed after each use. This suits infrequent work on a single outbox.
     pub(crate) fn without_reuse() -> Self {
         Self { idle_timeout: Duration::ZERO, ..Self::new(1, false) }
     }
@@ -112,8 +114,8 @@ impl<T: Pooled> Pool<T> {
         Ok((connection, Lease { state, _permit: permit }))
     }
 
-    /// Returns a connection to the pool. It must not be in a transaction. Also closes the connections that have been
-    /// unused for too long.
+    /// Returns a connection to the pool. The connection must not be in a transaction. Also closes the connections that
+    /// have been unused for too long.
     pub(crate) fn give_back(&self, connection: T, lease: Lease) {
         let mut idle = self.idle();
         idle.push(Idle { connection, state: lease.state, since: Instant::now() });
@@ -160,8 +162,8 @@ impl Pool<Client> {
     }
 }
 
-/// A borrowed connection. It is closed unless [`Self::give_back`] is called, so an error or a cancellation cannot leave
-/// a transaction or a lock behind for the next borrower.
+/// A borrowed connection. Dropping it without a call to [`Self::give_back`] closes it. An error or a cancellation
+/// therefore cannot leave a transaction or a lock behind for the next borrower.
 pub(crate) struct BorrowedClient<'p> {
     pub(crate) client: Client,
     lease: Lease,

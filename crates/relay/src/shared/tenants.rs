@@ -14,8 +14,8 @@ use crate::{Error, Mode, Report, RunSetup, driver, gauges};
 /// How often the schemas are listed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Starts a relay for each new tenant and stops the relay of each removed one, until `shutdown`. In
-/// [`Mode::UntilDrained`], this lists the tenants once, and returns when they are drained.
+/// Runs until `shutdown` is cancelled. Starts a relay when a tenant appears, and stops that relay when the tenant is
+/// removed. In [`Mode::UntilDrained`], this lists the tenants once, and returns when they are drained.
 pub(crate) async fn run(
     setup: RunSetup,
     pattern: String,

@@ -19,8 +19,8 @@ use tokio_postgres::Client;
 
 /// The wait after a failed query.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
-/// After a query, the watcher ignores notifications for this multiple of the query's duration. This limits its load
-/// while many writers send `NOTIFY`.
+/// Limits the watcher's queries while many writers send `NOTIFY`. For example, if a query takes 1 ms, a notification
+/// can trigger the next query no sooner than 4 ms after the first one started.
 const REST_FACTOR: u32 = 4;
 
 /// A sleeping outbox, which wakes when the sender is dropped.
@@ -32,8 +32,8 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Waits until the sequence's state differs from the earlier state in `sequence`, or until the sequence cannot be
-    /// read.
+    /// Waits until an outbox's id sequence changes. `sequence` is the state that the caller last saw. Also returns if
+    /// the sequence cannot be read.
     pub(crate) async fn until_moved(&self, sequence: Sequence) {
         let (sender, woken) = oneshot::channel();
         self.sleepers().push((sequence, sender));

@@ -70,11 +70,11 @@ async fn relay_resends_the_unacknowledged_rows_with_a_new_producer_after_a_fatal
     assert_eq!((delivered.ids.len(), delivered.out_of_order().len()), (400, 0));
 }
 
-/// Three relays publish to a broker that delays its responses by one second. Besides counting their open transactions,
-/// the test checks that writers are not blocked. It also terminates relay sessions in the middle of a batch, and checks
-/// that no event is lost or reordered.
+/// Three relays publish to a broker that delays its responses by one second. The test counts the relays' open
+/// transactions, and checks that writers are not blocked. It also terminates relay sessions in the middle of a batch,
+/// and checks that no event is lost or reordered.
 #[tokio::test]
-async fn slow_broker_leaves_at_most_one_open_postgres_transaction_per_relay() {
+async fn each_relay_keeps_at_most_one_postgres_transaction_open_while_the_broker_is_slow() {
     let fixture = Fixture::new().await;
     fixture.broker.delay(Duration::from_secs(1)).unwrap();
     let shutdown = CancellationToken::new();
@@ -120,7 +120,7 @@ async fn slow_broker_leaves_at_most_one_open_postgres_transaction_per_relay() {
 }
 
 /// A partition can refuse writes for a long time if it lacks a leader or in-sync replicas. Only that partition's rows
-/// wait, and no row is parked.
+/// wait, and no row is parked (set aside for an operator).
 #[tokio::test]
 async fn relay_keeps_publishing_to_other_partitions_while_one_partition_has_no_leader() {
     tokio::join!(with_leaderless_partition(false), with_leaderless_partition(true));

@@ -89,7 +89,7 @@ async fn with_one_rejected_record(replicas: usize) {
     for n in 0..20 {
         insert(&database, &format!("good-{n}"), &topic, 3).await;
     }
-    // Add twenty aggregates in the same shard, after the rejected row.
+    // Add later rows for twenty aggregates that are in the same shard as the rejected row.
     let neighbours = format!(
         "insert into outbox (aggregate_id, topic, payload)
          select name, '{topic}', '{{}}'
@@ -120,8 +120,9 @@ async fn with_one_rejected_record(replicas: usize) {
     assert_eq!((parked.len(), parked[0].outbox_id, parked[0].aggregate_id.as_str()), (1, 4, "bad"));
 }
 
+/// Only the row that the broker rejected is parked (set aside for an operator). All other rows are published.
 #[tokio::test]
-async fn relay_parks_only_the_row_that_the_broker_rejected_even_under_continuous_inserts() {
+async fn relay_parks_a_rejected_row_while_new_rows_keep_arriving() {
     let kafka = testkit::kafka();
     let narrow = KafkaOptions { max_message_bytes: 5_000, ..kafka.clone() };
     let topic = testkit::topic(&narrow, None).await;
@@ -149,8 +150,8 @@ async fn relay_parks_only_the_row_that_the_broker_rejected_even_under_continuous
     }
 }
 
-/// An oversized row is detected before it is sent, so it causes no duplicates. After the limit is raised and the row is
-/// redriven, it is published before the later rows of its aggregate.
+/// An oversized row is detected before it is sent, so it causes no duplicates. The test then raises the size limit and
+/// redrives the row, which makes it pending again. The row must be published before the later rows of its aggregate.
 #[tokio::test]
 async fn redriven_oversized_row_is_published_before_later_rows_of_the_same_aggregate() {
     let kafka = testkit::kafka();
@@ -181,7 +182,7 @@ async fn redriven_oversized_row_is_published_before_later_rows_of_the_same_aggre
 /// A row for an unknown topic is parked after a grace period. That period counts only the time spent retrying the
 /// unknown topic, not the row's total waiting time.
 #[tokio::test]
-async fn only_time_spent_retrying_counts_towards_the_grace_period_for_an_unknown_topic() {
+async fn grace_period_for_an_unknown_topic_includes_only_the_time_spent_on_retries() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     insert(&database, "a", "no.such.topic", 1).await;
     let mut relay = worker(&database, &kafka, BTreeMap::new());
@@ -189,8 +190,8 @@ async fn only_time_spent_retrying_counts_towards_the_grace_period_for_an_unknown
     let client = database.client().await;
     for (changed, parked) in [
         ("reason = 'the partition is not accepting writes', attempts = 100", false),
-        // A row with only three attempts in an hour is not parked, because no publisher can have been running for most
-        // of that hour.
+        // Only three attempts in an hour mean that the publishers were down for most of that hour. The row is therefore
+        // not parked.
         ("attempts = 3", false),
         ("attempts = 100", true),
     ] {
@@ -216,7 +217,8 @@ async fn later_rows_overtake_a_parked_row_if_aggregate_blocking_is_disabled() {
     assert!(parked[0].parked && parked[0].reason.contains("no.such.topic"), "{parked:?}");
 }
 
-/// The unknown topic has 20,000 rows, which would fill twenty batches.
+/// The outbox has 20,000 rows for the unknown topic, enough to fill twenty batches. The other aggregate's rows come
+/// after them, and must still be published.
 #[tokio::test]
 async fn rows_for_an_unknown_topic_do_not_block_other_aggregates_in_the_same_shard() {
     let kafka = testkit::kafka();
@@ -284,7 +286,8 @@ async fn relay_reconnects_if_its_database_connection_stops_responding() {
     relay.await.unwrap();
 }
 
-/// A paused outbox counts as idle, so a relay that exits when drained does not wait for an operator to resume it.
+/// A paused outbox counts as idle. A relay in `Mode::UntilDrained` therefore exits instead of waiting for an operator
+/// to resume the outbox.
 #[tokio::test]
 async fn worker_reports_a_paused_outbox_as_idle_until_an_operator_resumes_it() {
     let kafka = testkit::kafka();

@@ -56,15 +56,15 @@ async fn standby_replica_takes_over_when_two_consecutive_polls_find_the_same_old
                  insert into outbox_recalled (shard, id, created_at)
                  select shard, id, created_at from outbox where id = 1";
     client.batch_execute(requeue).await.unwrap();
-    // Run two iterations, because the standby may take over only at its second poll. The second poll is needed if an
-    // open transaction elsewhere on the server has kept the watermark from advancing.
+    // Run two iterations, because the standby may take over only at its second poll. This happens if an open
+    // transaction elsewhere on the server has held back the watermark, which is the id at which polls start to search.
     let turns = [relay.drain_once().await.unwrap(), relay.drain_once().await.unwrap()];
     assert!(turns.contains(&Turn::Moved { rows: 1 }), "{turns:?}");
     relay.close().await;
 }
 
-/// Two replicas can each lock some of the shards. If a replica stood by whenever it failed to lock some shard, both
-/// would stand by, and nothing would be published until their next poll.
+/// Two replicas can each lock some of the shards. If a replica stood by unless it could lock all of them, both replicas
+/// would stand by. Nothing would then be published until their next poll.
 #[tokio::test]
 async fn replica_does_not_stand_by_if_it_can_lock_at_least_one_shard() {
     let kafka = testkit::kafka();

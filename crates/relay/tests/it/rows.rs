@@ -15,8 +15,9 @@ async fn published(insert: &str) -> messaging::Received {
     records.remove(0)
 }
 
+/// The record must have the expected key, payload and headers.
 #[tokio::test]
-async fn row_from_a_plain_sql_insert_is_published_with_its_key_payload_and_headers() {
+async fn row_from_a_plain_sql_insert_becomes_a_complete_kafka_record() {
     let record = published(
         "insert into outbox (aggregate_id, topic, payload) values ('order-42', '$topic', '{\"type\": \"told\"}')",
     )
@@ -48,8 +49,8 @@ async fn row_headers_reach_kafka_but_cannot_override_the_outbox_id_or_event_type
     assert_eq!(record.header(header::OUTBOX_ID), Some("1"));
 }
 
-/// Kafka receives exactly the bytes that Postgres returns. The payloads range from one byte to the size limit, and
-/// include unusual text and numbers that an `f64` cannot represent.
+/// Kafka receives exactly the bytes that Postgres returns. The payloads range from one byte to the size limit. Some
+/// contain unusual text, and others contain numbers that an `f64` cannot represent.
 #[tokio::test]
 async fn payloads_reach_kafka_byte_for_byte_as_postgres_returns_them() {
     let kafka = testkit::kafka();
@@ -81,10 +82,10 @@ async fn payloads_reach_kafka_byte_for_byte_as_postgres_returns_them() {
     assert!(text.contains("0.30") && text.contains("9007199254740993"), "{text}");
 }
 
-/// Every row that the table accepts must be published, because a row that the relay could not decode would block other
-/// rows.
+/// The rows have unusual payloads, headers or aggregate ids. The relay must publish every row that the table accepts,
+/// because an undecodable row would block other rows.
 #[tokio::test]
-async fn rows_with_unusual_payloads_headers_or_aggregate_ids_are_published() {
+async fn rows_with_unusual_column_values_are_published() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -111,7 +112,8 @@ async fn rows_with_unusual_payloads_headers_or_aggregate_ids_are_published() {
     assert_eq!(headers, [Some("12345678901234567890.10"), Some("[1,2]"), None]);
 }
 
-/// A plain `INSERT` can store an invalid topic name. Such a row is parked at once, without a grace period.
+/// A plain `INSERT` can store an invalid topic name. Such a row is parked (set aside for an operator) at once. It does
+/// not get the grace period that applies to an unknown topic.
 #[tokio::test]
 async fn row_with_an_invalid_topic_name_is_parked_without_blocking_other_aggregates() {
     let kafka = testkit::kafka();

@@ -4,7 +4,8 @@ use relay::{Mode, Options, Setup};
 use testkit::{TestDatabase, relay_options, relay_setup, until};
 use tokio_util::sync::CancellationToken;
 
-/// Returns options whose poll interval exceeds every timeout in these tests, so that only a wake-up can make them pass.
+/// Returns options whose poll interval exceeds every timeout in these tests. A test can therefore pass only if the
+/// relay is woken.
 fn slow_polling() -> Options {
     Options { poll_min_ms: 600_000, poll_max_ms: 600_000, ..relay_options() }
 }
@@ -79,7 +80,7 @@ async fn postgres_notify_wakes_the_relay_even_after_its_listen_connection_was_te
 /// If a database has several outboxes, a notification wakes only the watcher task. The watcher must then wake the
 /// outbox whose id sequence has advanced.
 #[tokio::test]
-async fn postgres_notify_wakes_the_outbox_with_a_new_row_when_a_database_has_several_outboxes() {
+async fn postgres_notify_wakes_an_outbox_that_shares_its_database_with_another_outbox() {
     let (kafka, database) = (testkit::kafka(), testkit::database(outbox::migrations("shop")).await);
     let topic = testkit::topic(&kafka, None).await;
     outbox::install(&database.client().await, &outbox::migrations("other"), Some("other")).await.unwrap();

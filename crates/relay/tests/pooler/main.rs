@@ -105,7 +105,7 @@ async fn replicas_behind_pgbouncer_publish_in_order_without_duplicates() {
     database.client().await.batch_execute(&fill).await.unwrap();
     let pending = "select count(*) from outbox where published_at is null";
     until("all to be published", async || (database.number(pending).await == 0).then_some(())).await;
-    // Count the relays' server connections, except those that run `LISTEN` or read the publish mode. Those connections
+    // Count the relays' server connections. Exclude the ones that run `LISTEN` or read the publish mode, because they
     // bypass the pooler through the direct URL.
     let connections = "select query from pg_stat_activity
                         where datname = current_database() and application_name = 'brew-relay'
@@ -159,8 +159,9 @@ async fn publish_up_to_watermark(session: &mut Session, database: &TestDatabase,
     until("the watermark to advance", known).await;
 }
 
-/// Checks that `session` publishes all `rows` pending rows although its watermark has passed their ids. `session` had
-/// published the ids up to `last`. Postgres then lost the newest of those rows and gave their ids to new rows.
+/// Checks that `session` publishes pending rows whose ids are below its watermark. `rows` is the expected number of
+/// rows. `session` had published the ids up to `last`. Postgres then lost the newest of those rows and gave their ids
+/// to new rows.
 async fn publish_reused_ids(session: &mut Session, database: &TestDatabase, rows: u64, last: i64) {
     let newest = database.number("select max(id) from outbox").await;
     assert!(newest <= last, "expected only reused ids: {newest}");
@@ -209,8 +210,9 @@ async fn relay_session_behind_pgbouncer_claims_rows_whose_ids_are_reused_after_a
     publish_reused_ids(&mut session, &database, 50, 100).await;
 }
 
+/// The relay has no direct URL to Postgres here, so all its connections go through PgBouncer.
 #[tokio::test]
-async fn relay_that_connects_only_through_pgbouncer_leaves_no_session_settings_on_its_connections() {
+async fn relay_leaves_no_session_settings_on_pgbouncer_server_connections() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
@@ -243,8 +245,8 @@ async fn relay_that_connects_only_through_pgbouncer_leaves_no_session_settings_o
     }
 }
 
-/// This PgBouncer has no `ignore_startup_parameters`, so it would refuse a client that sent settings as start-up
-/// options.
+/// The connection pool must not send its settings as start-up options. This PgBouncer has no
+/// `ignore_startup_parameters`, so it would refuse such a connection.
 #[tokio::test]
 async fn connection_pool_sets_lock_timeout_on_direct_connections_but_not_through_pgbouncer() {
     use sea_orm::ConnectionTrait;

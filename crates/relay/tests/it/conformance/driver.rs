@@ -8,7 +8,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::incorrect::{self, Mistake};
 
-/// The number of outboxes that [`Driver::Tenants`] publishes. It exceeds that publisher's total number of connections.
+/// The number of outboxes that [`Driver::Tenants`] publishes. There are more outboxes than that publisher has
+/// connections.
 pub(crate) const TENANTS: usize = 6;
 
 #[derive(Debug, Clone, Copy)]

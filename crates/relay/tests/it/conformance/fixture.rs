@@ -119,8 +119,8 @@ impl Fixture {
     }
 }
 
-/// Creates a database with [`TENANTS`] outboxes, of which the scenarios use the first. Each other outbox has a row for
-/// a missing topic. That row keeps being retried, so the outbox keeps competing for the shared connection.
+/// Creates a database with [`TENANTS`] outboxes. The scenarios use the first one. Each of the others has a row for a
+/// missing topic. The relay keeps retrying those rows, so their outboxes keep competing for the shared connection.
 async fn database_with_tenants(source: &str) -> TestDatabase {
     let database = testkit::database(Vec::new()).await;
     let client = database.client().await;

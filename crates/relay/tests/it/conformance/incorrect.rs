@@ -17,8 +17,9 @@ pub(crate) enum Mistake {
     /// Locks rows instead of shards, so a second replica can send an aggregate's later rows first. A delay between the
     /// fetch and the send simulates a slow broker.
     LocksRows,
-    /// Locks and fetches in one statement. The statement's snapshot predates its lock, so it returns rows that another
-    /// replica has since marked. A delay between the snapshot and the lock simulates a busy server.
+    /// Locks and fetches in one statement. The statement takes its snapshot before it gets the lock. It can therefore
+    /// return rows that another replica has marked as published in between. A delay between the snapshot and the lock
+    /// simulates a busy server.
     LocksAndReadsAtOnce,
 }
 

@@ -14,8 +14,8 @@ fn expect_no_duplicates(repeats: usize) -> Verdict {
 }
 
 /// One row gets the lowest id, but commits only after rows with higher ids have been published. If `restarted` is true,
-/// the relay restarts before that commit. Once a newer row of the same aggregate is published, the row that committed
-/// late must have been published too.
+/// the relay restarts before that commit. The scenario then inserts a newer row of the same aggregate. By the time the
+/// newer row is published, the late row must have been published too.
 pub(crate) async fn late_commit_is_not_skipped(driver: Driver, restarted: bool) -> Verdict {
     let mut fixture = Fixture::new(driver).await;
     fixture.start(1).await;
