@@ -70,9 +70,9 @@ impl Databases {
         matches!(self, Self::Shop(_))
     }
 
-    /// Returns the database called `name`. If `name` is `None`, returns the only database, or order-service's database
-    /// in the shop. `option` is the command-line option or form field that supplies `name`, and is used only in error
-    /// messages.
+    /// Returns the database called `name`. If `name` is `None`, the default is order-service's database for the shop.
+    /// Any other application has a default only if it has a single database. `option` is the command-line option or
+    /// form field that supplies `name`. Only error messages use `option`.
     pub fn select(&self, name: Option<&str>, option: &str) -> Result<Database> {
         let all = self.all();
         let has_default = self.is_shop() || all.len() == 1;
@@ -91,9 +91,10 @@ pub fn database_url(url: &str, database: &str) -> Result<String> {
     let url = url.trim();
     let parsed: ConnectionString = url.parse()?;
     let old = format!("/{}", parsed.get("dbname").unwrap_or_default());
-    // Build several candidate connection strings, and use the first that parses to the original settings with the new
-    // database name. Replacing the URL's path comes first, because it keeps the URL simple. The other candidates append
-    // a `dbname` parameter, which overrides an earlier name in both URL and key=value syntax.
+    // Build several candidate connection strings, and use the first correct one. A candidate is correct if it has the
+    // new database name and every other setting is unchanged. The first candidate replaces the URL's path, which keeps
+    // the URL simple. The other candidates append a `dbname` parameter, which overrides an earlier name in both URL and
+    // key=value syntax.
     let forms = [
         url.replace(&old, &format!("/{database}")),
         format!("{url}?dbname={database}"),

@@ -69,8 +69,8 @@ pub async fn all_subscriptions(databases: &Databases, kafka: &KafkaOptions) -> R
     subscriptions(databases, &topics(kafka).await?, Filter::default()).await
 }
 
-/// Returns the subscriptions that the dead letter [`topics`] belong to. A topic is skipped unless it passes `filter`
-/// and its name contains the name of a consumer in `databases`.
+/// Returns the subscriptions that the dead letter [`topics`] belong to. Includes only topics that match `filter` and
+/// are named `<topic>.<consumer>.dlq` for a consumer in `databases`.
 pub async fn subscriptions(
     databases: &Databases,
     topics: &[String],
@@ -101,8 +101,8 @@ pub async fn subscriptions(
     Ok(found)
 }
 
-/// Lists every consumer that has rows in an inbox of `databases`, with its database. Returns none for the shop, whose
-/// consumers are fixed.
+/// Returns a (database, consumer) pair for every consumer that has inbox rows in one of `databases`. Returns an empty
+/// list for the shop, whose consumers are fixed.
 pub async fn inbox_consumers(databases: &Databases) -> Result<Vec<(Database, String)>> {
     let mut found = Vec::new();
     for database in databases.all().iter().filter(|_| !databases.is_shop()) {
@@ -120,8 +120,8 @@ pub async fn consumed_topics(kafka: &KafkaOptions, name: &str, topics: &[String]
 }
 
 /// Lists the consumers in a database's inbox. A consumer that has not applied any event yet has no inbox rows, so the
-/// query misses it. If there is only one database (`is_only`), the consumer that `filter` names must use that database,
-/// and is therefore added to the list.
+/// query misses it. If this is the only database (`is_only`), every consumer must have its inbox here. In that case,
+/// the consumer from `filter` is added to the list even if it has no rows.
 async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Result<Vec<String>> {
     let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(Vec::new()),
@@ -243,8 +243,8 @@ impl Queue {
     }
 }
 
-/// Returns the envelope of a dead letter's event. If Brew did not publish the event, its id is read from the `event-id`
-/// header, the CloudEvents id header or Debezium's `id` header.
+/// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the
+/// event id is read from the `event-id` header, the CloudEvents id header or Debezium's `id` header.
 fn envelope(DeadLetter { received, .. }: &DeadLetter) -> Option<Envelope> {
     let by_header = |name| inbox::envelope_by_event_id(name, |name| received.header(name), None).ok();
     let foreign = || [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID].into_iter().find_map(by_header);

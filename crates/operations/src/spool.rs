@@ -28,8 +28,8 @@ pub(crate) fn hash(key: impl Hash) -> u64 {
 }
 
 /// Stores database rows and Kafka records in hash buckets, in a temporary file. Each bucket is a linked list of chunks,
-/// and only its newest chunk is in memory. A chunk begins with the byte range of the bucket's previous chunk in the
-/// file. That range is empty in a bucket's first chunk.
+/// and only its newest chunk is in memory. Each chunk begins with a byte range, which locates the bucket's previous
+/// chunk in the file. That range is empty in a bucket's first chunk.
 pub(crate) struct Spool<F> {
     file: SpooledTempFile,
     buckets: Vec<Vec<u8>>,
@@ -143,8 +143,9 @@ mod tests {
 
     use super::*;
 
+    /// Also checks that each bucket returns its items in insertion order.
     #[test]
-    fn spool_returns_items_with_equal_keys_in_one_bucket_and_in_insertion_order() {
+    fn spool_puts_items_with_equal_keys_in_the_same_bucket() {
         let mut spool = Spool { chunk_bytes: 200, ..Spool::new(6 * FACTS_PER_BUCKET).unwrap() };
         for id in 0..1000 {
             let aggregate = format!("order-{}", id % 100);

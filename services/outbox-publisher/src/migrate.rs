@@ -155,8 +155,8 @@ async fn migrate_source(
     Ok(Vec::new())
 }
 
-/// Prints a warning for each application table that a Brew table of the same name hides in a role's search path. Brew's
-/// schema, which is set in the URL of `source`, need not exist yet.
+/// Prints a warning for each hidden application table. A table is hidden if a Brew table with the same name comes
+/// earlier in a role's search path. Brew's schema is taken from the URL of `source`, and need not exist yet.
 pub(crate) async fn warn_of_hidden_tables(
     client: &Client,
     source: &SourceSettings,
@@ -168,7 +168,8 @@ pub(crate) async fn warn_of_hidden_tables(
     Ok(())
 }
 
-/// Returns the advice to run `bridge` with the arguments `words`, quoted for a POSIX shell.
+/// Returns a message that suggests a `bridge` command. `words` are the command's arguments, which this function quotes
+/// for a POSIX shell.
 fn suggest(words: &[String]) -> String {
     let quote = |word: &String| match word {
         _ if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) => word.clone(),
@@ -193,8 +194,8 @@ pub(crate) fn schema(source: &SourceSettings) -> Option<String> {
 /// Returns an error if the settings are invalid, or if a source's schema is not ready within five minutes.
 pub async fn await_schema(settings: Settings) -> Result<(), Error> {
     settings.validate()?;
-    // Any outbox name works here, because `missing_migrations` compares only migration names, which do not depend on
-    // the outbox name.
+    // Any outbox name works here. `missing_migrations` compares only migration names, and these are the same for every
+    // outbox.
     let migrations = outbox::migrations("any");
     for source in settings.sources.values().filter(|source| !source.is_pattern()) {
         let (session, started, mut logged) = (settings.direct_session(source), Instant::now(), String::new());

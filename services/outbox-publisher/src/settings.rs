@@ -67,8 +67,8 @@ impl Settings {
         Ok(self)
     }
 
-    /// Returns the options for a Postgres session that connects to the `direct_url` of `source`, which bypasses any
-    /// pooler.
+    /// Returns the options for a Postgres session that bypasses any pooler. The session connects to the `direct_url` of
+    /// `source`.
     pub(crate) fn direct_session(&self, source: &SourceSettings) -> outbox::SessionOptions {
         outbox::SessionOptions {
             url: source.relay_source("").direct_url,
@@ -123,7 +123,7 @@ pub struct SourceSettings {
     pub workers: usize,
     /// The delivery guarantee: at least once or exactly once.
     pub delivery: Delivery,
-    /// The publish mode: polling, CDC, or whichever of the two is stored in the database.
+    /// The publish mode. This either selects polling or CDC, or follows the mode that is stored in the database.
     pub mode: WantedMode,
 }
 
@@ -167,8 +167,8 @@ impl SourceSettings {
 }
 
 /// Loads the settings from the defaults, `file` and the environment. If none of them sets a source's URL,
-/// `DATABASE_URL` becomes the URL of a source named `default`. In that case `KAFKA_BROKERS` also replaces
-/// `kafka.brokers`, if that setting still has its default value.
+/// `DATABASE_URL` becomes the URL of a source named `default`. `KAFKA_BROKERS` is read only if `DATABASE_URL` is used
+/// in this way. It replaces the default value of `kafka.brokers`, but no other value.
 ///
 /// # Errors
 /// Returns one error that lists all unknown keys and invalid values.

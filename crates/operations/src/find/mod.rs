@@ -64,7 +64,7 @@ pub struct Event {
     pub records: Vec<String>,
     /// The outcome at each consumer of the topic.
     pub verdicts: Vec<Verdict>,
-    /// When the row was published, or when it was created if it is unpublished.
+    /// The row's publish time. For an unpublished row, this is the creation time.
     #[serde(skip)]
     unix_ms: i64,
 }

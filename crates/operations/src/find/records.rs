@@ -9,7 +9,8 @@ use messaging::{Group, KafkaOptions, Offsets, RangeReader};
 use super::{Event, Search};
 use crate::Result;
 
-/// How many offsets are read on each side of the offset that Kafka returns for the row's publish time.
+/// The search asks Kafka for the offset at the row's publish time. It then reads this many offsets on each side of that
+/// offset.
 const SEARCH_RADIUS: i64 = 10_000;
 
 struct Window {

@@ -24,9 +24,9 @@ enum Evidence<'k> {
     InboxOnly,
 }
 
-/// Returns a row if an event is in a consumer's inbox. The inbox stores either the event's outbox id and event id, or
-/// only an event id. Discarding a dead letter also adds its event to the inbox, so the `discarded` column distinguishes
-/// a discarded event from an applied one.
+/// Returns a row if an event is in a consumer's inbox. An inbox row identifies its event in one of two ways: by both
+/// the outbox id and the event id, or by an event id alone. Discarding a dead letter also adds its event to the inbox,
+/// so the `discarded` column distinguishes a discarded event from an applied one.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
                     where topic = $4 and origin = any ($5) and action = 'discard') as discarded
@@ -71,8 +71,9 @@ async fn add_verdicts(
     }
     let (client, mut queue) = (subscription.database.open().await?, None);
     for event in events.iter_mut().filter(|event| event.topic == subscription.topic) {
-        // If a bridge copied the event from an application's own outbox table, the `id` header has the event's id in
-        // that table. The consumer may have stored that id instead of Brew's event id.
+        // A bridge is a trigger that copies events from an application's own outbox table to Brew's. For a copied
+        // event, the `id` header holds the id from the application's table. The consumer may have stored that id
+        // instead of Brew's event id.
         let headers: serde_json::Value = serde_json::from_str(&event.headers).unwrap_or_default();
         let bridged_id = headers[header::ID].as_str().map(inbox::event_uuid);
         let stored = client

@@ -42,7 +42,7 @@ pub const CONSUMERS: [(&str, &str); 4] = [
 pub struct Servers {
     /// The URL of any database on the Postgres server.
     pub postgres: String,
-    /// URLs for individual [`DATABASES`] that are on another server or need other credentials.
+    /// Separate URLs for any of the [`DATABASES`] that are on another server or that need other credentials.
     pub overrides: BTreeMap<&'static str, String>,
     /// The Kafka brokers and credentials.
     pub kafka: KafkaOptions,

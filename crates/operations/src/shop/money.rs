@@ -2,7 +2,8 @@
 
 use iso_currency::Currency;
 
-/// Formats an amount in minor units with the number of decimals that ISO 4217 gives its currency.
+/// Formats `minor`, an amount in minor units such as cents. The number of decimals for each currency comes from
+/// ISO 4217.
 pub fn format(minor: i64, currency: &str) -> String {
     let Some(known) = Currency::from_code(currency) else {
         return format!("{minor} minor units of {currency}");

@@ -39,8 +39,8 @@ pub struct Item {
     pub detail: String,
 }
 
-/// A database to compare with. `query` lists orders that this database refers to. The database being checked must
-/// contain them too.
+/// Another database that refers to orders. `query` lists those orders. The database being checked must contain them
+/// too.
 struct Peer {
     database: &'static str,
     query: &'static str,
@@ -55,7 +55,8 @@ const PROVIDER: Peer = Peer {
 /// A service's database, and the other databases to compare it with.
 struct Target {
     database: &'static str,
-    /// A query that takes order ids ($1) and their details ($2), and returns the ones that the database lacks.
+    /// A query that takes order ids ($1) and their details ($2). It returns the orders that are missing from
+    /// `database`.
     lacks: &'static str,
     peers: &'static [Peer],
 }
@@ -150,9 +151,8 @@ async fn items(client: &Client, sql: &str) -> Result<Vec<Item>> {
     rows.iter().map(item).collect()
 }
 
-/// Returns the orders that `peer` refers to and that the `target` database lacks. `target` stores an order before
-/// `peer` learns of it, and this function reads `peer` first. An order in progress is therefore never reported as
-/// missing.
+/// Returns the orders that appear in `peer` but are missing from `target`. An order in progress is never reported as
+/// missing: `target` stores an order before `peer` learns of it, and this function reads `peer` first.
 async fn find_missing(servers: &Servers, peer: &Peer, client: &Client, target: &Target) -> Result<Vec<Item>> {
     let other = servers.open(peer.database).await?;
     let mut chunks = pin!(other.query_raw(peer.query, [0; 0]).await?.try_chunks(10_000));

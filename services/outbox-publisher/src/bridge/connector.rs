@@ -1,6 +1,8 @@
-//! Reads a Debezium connector's configuration, and refuses the options that a bridge cannot reproduce.
+//! Reads a Debezium connector's configuration, and refuses the options that a bridge cannot reproduce. A bridge is a
+//! trigger that copies rows from an application's own outbox table to Brew's outbox.
 //!
-//! Errors name options but never quote a line of the file, because the file contains the database password.
+//! An error message may include an option's name. It never quotes a line of the file, because the file contains the
+//! database password.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -62,8 +64,8 @@ impl Connector {
             None => is_listed(KNOWN, name),
         };
         let unknown = connector.options.iter().filter(|(name, _)| !is_known(name));
-        // If a password continues on a second line without a backslash, that line is parsed as an option name. The
-        // error therefore shows only names that look like real options.
+        // If a password continues on a second line without a backslash, that line is parsed as an option name. To avoid
+        // leaking the password, the error shows only names that look like real options.
         let is_option =
             |name: &str, value: &str| !value.is_empty() && (name.contains('.') || name == "predicates");
         let unknown: Vec<&str> = unknown
@@ -72,8 +74,8 @@ impl Connector {
         if !unknown.is_empty() {
             return Err(refuse(&unknown.join("`, `"), "cannot be reproduced by a bridge"));
         }
-        // Brew pauses its outbox for the handover from Debezium only if it finds the connector's replication slot. It
-        // could not find the slot if the name were a placeholder such as ${env:SLOT}.
+        // Reject a placeholder such as ${env:SLOT}, because Brew must look up the connector's replication slot by name.
+        // Brew pauses its outbox for the handover from Debezium only if it finds that slot.
         if !connector.slot().chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
             return Err(refuse(
                 "slot.name",

@@ -41,8 +41,8 @@ pub(super) async fn columns(client: &Client, table: &str) -> Result<Columns, Bri
 }
 
 impl Column {
-    /// Returns an expression for the value that Debezium reads from this column: a string, a number or a boolean. Bytes
-    /// become a base64 string, as converters write them.
+    /// Returns an expression for the value that Debezium reads from this column: a string, a number or a boolean. A
+    /// `bytea` value becomes a base64 string, because that is how Kafka Connect's converters write bytes.
     fn value(&self) -> Option<String> {
         let Self { name, precision, .. } = self;
         Some(match self.type_name.as_str() {
@@ -102,7 +102,7 @@ impl Converter {
         }
     }
 
-    /// Returns an expression for `column` as a key or a header.
+    /// Returns an SQL expression that serializes `column` for a record's key or header.
     pub(super) fn text(self, column: &Column) -> Result<String, BridgeError> {
         let value = column.value().ok_or_else(|| unsupported(column))?;
         Ok(if self == Self::Json {
@@ -112,7 +112,7 @@ impl Converter {
         })
     }
 
-    /// Returns an expression for `column` as the record's value.
+    /// Returns an SQL expression that serializes `column` for a record's value.
     pub(super) fn value(self, column: &Column) -> Result<String, BridgeError> {
         match (self, column.type_name.as_str()) {
             (Self::Binary, "bytea") | (Self::String, "jsonb" | "json") => Ok(column.name.clone()),
@@ -122,8 +122,8 @@ impl Converter {
         }
     }
 
-    /// Returns an expression for `column` as the record's value, with `table.expand.json.payload` set. A JSON object is
-    /// written in compact form. The option has no effect on any other value.
+    /// Like `value`, but for a connector that sets `table.expand.json.payload`. That option writes a JSON object in
+    /// compact form, and has no effect on any other payload.
     pub(super) fn expanded_value(self, column: &Column, keeps_nulls: bool) -> Result<String, BridgeError> {
         let (name, unexpanded) = (&column.name, self.value(column)?);
         if self == Self::String {

@@ -1,7 +1,8 @@
-//! The steps of a handover from a running Debezium connector.
+//! The steps of a handover from a running Debezium connector to a bridge. A bridge is a trigger that copies rows from
+//! an application's own outbox table to Brew's outbox.
 //!
-//! Brew must not publish until the connector has sent every row that was committed before the bridge's trigger existed.
-//! Otherwise a newer event could overtake one of those rows.
+//! Only the connector sends the rows that were committed before the trigger existed. Brew must wait until all of those
+//! rows are sent. Otherwise a newer event could overtake one of them.
 
 use tokio_postgres::{Client, types::Type};
 

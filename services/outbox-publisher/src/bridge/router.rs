@@ -14,7 +14,8 @@ use super::{
     converter::{Column, Columns, Converter, literal},
 };
 
-/// The headers that the router or Brew sets itself. `event-type` is not listed, because a mapping can set it.
+/// The headers that Debezium's router or Brew already sets, so a connector must not add them again. `event-type` is not
+/// listed, because a mapping can set it.
 const RESERVED_HEADERS: [&str; 7] = [
     header::ID,
     header::OUTBOX_ID,
@@ -114,8 +115,8 @@ impl<'a> Router<'a> {
     }
 }
 
-/// Translates a Java pattern and its replacement to the arguments of `regexp_replace`. Postgres has no named groups, so
-/// they become numbered ones. The pattern must match the whole value.
+/// Translates a Java pattern and its replacement to the arguments of `regexp_replace`. Named groups become numbered
+/// groups, because Postgres does not support group names. The pattern must match the whole value.
 fn translate_regex(pattern: &str, replacement: &str) -> Result<(String, String), BridgeError> {
     let unsupported = || refuse("route.topic.regex", "is invalid, or uses syntax that differs in Postgres");
     let regex = |pattern: &str| Regex::new(pattern).map_err(|_| unsupported());

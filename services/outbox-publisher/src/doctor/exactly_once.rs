@@ -9,8 +9,9 @@ use tokio_postgres::Client;
 use super::{query::texts, report::Report};
 use crate::settings::Settings;
 
-/// How many offsets to read from the end of each partition of the progress topic. Exactly-once publishers record in
-/// that topic which rows they have sent. The topic has one partition per lane. A lane is a quarter of the shards.
+/// How many offsets to read from the end of each partition of the progress topic. Exactly-once publishers write
+/// progress records to that topic. Each record lists rows that were sent. The outbox's shards are divided into four
+/// groups, called lanes, and the topic has one partition per lane.
 const RECENT_OFFSETS: i64 = 40;
 const MAX_BYTES: usize = 8 << 20;
 /// Progress records older than this are ignored, because partition maintenance may have deleted the rows that they

@@ -1,5 +1,6 @@
-//! The `doctor` checks that detect whether an outbox is being published. These checks report a paused outbox, a broken
-//! bridge, a topic to which Kafka's ACLs deny writes, a parked row, and a row that stays pending.
+//! The `doctor` checks that detect whether an outbox is being published. These checks report a paused outbox, a topic
+//! to which Kafka's ACLs deny writes, a parked row, and a row that stays pending. They also report a broken bridge. A
+//! bridge is a trigger that copies rows from an application's own outbox table to Brew's outbox.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::{query::texts, report::Report};
 /// limit.
 const LATE_SECONDS: f64 = 60.0;
 /// If the oldest pending row is older than `LATE_SECONDS`, `doctor` waits this long for a connected publisher to
-/// publish it, and then reports a problem.
+/// publish it. If the row is still pending afterwards, `doctor` reports a problem.
 const PROGRESS_WAIT: Duration = Duration::from_secs(10);
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
@@ -52,8 +53,8 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// Reports the oldest pending row if it is older than `LATE_SECONDS` and is not published while `doctor` waits. This
-/// detects stalls whose cause the other checks miss.
+/// If the oldest pending row is older than `LATE_SECONDS`, waits for it to be published. Reports the row if it stays
+/// pending. This detects a stall even if no other check finds its cause.
 async fn check_oldest_row(client: &mut Client, report: &mut Report) -> Result<(), Error> {
     let gauges = outbox::gauges(client).await?;
     let Some(id) = gauges.first_pending.filter(|_| gauges.oldest_pending_age_s > LATE_SECONDS) else {

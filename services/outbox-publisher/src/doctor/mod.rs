@@ -15,11 +15,11 @@ use outbox::shared::Schemas;
 use crate::settings::{self, Settings, SourceSettings};
 use report::Report;
 
-/// Checks the settings from `file` and the environment, and then the Postgres and Kafka servers that are configured
-/// there.
+/// Checks the settings, which come from `file` and the environment. Then checks the configured Postgres and Kafka
+/// servers.
 ///
-/// The topics of recent outbox rows are always checked, and `topics` names more topics to check. Prints the result of
-/// each check, and returns the number of problems.
+/// The topics of recent outbox rows are always checked. The `topics` argument lists additional topics to check. Prints
+/// the result of each check, and returns the number of problems.
 pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize {
     let mut report = Report::default();
     report.subject = "settings".to_owned();

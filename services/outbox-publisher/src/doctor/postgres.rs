@@ -1,4 +1,5 @@
-//! The checks that `doctor` runs on the database of one source.
+//! The checks that `doctor` runs on the database of one source. A source is an outbox that is configured in the
+//! settings.
 
 use std::collections::BTreeSet;
 
@@ -68,8 +69,8 @@ pub(super) async fn check(
     }
 }
 
-/// Checks that a relay worker could publish, by running a worker's transaction (a claim) with an empty list of shards.
-/// Returns `false` if a problem was reported.
+/// Checks that a relay worker could publish. A worker locks shards and publishes their rows in one transaction, called
+/// a claim. This check runs a claim with an empty list of shards. Returns `false` if a problem was reported.
 ///
 /// Workers connect with `url`, whose login can differ from the one in `direct_url`. The earlier checks used
 /// `direct_url`, so this function checks the privileges and row-level security again for `url`.

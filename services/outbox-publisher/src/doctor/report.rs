@@ -24,8 +24,8 @@ struct Finding {
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// The label for the check results that are recorded next. It names what is being checked, such as `kafka` or
-    /// `sources.orders`.
+    /// What is currently being checked, such as `kafka` or `sources.orders`. Each new result is labelled with this
+    /// value.
     pub(super) subject: String,
     /// While this is set, checks that pass are not recorded.
     pub(super) is_brief: bool,

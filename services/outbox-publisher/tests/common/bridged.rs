@@ -1,4 +1,5 @@
-//! The fixture of the bridge's tests: an application's database, with Brew's outbox in the schema `brew`.
+//! The fixture for tests of a bridge, which is a trigger that copies rows from an application's own outbox table to
+//! Brew's outbox. The fixture is an application's database, with Brew's outbox in the schema `brew`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,11 +27,13 @@ pub(crate) struct Bridged {
 }
 
 impl Bridged {
-    /// Creates a topic, and a database in which `sql` has run. `TOPIC` in any SQL or argument stands for that topic.
+    /// Creates a topic and a database, and runs `sql` in the database. The fixture replaces the word `TOPIC` with the
+    /// topic's name in all SQL and command-line arguments.
     pub(crate) async fn new(sql: &str) -> Self {
         let (database, topic) =
             (testkit::database(Vec::new()).await, testkit::topic(&testkit::kafka(), None).await);
-        // The tests log in as `brew`, so the default search path would put Brew's schema before the application's.
+        // Set the search path, so that the application's tables are not hidden by Brew's. The tests log in as `brew`,
+        // so the default search path would start with the schema `brew`.
         database.execute(&format!("alter database {} set search_path = public", database.name())).await;
         let fixture = Self { url: format!("{}?schema=brew", database.url), database, topic };
         fixture.execute(sql).await;
@@ -73,7 +76,8 @@ impl Bridged {
     }
 
     /// Writes to [`DEBEZIUM_TABLE`] from six connections until `stop` is cancelled. Like Hibernate, each transaction
-    /// inserts its event before it locks the business row. Panics if a write fails or waits two seconds for a lock.
+    /// inserts its event before it locks the business row. Panics if a write fails, which includes a lock timeout after
+    /// two seconds.
     pub(crate) async fn write_until(&self, stop: &CancellationToken) {
         let write = async |number: usize| {
             let client = self.database.client().await;

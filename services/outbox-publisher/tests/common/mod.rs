@@ -26,8 +26,8 @@ pub(crate) struct Stage {
 impl Stage {
     /// Creates a `Stage` whose publishers use exactly-once delivery.
     pub(crate) async fn exactly_once(kafka: KafkaOptions) -> Self {
-        // Give the outbox a unique name. The publishers' Kafka transactional ids contain that name, so tests with the
-        // same name would fence each other's producers.
+        // Give the outbox a unique name. The publishers' Kafka transactional ids contain that name. If two tests used
+        // the same outbox name, their producers would fence each other.
         let source = format!("shop-{}", uuid::Uuid::new_v4().simple());
         testkit::progress_topic(&kafka, &source).await;
         let topic = testkit::topic(&kafka, None).await;
@@ -159,8 +159,8 @@ impl Stage {
     }
 }
 
-/// Counts the pending rows. A loop must reuse `client`: opening a connection for each poll takes so much CPU that a
-/// broker in another test misses the publishers' send deadlines.
+/// Counts the pending rows. A caller that polls in a loop must reuse `client`. Opening a connection for each poll takes
+/// so much CPU that the Kafka broker slows down, and sends in other tests time out.
 pub(crate) async fn pending_rows(client: &tokio_postgres::Client) -> i64 {
     client.query_one("select count(*) from outbox where published_at is null", &[]).await.unwrap().get(0)
 }
@@ -203,15 +203,15 @@ pub(crate) async fn crash_at(
     let (delivery, cdc) = (stage.delivery, stage.cdc);
     let case = format!("{point} after {passes_before}, {replicas} replica(s), {delivery}, cdc: {cdc}");
     let points = format!("{point}={passes_before}*off->return");
-    // By default, a polling replica can stay idle while another publishes, and would never reach its fail point.
-    // Setting `max_shards` below 64 prevents this. The limit of 63 changes nothing else, because the small batch size
-    // already limits each batch to fewer shards.
+    // By default, a polling replica can stay idle while another replica publishes. An idle replica would never reach
+    // its fail point. Setting `max_shards` below 64 keeps the replica active. The limit of 63 changes nothing else,
+    // because the small batch size already limits each batch to fewer shards.
     let settings = [("FAILPOINTS", points.as_str()), ("BREW__RELAY__MAX_SHARDS", "63")];
     let victim = tokio::spawn(stage.publisher(&settings).ended());
     if delivery == "exactly-once" || cdc {
-        // Wait until the publisher that will crash holds the CDC leader lock or the lock of an exactly-once lane (a
-        // quarter of the shards). Otherwise the other publishers could take all the work, and this publisher would
-        // never reach its fail point.
+        // `victim` is the publisher that will crash. Wait until it holds a lock that gives it work: the CDC leader
+        // lock, or with exactly-once delivery the lock on one lane (a quarter of the shards). Otherwise the other
+        // publishers could take all the work, and this publisher would never reach its fail point.
         stage.append(400, 50).await;
         let locks = "select count(*) from pg_locks where locktype = 'advisory'
                         and database = (select oid from pg_database where datname = current_database())";

@@ -1,4 +1,5 @@
-//! Debezium, configured as in docs/outbox/debezium.md, sends the same records for a Brew outbox as Brew's publisher.
+//! Tests that Debezium and Brew's publisher send the same records when both read a Brew outbox. Debezium is configured
+//! as in docs/outbox/debezium.md.
 
 use std::{collections::BTreeMap, time::Duration};
 

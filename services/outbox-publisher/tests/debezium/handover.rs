@@ -11,8 +11,9 @@ use crate::{
     connect::{Connect, connector_properties, create_slots},
 };
 
+/// Writers keep inserting events during both handovers.
 #[tokio::test]
-async fn handover_from_debezium_and_back_under_load_loses_and_reorders_nothing() {
+async fn no_event_is_lost_or_reordered_in_a_handover_from_debezium_to_brew_and_back() {
     let (fixture, stop) = (Bridged::new(DEBEZIUM_TABLE).await, CancellationToken::new());
     let file = tempfile::NamedTempFile::new().unwrap();
     let routing = "transforms.outbox.route.topic.replacement=${routedByValue}";
@@ -24,12 +25,14 @@ async fn handover_from_debezium_and_back_under_load_loses_and_reorders_nothing()
     let is_true =
         async |sql: &str| application.query_one(sql, &[]).await.unwrap().get::<_, bool>(0).then_some(());
 
-    // A publisher already runs, so only the pause keeps Brew from overtaking the connector.
+    // Start a publisher before the handover. The `bridge` command will pause the outbox, and only that pause keeps Brew
+    // from overtaking the connector.
     fixture.run("migrate").await.unwrap();
     let (_publisher, mut outbox) = (fixture.start(""), fixture.outbox().await);
     create_slots(&fixture.database, &["handover"]).await;
     let hand_over = async {
-        // The connector needs seconds to start, so it is far behind when the trigger is created.
+        // The connector needs seconds to start, so it still has a backlog when `bridge` creates its trigger. The
+        // handover must cope with that backlog.
         fixture.until_written(50).await;
         let debezium = start_debezium();
         let steps = fixture.run(&bridge).await.unwrap();

@@ -49,10 +49,10 @@ async fn kill_and_restart(mut broker: Broker, stage: Stage) {
     stage.finish(publishers).await;
 }
 
-/// Fault injection delays each batch for 50 ms after its Kafka transaction commits and before its rows are marked, so
-/// that the broker is likely to be killed between these two steps.
+/// For each batch, fault injection adds a 50 ms delay between committing the Kafka transaction and marking the rows as
+/// published. The test is therefore likely to kill the broker between these two steps.
 #[tokio::test]
-async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_before_sent_rows_are_marked_published() {
+async fn exactly_once_sends_no_duplicates_if_the_broker_crashes() {
     let mut broker = Broker::start().await;
     let stage = Stage::exactly_once(broker.options()).await;
     let slow = [("FAILPOINTS", "relay-all-acked=delay(50)")];
@@ -69,7 +69,7 @@ async fn exactly_once_sends_no_duplicates_if_the_broker_crashes_before_sent_rows
 /// Inserts keep succeeding during the outage. Killing a publisher during the outage loses no event and causes no
 /// duplicate.
 #[tokio::test]
-async fn rows_written_during_a_broker_outage_are_published_without_duplicates_when_it_ends() {
+async fn rows_written_during_a_broker_outage_are_later_published_without_duplicates() {
     let mut broker = Broker::start().await;
     let stage = Stage::polling(broker.options()).await;
     broker.kill().await;
@@ -91,7 +91,7 @@ async fn rows_written_during_a_broker_outage_are_published_without_duplicates_wh
 /// sends the same records again, followed by later events. When the old request finally reaches the broker, its records
 /// are duplicates, and the first copies of all events are still in order.
 #[tokio::test]
-async fn produce_request_that_reaches_the_broker_late_causes_duplicates_but_no_reordering() {
+async fn a_delayed_produce_request_causes_duplicates_but_no_reordering() {
     let proxy = Proxy::start().await;
     let broker = Broker::behind(&proxy).await;
     let stage = Stage::polling(broker.options()).await;
@@ -112,8 +112,9 @@ async fn produce_request_that_reaches_the_broker_late_causes_duplicates_but_no_r
     .await;
 }
 
-/// Publishes a few events to each partition. A new broker's first writes can exceed a one-second send deadline. The
-/// publisher then backs off, and would have no request in flight when the test injects its fault.
+/// Publishes a few events to each partition, because a new broker's first writes can exceed a one-second send deadline.
+/// Without this warm-up, the publisher could be backing off when the test injects its fault, and would have no request
+/// in flight.
 async fn warm_up(stage: &Stage) {
     stage.append(200, AGGREGATES).await;
     stage.until_published().await;
@@ -171,9 +172,10 @@ async fn publisher_sends_duplicates_but_loses_no_event_if_acks_are_lost() {
 /// Tests the safeguards that docs/design/producer.md describes under "Preventing false acks", on real brokers.
 ///
 /// A frozen follower broker drops out of the in-sync replicas. Too few replicas are then in sync, so the partition
-/// leader rejects records until the follower returns. A new producer with several requests in flight could then report
-/// success for records that no broker stored. A publisher replaces its producer after each timeout, so the test sets a
-/// short send deadline to get many new producers. Every marked row must be in the topic.
+/// leader rejects records until the follower returns. In that situation, a new producer with several requests in flight
+/// could report success for records that no broker stored. A publisher replaces its producer after each timeout, so the
+/// test sets a short send deadline to get many new producers. Every row that is marked as published must be in the
+/// topic.
 #[tokio::test]
 async fn every_published_row_is_in_kafka_after_a_broker_leaves_and_rejoins_the_in_sync_replicas() {
     let broker = Broker::start().await;

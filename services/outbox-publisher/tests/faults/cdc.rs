@@ -87,9 +87,9 @@ async fn cdc_loses_no_event_if_postgres_invalidates_the_replication_slot() {
 }
 
 /// The leader is frozen for longer than the timeouts of its Postgres sessions, so another publisher takes over. After
-/// SIGCONT, the old leader becomes a standby. Any record that it still sends is a duplicate.
+/// SIGCONT, the old leader waits to become the leader again. Any record that it still sends is a duplicate.
 #[tokio::test]
-async fn second_publisher_takes_over_from_a_frozen_cdc_publisher_without_loss_or_reordering() {
+async fn cdc_delivers_every_event_in_order_if_the_leader_freezes() {
     let stage = Stage::cdc(testkit::kafka()).await;
     let points = [&SHORT_TIMEOUTS[..], &[("FAILPOINTS", "producer-all-enqueued=delay(50)")]].concat();
     let frozen = stage.publisher(&points);

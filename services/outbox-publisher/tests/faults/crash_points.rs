@@ -1,5 +1,5 @@
-//! Crashes a publisher at each step of a batch that has a fail point, with one, two and four publishers running. The
-//! publisher passes the fail point a random number of times before it crashes.
+//! Crashes a publisher at each fail point in the code that publishes a batch. The tests run with one, two and four
+//! publishers. The publisher passes the fail point a random number of times before it crashes.
 
 use nix::sys::signal::Signal;
 use relay::Mode;
@@ -29,8 +29,9 @@ async fn polling_loses_no_event_if_a_publisher_crashes_at_a_random_moment() {
     }
 }
 
+/// The two modes are tested separately. Each crash happens at a random moment.
 #[tokio::test]
-async fn exactly_once_and_cdc_lose_no_event_if_a_publisher_crashes_at_a_random_moment() {
+async fn no_event_is_lost_if_a_publisher_crashes_in_either_exactly_once_mode_or_cdc_mode() {
     let mut rng = seeded_rng("exactly-once and CDC crash points");
     for _ in 0..rounds() {
         for (point, repeats) in CRASH_POINTS {
@@ -38,8 +39,8 @@ async fn exactly_once_and_cdc_lose_no_event_if_a_publisher_crashes_at_a_random_m
                 let stage = Stage::exactly_once(testkit::kafka()).await;
                 let at = (point, passes(&mut rng, point));
                 crash_at(&stage, at, replicas, Repeats::None).await;
-                // Skip this fail point in CDC mode, because it follows a query for pending rows. A publisher does not
-                // run that query while it reads the WAL.
+                // Skip `relay-claimed` in CDC mode. That fail point comes right after the query for pending rows. A
+                // publisher does not run that query while it reads the WAL.
                 if point != "relay-claimed" {
                     let repeats = if point == "relay-all-acked" { repeats } else { Repeats::Any };
                     let at = (point, passes(&mut rng, point));

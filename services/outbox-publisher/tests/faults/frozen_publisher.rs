@@ -14,7 +14,7 @@ use crate::{
 /// After SIGCONT, the first publisher sends its stale batch, but cannot mark the rows. The stale records are
 /// duplicates, and the first copies of all events are still in order. The publisher then resumes normal work.
 #[tokio::test]
-async fn publisher_frozen_while_holding_shard_locks_causes_duplicates_but_no_loss_or_reordering() {
+async fn a_frozen_publisher_causes_duplicates_but_no_loss_or_reordering() {
     let mut rng = seeded_rng("frozen");
     for _ in 0..rounds() {
         let stage = Stage::polling(testkit::kafka()).await;
@@ -44,9 +44,9 @@ async fn publisher_frozen_while_holding_shard_locks_causes_duplicates_but_no_los
     }
 }
 
-/// With the default settings, Postgres ends a frozen polling publisher's transaction after 10 seconds, which is a third
-/// of `idle_in_transaction_timeout_ms`. The test accepts 9 to 19 seconds, so it fails if Postgres waits for the full 30
-/// seconds of that setting.
+/// With the default settings, `idle_in_transaction_timeout_ms` is 30 seconds, and a polling publisher uses a third of
+/// that. Postgres therefore ends the frozen publisher's transaction after 10 seconds. The test accepts 9 to 19 seconds,
+/// so it fails if Postgres waits for the full 30.
 #[tokio::test]
 async fn second_publisher_takes_over_the_shards_of_a_frozen_publisher_after_9_to_19_seconds() {
     let stage = Stage::polling(testkit::kafka()).await;

@@ -1,5 +1,5 @@
-//! Tests in which several publisher replicas share an outbox, while the number of replicas changes or one aggregate has
-//! most of the events.
+//! Tests in which several publisher replicas share an outbox. In one test, the number of replicas changes. In the
+//! other, one aggregate has most of the events.
 
 use crate::{
     common::{Stage, terminate},
@@ -9,7 +9,7 @@ use crate::{
 /// Scales between one and eight publishers under load. Each publisher that is removed gets SIGTERM, as in Kubernetes,
 /// and finishes its batch.
 #[tokio::test]
-async fn adding_and_removing_publisher_replicas_under_load_causes_no_duplicates() {
+async fn no_duplicates_are_sent_while_the_number_of_publisher_replicas_changes() {
     let mut rng = seeded_rng("scale storm");
     for _ in 0..rounds() {
         let stage = Stage::polling(testkit::kafka()).await;
@@ -31,11 +31,11 @@ async fn adding_and_removing_publisher_replicas_under_load_causes_no_duplicates(
     }
 }
 
-/// One aggregate has the first 20,000 events. The 3,000 events of 1,000 other aggregates must not wait for that
-/// backlog, unless they are in the same shard. Events in the same shard do wait, because a shard's rows are sent in id
-/// order.
+/// One aggregate has the first 20,000 events. They are followed by 3,000 events of 1,000 other aggregates. Events in
+/// other shards must not wait for the backlog. Events in the backlog's own shard do wait, because a shard's rows are
+/// sent in id order.
 #[tokio::test]
-async fn backlog_of_20000_rows_of_one_aggregate_does_not_block_the_other_shards() {
+async fn a_large_backlog_in_one_aggregate_does_not_block_the_other_shards() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(20_000, 1).await;
     let others = format!(

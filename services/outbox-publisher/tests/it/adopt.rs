@@ -38,8 +38,9 @@ async fn write(
     ids
 }
 
+/// The first run of `migrate --adopt` is interrupted, and a second run finishes the adoption.
 #[tokio::test]
-async fn adopt_keeps_a_million_rows_intact_despite_concurrent_writers_and_an_interrupted_run() {
+async fn adoption_keeps_a_million_rows_intact_while_writers_keep_inserting() {
     let (topic, role) =
         (testkit::topic(&testkit::kafka(), None).await, format!("writer_{}", fastrand::u64(..)));
     let database = old_outbox(&format!(
@@ -123,7 +124,7 @@ async fn adoption_of_an_unsuitable_table_fails_with_the_reason_and_creates_no_ta
     }
 }
 
-/// Also checks that the table's owner can adopt it without being a superuser.
+/// Also checks that `migrate --adopt` works for a table owner who is not a superuser.
 #[tokio::test]
 async fn partition_maintenance_keeps_adopted_rows_until_an_operator_allows_their_deletion() {
     let database =

@@ -5,8 +5,9 @@ use events::header;
 
 use crate::common::Stage;
 
+/// Also checks that binary payloads are rejected until an operator enables them.
 #[tokio::test]
-async fn binary_payloads_reach_kafka_unchanged_in_every_mode_once_an_operator_enables_them() {
+async fn binary_payloads_reach_kafka_unchanged_in_every_mode() {
     let kafka = testkit::kafka;
     for stage in
         [Stage::polling(kafka()).await, Stage::cdc(kafka()).await, Stage::exactly_once(kafka()).await]

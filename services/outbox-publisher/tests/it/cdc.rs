@@ -129,7 +129,7 @@ async fn cdc_advances_the_slot_of_an_idle_outbox_past_the_wal_that_other_tables_
 }
 
 /// Postgres sends a transaction's rows only after its commit, and the publisher splits a large transaction into several
-/// batches. The test kills the publisher once the first rows are marked.
+/// batches. The test kills the publisher as soon as the first rows are marked as published.
 #[tokio::test]
 async fn cdc_loses_no_event_if_the_publisher_is_killed_partway_through_a_large_transaction() {
     let stage = Stage::cdc(testkit::kafka()).await;
@@ -146,8 +146,9 @@ async fn cdc_loses_no_event_if_the_publisher_is_killed_partway_through_a_large_t
     stage.assert_delivered().await;
 }
 
+/// Events are inserted during each switch.
 #[tokio::test]
-async fn switching_between_polling_and_cdc_under_load_causes_no_loss_reordering_or_duplicates() {
+async fn every_event_is_published_once_and_in_order_across_switches_between_polling_and_cdc() {
     let stage = Stage::polling(testkit::kafka()).await;
     outbox::setup_stream(&stage.database.client().await).await.unwrap();
     let (events, repeats) = switch_modes(stage, 6).await;
@@ -187,9 +188,10 @@ async fn polling_continues_while_the_switch_to_cdc_waits_for_an_open_transaction
 
 /// Covers two cases. First, an operator switches back to polling before any publisher has read the slot. The slot must
 /// be dropped, because it would retain WAL. Second, a publisher has crashed during a switch and left
-/// `outbox_shard.streamed` set. That flag must be cleared, because polling skips the shards that have it.
+/// `outbox_shard.streamed` set. That flag reserves a shard for CDC. It must be cleared, or polling would skip the
+/// shard.
 #[tokio::test]
-async fn switching_from_cdc_to_polling_drops_the_slot_and_makes_every_shard_pollable_again() {
+async fn publisher_cleans_up_the_cdc_state_after_a_switch_to_polling() {
     let stage = Stage::polling(testkit::kafka()).await;
     testkit::stream(&stage.database).await;
     let slots = format!("select count(*) from pg_replication_slots where {SLOT}");
@@ -246,8 +248,8 @@ async fn exit_when_drained_flag_stops_a_cdc_publisher_if_the_outbox_is_paused() 
     assert_eq!(stage.assert_delivered().await.ids.len(), 100);
 }
 
-/// CDC parks an oversized row as polling does, and the aggregate's later rows wait. After an operator discards the
-/// parked row, the waiting rows are published before any newer rows.
+/// Like polling, CDC parks an oversized row, and the aggregate's later rows wait behind it. After an operator discards
+/// the parked row, the waiting rows are published before any newer rows.
 #[tokio::test]
 async fn cdc_publishes_blocked_rows_in_order_after_the_parked_row_ahead_of_them_is_discarded() {
     let stage = Stage::cdc(testkit::kafka()).await;

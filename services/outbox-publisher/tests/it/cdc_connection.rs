@@ -49,8 +49,9 @@ async fn cdc_opens_its_replication_connection_as_a_role_with_an_md5_password() {
     until("the stream", async || http_get(&admin, "/metrics").await.filter(|all| all.contains(active))).await;
 }
 
+/// Also checks that `setup-cdc --check` fails and reports the refused connection.
 #[tokio::test]
-async fn refused_replication_connection_fails_the_cdc_setup_check_and_makes_the_publisher_poll() {
+async fn publisher_falls_back_to_polling_if_its_replication_connection_is_refused() {
     let database = testkit::database(outbox::migrations("shop")).await;
     testkit::stream(&database).await;
     let proxy = testkit::Proxy::start().await;
@@ -111,8 +112,8 @@ async fn publisher_falls_back_to_polling_while_its_login_role_lacks_the_replicat
         (run.status.success(), String::from_utf8(run.stderr).unwrap())
     };
     assert!(run(&["migrate", "--name", "shop"]).await.0);
-    // The publisher is configured for CDC but lacks REPLICATION. It polls, and does not change the mode stored in the
-    // database.
+    // The publisher is configured for CDC, but its login role lacks REPLICATION. The publisher must poll, and must
+    // leave the mode in the database set to polling.
     let publisher = stage.publisher(&[("BREW__SOURCES__SHOP__MODE", "cdc")]);
     stage.append(300, 50).await;
     stage.until_published().await;

@@ -158,8 +158,8 @@ async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set(
     let stage = Stage::cdc(testkit::kafka()).await;
     let publisher = stage.publisher(&[]);
     until_streaming(&stage).await;
-    // A new publisher queries the table to check that its first rows from the WAL are still pending. Publish some rows
-    // now, so that the row under test is handled without that query.
+    // When a new publisher receives its first rows from the WAL, it queries the table to check that they are still
+    // pending. Publish some rows now, so that the row under test is handled without that query.
     stage.append(100, 10).await;
     stage.until_published().await;
     let old = format!(
@@ -173,9 +173,9 @@ async fn cdc_does_not_send_a_row_that_is_inserted_with_published_at_already_set(
     assert_eq!(testkit::history(&testkit::read(&stage.topic).await).ids.len(), 200);
 }
 
-/// The topic is created after the publisher has started. Until the publisher's Kafka producer knows the topic, the
-/// topic's rows are published by a sweep, which reads them from the table. Once the producer knows the topic, new rows
-/// must be published from the WAL.
+/// The topic is created after the publisher has started. At first, the publisher's Kafka producer does not know the
+/// topic, so the publisher reads the topic's rows from the table. This is called a sweep. Once the producer knows the
+/// topic, new rows must be published from the WAL.
 #[tokio::test]
 async fn cdc_publishes_from_the_wal_to_a_topic_that_is_created_after_startup() {
     let mut stage = Stage::cdc(testkit::kafka()).await;

@@ -3,8 +3,9 @@
 
 use crate::common::Stage;
 
+/// Also checks that the headers are absent by default.
 #[tokio::test]
-async fn cloudevents_headers_are_off_by_default_and_the_setting_adds_them_in_every_mode() {
+async fn cloudevents_setting_adds_the_cloudevents_headers_in_every_mode() {
     let kafka = testkit::kafka;
     for stage in
         [Stage::polling(kafka()).await, Stage::cdc(kafka()).await, Stage::exactly_once(kafka()).await]

@@ -1,5 +1,5 @@
-//! Crashes a publisher at each step of a batch that has a fail point. `make test-faults` runs the same crashes at
-//! random moments and with different numbers of publishers.
+//! Crashes a publisher at each fail point in the code that publishes a batch. `make test-faults` runs the same crashes
+//! at random moments and with different numbers of publishers.
 
 use nix::sys::signal::Signal;
 
@@ -21,8 +21,8 @@ async fn exactly_once_sends_no_duplicates_if_the_publisher_crashes_at_any_step_o
     }
 }
 
-/// Installs a deferred trigger that runs the SQL expression `action` once, in the first transaction that marks rows.
-/// The trigger fires while that transaction commits.
+/// Installs a deferred trigger that runs the SQL expression `action` only once. It does so during the commit of the
+/// first transaction that marks rows as published.
 async fn on_first_commit(stage: &Stage, action: &str) {
     let trigger = format!(
         "create sequence fuse;
@@ -37,7 +37,7 @@ async fn on_first_commit(stage: &Stage, action: &str) {
     stage.database.client().await.batch_execute(&trigger).await.unwrap();
 }
 
-/// Postgres terminates the publisher's session after it has marked the rows, but before that transaction commits.
+/// The publisher marks the rows as published, but Postgres terminates its session before the transaction commits.
 #[tokio::test]
 async fn publisher_sends_a_batch_again_if_the_transaction_that_marks_it_rolls_back() {
     let stage = Stage::polling(testkit::kafka()).await;
@@ -51,7 +51,7 @@ async fn publisher_sends_a_batch_again_if_the_transaction_that_marks_it_rolls_ba
 
 /// The publisher is killed during its commit. Postgres completes the commit, so nothing is sent again.
 #[tokio::test]
-async fn killing_the_publisher_during_its_postgres_commit_causes_no_duplicates() {
+async fn no_duplicates_are_sent_if_the_publisher_is_killed_during_its_postgres_commit() {
     let stage = Stage::polling(testkit::kafka()).await;
     stage.append(400, 50).await;
     on_first_commit(&stage, "pg_advisory_xact_lock(7)").await;

@@ -36,8 +36,9 @@ async fn doctor_prints_fixes_that_turn_an_empty_database_into_a_working_outbox()
     assert!(first_fix(&url).await.contains("REPLICATION"));
 }
 
+/// Covers a wrong password and a missing ACL. The publisher's `/readyz` must report the same cause.
 #[tokio::test]
-async fn doctor_and_readyz_report_a_wrong_kafka_password_and_a_missing_acl() {
+async fn doctor_reports_why_kafka_denies_access() {
     let broker = testkit::Broker::start().await;
     let topic = testkit::topic(&broker.options(), None).await;
     let (_second, address) = broker.without_acls().await;
@@ -63,8 +64,9 @@ async fn doctor_and_readyz_report_a_wrong_kafka_password_and_a_missing_acl() {
     }
 }
 
+/// Covers a paused outbox, a blocked aggregate, and an outbox that combines CDC mode with exactly-once delivery.
 #[tokio::test]
-async fn doctor_fails_on_a_paused_outbox_a_blocked_aggregate_or_exactly_once_in_cdc_mode() {
+async fn doctor_fails_if_the_state_of_the_outbox_prevents_publishing() {
     let block = "insert into outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason)
                  select aggregate_id, id, created_at, topic, 'too large' from outbox";
     for (sql, delivery, cause) in [

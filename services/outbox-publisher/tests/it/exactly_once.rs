@@ -14,7 +14,8 @@ async fn source(stage: &Stage) -> String {
     stage.database.client().await.query_one("select outbox_source_name()", &[]).await.unwrap().get(0)
 }
 
-/// The publisher is frozen during a Kafka transaction, and resumes after another publisher has sent its rows.
+/// One publisher is frozen during a Kafka transaction. A second publisher sends the same rows, and then the first one
+/// resumes.
 #[tokio::test]
 async fn exactly_once_publisher_sends_no_duplicates_when_it_resumes_after_being_frozen() {
     let stage = Stage::exactly_once(testkit::kafka()).await;
@@ -61,8 +62,8 @@ async fn exactly_once_publisher_reconnects_without_duplicates_after_kafka_fences
     assert_eq!(stage.assert_delivered().await.repeats, 0);
 }
 
-/// A publisher that can reach Postgres but not Kafka must release its exactly-once locks, or in CDC mode the leader
-/// lock. Another replica may be able to reach both servers.
+/// A publisher that can reach Postgres but not Kafka must release its locks, because another replica may be able to
+/// reach both servers. This applies both to the locks of exactly-once delivery and to the CDC leader lock.
 #[tokio::test]
 async fn publisher_that_cannot_reach_kafka_lets_another_replica_publish_the_outbox() {
     let kafka = testkit::kafka();
@@ -86,8 +87,8 @@ async fn publisher_that_cannot_reach_kafka_lets_another_replica_publish_the_outb
     }
 }
 
-/// The publisher crashes after it has sent a batch and before it marks the rows. Only the progress topic records that
-/// the batch was sent, so the batch is sent again once that topic is deleted.
+/// The publisher crashes after it has sent a batch and before it marks the rows. The progress topic then holds the only
+/// evidence that the batch was sent. The test deletes that topic, so the batch is sent again.
 #[tokio::test]
 async fn exactly_once_sends_duplicates_but_loses_no_event_if_its_progress_topic_is_deleted() {
     let stage = Stage::exactly_once(testkit::kafka()).await;

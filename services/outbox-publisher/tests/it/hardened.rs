@@ -122,8 +122,9 @@ async fn existing_writer_can_still_insert_without_new_grants_after_its_table_is_
     assert_eq!(stage.assert_delivered().await.ids.len(), 2);
 }
 
+/// Publishing starts after the test applies the fix that `doctor` prints.
 #[tokio::test]
-async fn row_level_security_stops_publishing_until_the_fix_that_doctor_prints_is_applied() {
+async fn publisher_refuses_to_publish_while_row_level_security_applies_to_its_role() {
     let tenant_policy = "alter table outbox force row level security;
                          create policy tenant on outbox using (id % 2 = 0)";
     for (policy, cdc) in [(tenant_policy, false), (tenant_policy, true), ("", false)] {
@@ -157,9 +158,9 @@ async fn row_level_security_stops_publishing_until_the_fix_that_doctor_prints_is
     }
 }
 
-/// The publisher's role has only the privileges that docs/operations/configuration.md lists for a publisher without
-/// partition maintenance. These privileges must also suffice to park a row and to hold back the later rows of its
-/// aggregate.
+/// docs/operations/configuration.md lists the privileges that a publisher needs if partition maintenance is off. The
+/// publisher's role has no others. These privileges must also suffice to park a row and to hold back the later rows of
+/// its aggregate.
 #[tokio::test]
 async fn publisher_with_minimal_privileges_can_publish_rows_and_park_an_oversized_row() {
     let kafka = testkit::kafka();

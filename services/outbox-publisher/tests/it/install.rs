@@ -5,7 +5,7 @@ use testkit::run_to_end;
 use crate::{common::PROGRAM, support::run};
 
 #[tokio::test]
-async fn migrate_into_a_separate_schema_leaves_the_applications_own_tables_unchanged() {
+async fn migration_into_a_separate_schema_leaves_application_tables_unchanged() {
     let own = database::Migration::new("app_0001", "create table outbox (note text)", "");
     let (database, topic) =
         (testkit::database(vec![own]).await, testkit::topic(&testkit::kafka(), None).await);
@@ -23,7 +23,7 @@ async fn migrate_into_a_separate_schema_leaves_the_applications_own_tables_uncha
 }
 
 #[tokio::test]
-async fn doctor_names_the_schema_of_the_outbox_if_the_url_lacks_it() {
+async fn doctor_suggests_the_schema_parameter_that_is_missing_from_the_url() {
     let database = testkit::database(Vec::new()).await;
     let migrated = run(&format!("{}?schema=box", database.url), "migrate").await.unwrap();
     assert!(migrated.contains("default: the schema is up to date"), "{migrated}");
@@ -88,8 +88,9 @@ async fn migrate_creates_a_named_outbox_in_an_empty_database() {
     assert_eq!(records[0].header(events::header::OUTBOX_SOURCE), Some("kiosk"));
 }
 
+/// The application already has its own table named `outbox`, which must not prevent the installation.
 #[tokio::test]
-async fn migrate_can_install_only_the_inbox_beside_an_applications_own_outbox_table() {
+async fn migrate_can_install_the_inbox_without_the_outbox() {
     let database = testkit::database(Vec::new()).await;
     database.execute("create table outbox (own text)").await;
     for schema in ["public", "other"] {

@@ -4,7 +4,7 @@ use testkit::{Service, free_address, http_get, until};
 
 use crate::common::{PROGRAM, terminate};
 
-/// Also checks that `/metrics` reports failed records by topic, and the usage of the `NOTIFY` queue.
+/// Also checks two series in `/metrics`: the number of failed records per topic, and the usage of the `NOTIFY` queue.
 #[tokio::test]
 async fn publisher_sends_the_creation_time_of_a_row_in_the_outbox_created_at_header() {
     let (kafka, admin) = (testkit::kafka(), free_address());

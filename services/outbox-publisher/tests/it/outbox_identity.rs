@@ -1,7 +1,7 @@
 //! Exactly-once delivery must not confuse two outboxes that have the same name or are in the same database. Outboxes
-//! with the same name share a progress topic, in which publishers record the rows that they have sent. Row ids repeat
-//! across outboxes, so a publisher may treat a row as sent only if a progress record lists both the row's id and its
-//! event id.
+//! with the same name share a progress topic, in which publishers record the rows that they have sent. Different
+//! outboxes use the same row ids. A publisher must therefore match both a row's id and its event id in the progress
+//! topic before it treats the row as sent.
 
 use testkit::run_to_end;
 

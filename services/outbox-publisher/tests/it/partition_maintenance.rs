@@ -9,7 +9,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn moving_rows_from_the_default_to_a_daily_partition_causes_no_loss_or_duplicates() {
+async fn rows_are_published_once_even_if_they_are_moved_out_of_the_default_partition() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;

@@ -27,8 +27,8 @@ fn truncate_all() -> String {
     on_tables("truncate %I", "'r', 'p'")
 }
 
-/// Returns SQL that imitates `drizzle-kit push --force`. That command drops every table that is not in the
-/// application's schema, except partitioned tables, which it does not see.
+/// Returns SQL that imitates `drizzle-kit push --force`. That command drops the tables that the application has not
+/// declared. It does not see partitioned tables, so they survive.
 fn drizzle_push() -> String {
     on_tables("drop table %I cascade", "'r'")
 }
@@ -69,7 +69,7 @@ async fn migrate_repairs_an_outbox_of_any_release_after_its_tables_are_truncated
 }
 
 #[tokio::test]
-async fn publisher_is_unready_until_migrate_restores_rows_deleted_from_its_bookkeeping_tables() {
+async fn publisher_is_unready_until_migrate_restores_the_missing_bookkeeping_rows() {
     for table in ["outbox_shard", "outbox_control", "outbox_bound"] {
         let stage = Stage::polling(testkit::kafka()).await;
         let admin = testkit::free_address();
@@ -118,8 +118,9 @@ async fn rows_behind_a_parked_row_stay_blocked_after_migrate_rebuilds_the_outbox
     until("the released rows", async || (stage.pending().await == 1).then_some(())).await;
 }
 
+/// The first `migrate --adopt` fails and suggests an SQL statement. After that statement has run, adoption succeeds.
 #[tokio::test]
-async fn migrate_adopts_a_table_that_replaced_the_brew_outbox_after_its_suggested_sql_is_run() {
+async fn migrate_can_adopt_a_table_that_replaced_the_brew_outbox() {
     let database = testkit::database(outbox::migrations("shop")).await;
     database.execute(&format!("{}; {OLD_TABLE}", typeorm_drop())).await;
     assert_eq!(first_fix(&database.url).await, "outbox-publisher migrate --adopt");

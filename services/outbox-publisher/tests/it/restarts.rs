@@ -38,7 +38,7 @@ async fn publisher_resends_a_batch_and_loses_no_event_if_it_crashes_right_after_
 
 /// Each round starts two publishers, and kills both with SIGKILL at an arbitrary point of their work.
 #[tokio::test]
-async fn killing_publishers_repeatedly_causes_no_loss_or_reordering() {
+async fn no_event_is_lost_or_reordered_if_publishers_are_repeatedly_killed() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = outbox_with_rows("shop", &topic, 3000).await;

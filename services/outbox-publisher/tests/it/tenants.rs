@@ -94,8 +94,10 @@ async fn running_publisher_detects_added_and_removed_tenant_schemas() {
     assert_eq!((sources.len(), sources[0], sources[2]), (3, "default-t-1", "default-t-1"));
 }
 
+/// One outbox lacks a table, two are locked, and one has a large backlog. The publisher must also stay within its
+/// connection limit.
 #[tokio::test]
-async fn locked_broken_and_busy_outboxes_do_not_stop_the_others_or_exceed_the_connection_limit() {
+async fn a_problem_in_one_tenant_outbox_does_not_stop_the_other_outboxes() {
     let tenants = Tenants::new(8).await;
     let publisher = tenants.publisher().await;
     tenants.database.execute(&format!("{}; drop table t_1.outbox_bound", tenants.append_sql("t_1"))).await;
@@ -103,7 +105,8 @@ async fn locked_broken_and_busy_outboxes_do_not_stop_the_others_or_exceed_the_co
     let lock =
         format!("begin; select t_2.outbox_append('b', '{}', '1'); lock table t_2.outbox", tenants.topic);
     locker.batch_execute(&lock).await.unwrap();
-    // This lock, which CREATE INDEX also takes, lets a publisher read the row but not mark it.
+    // Lock `t_3.outbox` in share mode, as CREATE INDEX does. A publisher can then read the row, but cannot mark it as
+    // published. Pause the outbox until the lock is held, so that the row is still pending.
     tenants
         .database
         .execute(&format!(
@@ -139,7 +142,7 @@ async fn locked_broken_and_busy_outboxes_do_not_stop_the_others_or_exceed_the_co
 }
 
 #[tokio::test]
-async fn idle_outbox_publishes_an_event_that_commits_after_a_newer_event() {
+async fn event_in_an_idle_outbox_is_published_even_if_a_newer_event_commits_first() {
     let tenants = Tenants::new(2).await;
     let publisher = tenants.publisher().await;
     let watching = "select count(*) from pg_stat_activity

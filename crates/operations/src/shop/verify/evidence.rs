@@ -63,7 +63,8 @@ pub(crate) struct LedgerTotals {
     pub(crate) currencies: BTreeSet<String>,
 }
 
-/// The rows and records of one bucket, which is a subset of the events or aggregates that fits into memory.
+/// The rows and records of one bucket. A bucket covers only some of the events or aggregates, so that it fits into
+/// memory.
 #[derive(Default)]
 pub(crate) struct Evidence {
     pub(crate) rows: Vec<Row>,
@@ -125,8 +126,8 @@ impl Fact {
             Self::Row(Row { event_id, .. })
             | Self::Processed { event_id, .. }
             | Self::DeadLetter(event_id) => Some(*event_id),
-            // A record without an event id cannot belong to any outbox row, so it need not be grouped with one. Give it
-            // a random id.
+            // A record without an event id cannot match any outbox row, so its bucket does not matter. Give it a random
+            // id.
             Self::Record(record) => Some(record.event_id.unwrap_or_else(Uuid::new_v4)),
             _ => None,
         }

@@ -49,8 +49,8 @@ impl Finding {
         }
     }
 
-    /// Returns the invariant's title for the printed table. The JSON output uses `invariant` instead, which must not
-    /// change because scripts depend on it.
+    /// Returns the invariant's title for the printed table. The JSON output uses the `invariant` field instead. That
+    /// field's text must not change, because scripts depend on it.
     pub fn title(&self) -> &'static str {
         match self.invariant.split(':').next().unwrap_or_default() {
             "no lost event" => "no lost event: every order has an event, every published row is in Kafka",
@@ -73,8 +73,8 @@ impl Finding {
     }
 }
 
-/// The valid combinations of final order, reservation and payment status. An empty status means that the order has no
-/// reservation or no payment.
+/// The valid final states. Each entry has an order status, a reservation status and the allowed payment statuses. An
+/// empty status means that the order has no reservation or no payment.
 const FINAL_STATES: [(&str, &str, &[&str]); 4] = [
     ("completed", "committed", &["captured"]),
     ("cancelled", "released", &["voided", "declined", "refunded", "cancelled"]),

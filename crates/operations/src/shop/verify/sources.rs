@@ -25,8 +25,8 @@ const OUTBOX: &str = "
       from outbox";
 
 /// Selects the events whose outbox rows were lost in a database restore, and whose effects were then rebuilt from
-/// Kafka. The checks treat these events as published outbox rows. The schema of Brew's first release has no
-/// `recovered_events` table.
+/// Kafka. The checks treat these events as published outbox rows. The query runs only if `recovered_events` exists,
+/// because the schema of Brew's first release lacks that table.
 const RECOVERED: &str = "
     select source, outbox_id as id, aggregate_id, topic, event_id, event_type, true as published from recovered_events";
 
@@ -81,8 +81,8 @@ impl Sources {
         Ok(facts.unsigned_abs())
     }
 
-    /// Sends every row and record to the channel `facts`. The outboxes are read before the topics. If a row is read as
-    /// published, its record is therefore already in Kafka when the topics are read.
+    /// Sends every row and record to the channel `facts`. The outboxes are read before the topics. This order ensures
+    /// that every row seen as published already has its record in Kafka.
     pub(super) async fn read(&self, facts: Sender<Fact>) -> Result<()> {
         self.read_outboxes(&facts).await.context("failed to read an outbox")?;
         self.read_topics(&facts).await.context("failed to read the topics")?;

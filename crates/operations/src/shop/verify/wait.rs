@@ -1,4 +1,4 @@
-//! Repeats the check of the shop's invariants (the audit) while orders are still in progress.
+//! Checks the shop's invariants repeatedly, to give orders that are still in progress time to finish.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::{Finding, Totals, audit};
 use crate::{Result, shop::Servers};
 
-/// The minimum pause between two checks of the shop's invariants. If a check takes longer than this, the pause is as
-/// long as that check took, so that checking a large shop does not starve its services.
+/// The minimum pause between two checks of the shop's invariants. After a check that takes longer than this, the pause
+/// lasts as long as the check did. This keeps the checks from starving the services of a large shop.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// The time limits after which [`audit_until_settled`] stops waiting for all invariants to hold.

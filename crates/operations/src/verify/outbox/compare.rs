@@ -89,9 +89,9 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 2. Decide for each row without a record whether it is missing or cannot be checked. Retention may explain the
-    // absence only if the row is older than the records that its partition still has. Step 1 has found the oldest
-    // remaining record of each partition.
+    // 2. Decide for each row without a record whether it is missing or cannot be checked. Retention can have deleted
+    // the record only if the row is older than the records that remain in its Kafka partition. Step 1 has found the
+    // oldest remaining record of each partition.
     absent.for_each_bucket(|rows: Vec<Row>| {
         for row in rows {
             let partitions = &topics[position(&row)];
@@ -107,8 +107,8 @@ pub(super) fn compare(
         Ok(())
     })?;
 
-    // 3. Check that each aggregate's events are in id order. Skip an event if Kafka may have removed its first record,
-    // because the remaining record could be a duplicate, and duplicates are allowed to be out of order.
+    // 3. Check that each aggregate's events are in id order. Skip an event if Kafka may have removed its first record.
+    // The remaining record could be a duplicate, and duplicates are allowed to be out of order.
     first_copies.for_each_bucket(|mut copies: Vec<FirstCopy>| {
         copies.retain(|copy| {
             let partition = topics[copy.topic].get(copy.partition as usize);

@@ -49,8 +49,8 @@ pub struct Report {
     pub removed_by_kafka: u64,
     /// Rows that another relay had marked before Brew adopted the table.
     pub marked_before_adoption: u64,
-    /// The number of out-of-order events. An event is out of order if its first record in Kafka follows an event of the
-    /// same aggregate with a higher outbox id.
+    /// The number of out-of-order events. An event is out of order if another event of the same aggregate has a higher
+    /// outbox id but reached Kafka first. Only each event's first record counts.
     pub inversions: u64,
     /// Up to 10,000 of the missing rows, sorted by id.
     pub missing_rows: Vec<MissingRow>,
@@ -77,13 +77,13 @@ pub struct MissingRow {
     pub differs: bool,
 }
 
-/// A row that reached Kafka after a row of the same aggregate with a higher outbox id.
+/// An out-of-order row: another row of the same aggregate has a higher outbox id, but reached Kafka first.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct InvertedRow {
     /// The row's id.
     pub outbox_id: i64,
-    /// The higher outbox id whose record precedes this row's record.
+    /// The outbox id of the newer row that reached Kafka first.
     pub after: i64,
 }
 

@@ -9,7 +9,7 @@ pub(super) struct Partition {
     may_have_expired: bool,
     /// True if the topic is compacted and some of this partition's offsets have no record.
     may_be_compacted: bool,
-    /// The earliest `published_at` of a row whose record the partition still has.
+    /// The earliest `published_at` among the rows whose records are still in this partition.
     first_mark: Option<SystemTime>,
 }
 
@@ -27,7 +27,8 @@ impl Partition {
     ///
     /// Retention deletes the lowest offsets first. If row B was created after row A was marked as published, B's record
     /// has a higher offset than A's. B's record therefore cannot have expired while Kafka still has A's. `first_mark`
-    /// is the earliest `published_at` of any such row A. Both times come from the database's clock.
+    /// is the `published_at` of the earliest such row A. Both `created_at` and `published_at` come from the database's
+    /// clock, so they are comparable.
     pub(super) fn may_have_removed(&self, created_at: SystemTime) -> bool {
         self.may_be_compacted
             || (self.may_have_expired && self.first_mark.is_none_or(|mark| created_at <= mark))

@@ -13,8 +13,8 @@ select id, event_id, topic, aggregate_id, least(created_at, published_at) as cre
            else convert_to(payload::text, 'UTF8')
        end) as digest,
        -- $4 is when Brew's schema was installed. If Brew adopted an existing table, that table's previous relay had
-       -- stopped before the installation. An adopted row with an earlier `published_at` was therefore published by that
-       -- relay.
+       -- stopped before the installation. If an adopted row was published before the installation, the previous relay
+       -- must have sent it.
        (published_at < $4 and (id <= (select kept::bigint from adoption) or (select released from adoption))) is true
            as before_adoption
   from outbox

@@ -1,4 +1,4 @@
-//! Reads the published outbox rows and then the Kafka records of their topics, and sends each one to a channel.
+//! Reads the published outbox rows, and then the Kafka records of their topics. Sends each row and record to a channel.
 
 use std::{
     collections::BTreeMap,
@@ -38,8 +38,8 @@ const TOPICS: &str = "
 /// second gives the latest possible time.
 const INSTALLED_AT: &str = "select to_timestamp(min(applied_at) + 0.5) from outbox_migrations";
 
-/// The event id and the outbox id, which together link a row to its Kafka records. Both are needed, because a writer
-/// can reuse an event id, and a row of another outbox can have the same outbox id.
+/// The event id and the outbox id, which together link a row to its Kafka records. Neither id is enough alone: a writer
+/// can reuse an event id, and two outboxes can have rows with the same outbox id.
 pub(super) type Event = (Uuid, i64);
 
 #[derive(Serialize, Deserialize)]

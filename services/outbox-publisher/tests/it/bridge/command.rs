@@ -9,8 +9,9 @@ use super::{BRIDGE_POLLED, Bridged, DEBEZIUM_TABLE, POLLED_TABLE, ids};
 
 const BREW_SCHEMAS: &str = "select count(*) from pg_namespace where nspname = 'brew'";
 
+/// A writer keeps inserting rows during both runs.
 #[tokio::test]
-async fn bridge_command_finishes_an_interrupted_copy_of_pending_rows_while_writers_keep_inserting() {
+async fn second_run_of_the_bridge_command_finishes_an_interrupted_copy_of_pending_rows() {
     let backlog = "insert into events (key) select n % 7 from generate_series(1, 40000) n";
     let (fixture, stop) = (Bridged::new(&format!("{POLLED_TABLE}{backlog}")).await, CancellationToken::new());
     let client = fixture.database.client().await;
@@ -39,8 +40,9 @@ async fn bridge_command_finishes_an_interrupted_copy_of_pending_rows_while_write
     assert!(ids(&records) == expected.get::<_, Vec<i64>>(0), "an event is missing, repeated or out of order");
 }
 
+/// Also checks that `--dry-run` and `--sql` change nothing, and that `--remove` removes the bridge.
 #[tokio::test]
-async fn bridge_can_be_previewed_without_changes_then_installed_from_its_sql_script_and_removed() {
+async fn bridge_can_be_installed_from_its_sql_script() {
     let rows = r#"insert into events (key, body) values ('k', '{"a":1}'), (null, '{}')"#;
     let fixture = Bridged::new(&format!("{POLLED_TABLE}{rows}")).await;
     let samples = fixture.run(&format!("{BRIDGE_POLLED} --dry-run")).await.unwrap();
@@ -61,8 +63,9 @@ async fn bridge_can_be_previewed_without_changes_then_installed_from_its_sql_scr
     assert_eq!(fixture.database.number("select count(*) from pg_proc where proname ~ '^bridge_'").await, 0);
 }
 
+/// Also checks that the failed commands do not create Brew's schema.
 #[tokio::test]
-async fn bridge_command_names_an_invalid_argument_and_changes_nothing() {
+async fn bridge_command_reports_which_argument_is_invalid() {
     let fixture = Bridged::new(&format!("{POLLED_TABLE} insert into events (key) values ('k')")).await;
     for (old, new, error) in [
         ("--table events", "--table 'no such'", "--table no such: the database has no such table"),
@@ -81,8 +84,9 @@ async fn bridge_command_names_an_invalid_argument_and_changes_nothing() {
     assert_eq!(fixture.database.number(BREW_SCHEMAS).await, 0);
 }
 
+/// This rule applies because Brew's outbox already has an event when the bridge is installed.
 #[tokio::test]
-async fn bridging_non_jsonb_payloads_into_a_used_outbox_requires_enabling_binary_payloads() {
+async fn bridge_refuses_non_jsonb_payloads_until_an_operator_enables_binary_payloads() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run("migrate").await.unwrap();
     fixture.execute("select brew.outbox_append('k', 'TOPIC', '{}')").await;
@@ -100,8 +104,9 @@ async fn bridging_non_jsonb_payloads_into_a_used_outbox_requires_enabling_binary
     assert_eq!(fixture.drain().await[1].header("outbox-tombstone"), Some("true"));
 }
 
+/// Also checks that the values of supported options are escaped in the generated SQL.
 #[tokio::test]
-async fn bridge_command_rejects_unsupported_debezium_options_and_escapes_accepted_values() {
+async fn bridge_command_rejects_unsupported_debezium_options() {
     const CONNECTOR: &str = r"
         database.password = hunter2
         table.include.list: public\\.outbox

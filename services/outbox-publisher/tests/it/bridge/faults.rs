@@ -2,8 +2,9 @@
 
 use super::{BRIDGE_POLLED, Bridged, POLLED_TABLE, ids};
 
+/// After the bridge is reinstalled with corrected arguments, the parked rows are published in order.
 #[tokio::test]
-async fn bridge_parks_rows_that_it_cannot_convert_and_publishes_them_in_order_once_reconfigured() {
+async fn bridge_parks_rows_that_it_cannot_convert() {
     for mode in [outbox::Mode::Polling, outbox::Mode::Cdc] {
         let fixture = Bridged::new(POLLED_TABLE).await;
         fixture.run(&format!("{BRIDGE_POLLED} --type \"1 / (body ->> 'divisor')::integer\"")).await.unwrap();
@@ -49,8 +50,9 @@ async fn bridge_parks_rows_that_it_cannot_convert_and_publishes_them_in_order_on
     }
 }
 
+/// Also checks that reinstalling the bridge loses no event.
 #[tokio::test]
-async fn doctor_reports_a_broken_bridge_and_reinstalling_the_bridge_loses_no_event() {
+async fn doctor_reports_a_broken_bridge() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(BRIDGE_POLLED).await.unwrap();
     // Use one session for all inserts, as a connection pool would. The session's cached query plans must not go stale
@@ -87,8 +89,8 @@ async fn doctor_reports_a_broken_bridge_and_reinstalling_the_bridge_loses_no_eve
     assert_eq!(ids(&records), (1..=10).collect::<Vec<_>>());
     assert!(records.iter().all(|record| record.payload == b"{}"));
 
-    // One row was inserted just after the table was renamed. The trigger could not set that row's `sent_at` (the --done
-    // assignment), so the row still looks pending.
+    // The bridge's trigger normally sets `sent_at` on each row that it copies. It could not do so for the row that was
+    // inserted just after the table was renamed, so that row still looks pending.
     assert!(fixture.run(&command).await.unwrap().contains("at least 1 row(s) are still pending"));
 
     fixture.execute("create table child () inherits (journal)").await;
@@ -102,8 +104,10 @@ async fn doctor_reports_a_broken_bridge_and_reinstalling_the_bridge_loses_no_eve
     fixture.run("doctor").await.unwrap();
 }
 
+/// A row is inserted and parked while the payload column has another name. The column then gets its old name back. The
+/// row must stay parked instead of being sent as a tombstone.
 #[tokio::test]
-async fn bridge_does_not_send_a_parked_row_as_a_tombstone_after_its_payload_column_is_renamed() {
+async fn bridge_does_not_mistake_a_renamed_payload_column_for_a_null_payload() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(BRIDGE_POLLED).await.unwrap();
     fixture.execute("alter table events rename body to data; insert into events (key) values ('k')").await;

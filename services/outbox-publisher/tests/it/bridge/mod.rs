@@ -1,4 +1,5 @@
-//! Tests of `outbox-publisher bridge`. `make test-debezium` runs the bridge tests that need a real Debezium connector.
+//! Tests of `outbox-publisher bridge`. A bridge is a trigger that copies rows from an application's own outbox table to
+//! Brew's outbox. `make test-debezium` runs the bridge tests that need a real Debezium connector.
 
 #[path = "../../common/bridged.rs"]
 mod bridged;

@@ -1,5 +1,5 @@
-//! Tests `outbox-publisher bridge` on the outbox tables of common libraries and tutorials. Each table needs only one
-//! command.
+//! Tests `outbox-publisher bridge` on the outbox tables of common libraries and tutorials. A single `bridge` command
+//! must be enough to publish from each table.
 
 use super::Bridged;
 
@@ -84,8 +84,8 @@ const SHAPES: [Shape; 8] = [
                       --pending 'published_at is null' --order-by created_at --done 'published_at = now()'"#,
         is_jsonb: true,
     },
-    // A variant of the six-column table that `migrate --adopt` accepts, with a serial id, timestamp(3), swapped columns
-    // and an extra column
+    // A table that `migrate --adopt` rejects. It differs from the adoptable six-column table by a serial id,
+    // timestamp(3), swapped columns and an extra column.
     Shape {
         table: "outbox (id serial primary key, topic text, aggregate_id text, payload jsonb, event_type text,
                         created_at timestamp(3) default now(), published_at timestamp(3))",
@@ -124,8 +124,8 @@ async fn bridge_publishes_pending_and_new_rows_from_the_outbox_tables_of_common_
         let command = format!("bridge {}", shape.arguments.replace('\n', " "));
         fixture.run(&command).await.unwrap();
         shape.insert(&fixture, 4, false).await;
-        // A second run must find nothing to copy, because the bridge has marked the old rows and the new row as sent,
-        // using the --done argument.
+        // A second run must find nothing to copy. The `--done` argument specifies how to mark a row as sent, and the
+        // bridge has applied it to both the old rows and the new row.
         fixture.run(&command).await.unwrap();
 
         let records = fixture.drain().await;

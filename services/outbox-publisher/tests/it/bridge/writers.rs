@@ -16,10 +16,12 @@ async fn bridge_keeps_commit_order_if_writers_insert_the_event_before_locking_th
     fixture.assert_complete_and_ordered(&fixture.drain().await).await;
 }
 
+/// The test runs twice. The bridge marks each copied row as sent in the first run, and deletes it in the second.
 #[tokio::test]
-async fn bridge_causes_no_serialization_failures_when_it_marks_or_deletes_rows_of_concurrent_writers() {
+async fn bridge_causes_no_serialization_failures_for_concurrent_writers() {
     for command in [BRIDGE_POLLED.to_owned(), BRIDGE_POLLED.replace("'sent_at = now()'", "delete")] {
-        // After ANALYZE, the planner would prefer a sequential scan of this small table.
+        // Run ANALYZE so that the planner prefers a sequential scan of this small table. The bridge's trigger must
+        // still avoid that scan, which would take a predicate lock on the whole table.
         let fixture =
             Bridged::new(&format!("{POLLED_TABLE} insert into events (key) values ('k'); analyze events"))
                 .await;
@@ -50,13 +52,15 @@ async fn bridge_causes_no_serialization_failures_when_it_marks_or_deletes_rows_o
         assert_eq!(fixture.database.number("select count(*) from events where sent_at is null").await, 0);
         let mut records = fixture.drain().await;
         records.sort_by_key(|record| record.key.clone());
-        // The updated rows are published as they were committed, with the key `other`.
+        // Rows 11 to 13 were updated before their commit. They are published with the new key `other`, so they sort
+        // last.
         assert_eq!(ids(&records), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 14, 15, 16, 11, 12, 13]);
     }
 }
 
+/// Also checks that the writer's session settings do not affect the published record.
 #[tokio::test]
-async fn bridge_needs_no_new_grant_for_a_writer_and_ignores_its_session_settings() {
+async fn writer_needs_no_new_grant_to_insert_into_a_bridged_table() {
     let mut fixture = Bridged::new("").await;
     let name = fixture.database.name().to_owned();
     fixture
@@ -95,8 +99,9 @@ async fn bridge_needs_no_new_grant_for_a_writer_and_ignores_its_session_settings
     assert_eq!(fixture.database.number(&safe_functions).await, 4);
 }
 
+/// Rows that were rolled back, and rows that were inserted with `sent_at` set, must not be published.
 #[tokio::test]
-async fn bridge_publishes_exactly_the_committed_pending_rows_however_they_were_inserted() {
+async fn bridge_publishes_each_pending_row_regardless_of_how_it_was_inserted() {
     let fixture = Bridged::new(
         "create table events (id integer, key text default 'k', topic text default 'TOPIC', body jsonb default '{}',
                               sent_at timestamptz) partition by range (id);
@@ -121,8 +126,8 @@ async fn bridge_publishes_exactly_the_committed_pending_rows_however_they_were_i
     copy.finish().await.unwrap();
     assert_eq!(ids(&fixture.drain().await), [1, 2, 3, 4, 5, 6]);
 
-    // Insert 20,000 aggregates in one transaction. Taking an advisory lock for each would exhaust the Postgres lock
-    // table.
+    // Insert 20,000 aggregates in one transaction. If the bridge took an advisory lock for each aggregate, it would
+    // exhaust the Postgres lock table.
     fixture.execute("insert into events (id, key) select n, n from generate_series(1, 20000) n").await;
     assert_eq!(fixture.database.number("select count(*) from brew.outbox").await, 20_006);
     assert_eq!(fixture.database.number("select count(*) from events where sent_at is null").await, 0);

@@ -89,14 +89,15 @@ fn broken_by(fault: impl FnOnce(&mut Evidence)) -> Vec<&'static str> {
     findings.iter().filter(|finding| !finding.holds()).map(|finding| finding.invariant).collect()
 }
 
+/// Also asserts that each invariant had at least one item to check.
 #[test]
-fn every_invariant_checks_at_least_one_item_and_holds_for_consistent_shop_data() {
+fn every_invariant_holds_for_consistent_shop_data() {
     assert!(broken_by(|_| {}).is_empty());
     assert!(check(&valid_history()).iter().all(|finding| finding.looked_at > 0));
 }
 
 #[test]
-fn stock_invariant_has_the_verdict_unknown_if_there_is_no_stock_to_check() {
+fn verdict_of_the_stock_invariant_is_unknown_if_there_is_no_stock_to_check() {
     let broken = broken_by(|evidence| evidence.stock.clear());
     assert_eq!(broken, ["stock adds up: opening + restocked = available + taken"]);
     let mut evidence = valid_history();
