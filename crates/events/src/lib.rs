@@ -15,8 +15,8 @@ pub use shop::{
     StockReserved,
 };
 
-/// The names of the [shop's topics](crate::shop::topic) and of Brew's own topics, which hold dead letters and the
-/// progress of exactly-once publishing.
+/// The names of the [shop's topics](crate::shop::topic) and of Brew's own topics. Brew's own topics hold dead letters,
+/// or record which outbox rows have been sent in exactly-once delivery.
 pub mod topic {
     pub use crate::envelope::topic::{PROGRESS_PARTITIONS, dead_letter, is_name, progress};
     pub use crate::shop::topic::{ALL, INVENTORY, ORDERS, PAYMENTS};

@@ -18,9 +18,9 @@ use crate::{Error, KafkaOptions, client_log::LogContext, dead_letter::EXTRA_BYTE
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The `segment.ms` of new topics: one week, which is Apache Kafka's default. Kafka deletes only whole segments, so a
-/// longer broker default would keep records longer. A record could then be redelivered after the inbox has pruned its
-/// event id, and be applied twice.
+/// The `segment.ms` of new topics: one week, which is Apache Kafka's default. Brew sets it explicitly, because the
+/// broker's default may be longer. Kafka deletes only whole segments, so a longer `segment.ms` would keep records
+/// longer. A record could then be redelivered after the inbox has pruned its event id, and be applied twice.
 const SEGMENT_MS: &str = "604800000";
 
 /// The configuration of a topic to create.
@@ -38,13 +38,15 @@ pub struct TopicSpec {
     pub retention_ms: i64,
     /// The number of bytes by which the topic's size limit exceeds [`KafkaOptions::max_message_bytes`].
     pub extra_bytes: usize,
-    /// Whether the topic is compacted, which retains the newest record of each key indefinitely. For a compacted topic,
-    /// `retention_ms` sets `min.compaction.lag.ms`, the minimum time for which every record is retained.
+    /// Whether the topic is compacted. A compacted topic retains the newest record of each key indefinitely. For a
+    /// compacted topic, `retention_ms` sets `min.compaction.lag.ms`, the minimum time for which every record is
+    /// retained.
     pub compacted: bool,
 }
 
 impl TopicSpec {
-    /// Raises the size limit for a dead-letter topic, so that a record of maximum size fits with the added headers.
+    /// Raises the size limit for a dead-letter topic, so that a record of maximum size still fits after the dead-letter
+    /// headers are added.
     #[must_use]
     pub fn of_dead_letters(self) -> Self {
         Self { extra_bytes: EXTRA_BYTES, ..self }
@@ -98,8 +100,8 @@ pub async fn create(
 /// aggregates between partitions.
 ///
 /// # Errors
-/// Returns an error if the broker is unreachable, or if a topic is missing, is denied by an ACL or has a different
-/// partition count.
+/// Returns an error if the broker is unreachable, a topic is missing or has a different partition count, or an ACL
+/// denies access to a topic.
 pub async fn check(options: &KafkaOptions, names: &[String], timeout: Duration) -> Result<(), Error> {
     let found = topics(options, timeout).await?;
     for name in names {
@@ -302,8 +304,8 @@ async fn metadata(
 }
 
 /// Returns the range from the first offset to the end offset for each partition of `topic`, indexed by partition. The
-/// ranges include the records of open transactions. Retries until `timeout` while a partition has no leader, as happens
-/// just after its creation.
+/// ranges include the records of open transactions. A partition has no leader just after it is created. While a leader
+/// is missing, the request is retried for up to `timeout`.
 ///
 /// # Errors
 /// Returns an error if the broker is unreachable, or if the topic does not exist or is denied by an ACL.
@@ -332,7 +334,7 @@ async fn offset_ranges(
     .await
 }
 
-/// Runs `request`, and retries it until `timeout` while a partition has no leader.
+/// Runs `request`. If it fails because a partition has no leader, retries it for up to `timeout`.
 pub(crate) async fn retry_while_leaderless<T, Response: Future<Output = Result<T, Error>>>(
     timeout: Duration,
     request: impl Fn() -> Response,

@@ -4,7 +4,8 @@ use rdkafka::{ClientContext, config::RDKafkaLogLevel, consumer::ConsumerContext,
 
 /// Fragments of the librdkafka warnings that are expected and therefore not logged. The first appears because Brew
 /// needs the experimental `enable.gapless.guarantee`. The second appears because the `kafka.client` properties are
-/// passed to both producers and consumers, and each ignores the properties meant for the other.
+/// passed to both producers and consumers. A producer warns about the consumer properties that it ignores, and vice
+/// versa.
 const EXPECTED: [&str; 2] =
     ["enable.gapless.guarantee is experimental", "property and will be ignored by this"];
 

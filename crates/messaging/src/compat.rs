@@ -46,7 +46,7 @@ impl Delivery {
         Ok(Self { envelope, event, place: record.place(), first_place: record.first_place() })
     }
 
-    /// Decodes the payload of a record whose envelope has already been read.
+    /// Decodes the payload of `record`. `envelope` must have been read from the same record's headers.
     ///
     /// # Errors
     /// Returns an error if the record's key is not the envelope's aggregate id, or if the payload is invalid.

@@ -39,7 +39,8 @@ pub struct ConsumerOptions {
     pub members: NonZeroUsize,
     /// The maximum number of records to apply in one transaction.
     pub batch_max_records: usize,
-    /// The longest wait for more records after the first record of a batch. A consumer under light load does not wait.
+    /// After the first record of a batch arrives, the consumer waits at most this long for more records. A consumer
+    /// under light load does not wait.
     pub batch_wait_ms: u64,
     /// Whether a dead letter blocks its aggregate, so that the aggregate's later records are dead-lettered too. If
     /// false, the later records are still applied.
@@ -82,8 +83,8 @@ pub struct HeldBack {
 }
 
 impl HeldBack {
-    /// Collects a batch's blocked records. `reasons` has one entry per record, which is `None` unless the record is
-    /// blocked.
+    /// Collects a batch's blocked records. `reasons` has one entry per record: `Some` if the record is blocked, and
+    /// `None` otherwise.
     pub fn of(reasons: impl IntoIterator<Item = Option<String>>) -> Vec<Self> {
         let reasons = reasons.into_iter().enumerate();
         reasons.filter_map(|(position, reason)| Some(Self { position, reason: reason? })).collect()
@@ -106,7 +107,7 @@ impl Consumer {
     /// Creates the group members, which start consuming in [`run`](Self::run).
     ///
     /// `name` is the consumer's name in the inbox. Records that cannot be applied go to the topic `<topic>.<name>.dlq`.
-    /// If that topic does not exist, the member keeps retrying the first such record and consumes nothing else.
+    /// If that topic does not exist, the member keeps trying to write its first dead letter and consumes nothing else.
     ///
     /// # Errors
     /// Returns an error if librdkafka rejects the settings or the subscription.
@@ -130,20 +131,20 @@ impl Consumer {
         Ok(Self { members, aggregates_wait: options.dead_letter_aggregates_wait, mode })
     }
 
-    /// Sets whether the consumer stores its offsets in its database too, so that it can detect a database restore. Such
-    /// a consumer is called tracked, and must be run with [`run_with_steps`](Self::run_with_steps).
+    /// Sets whether the consumer is tracked. A tracked consumer stores its offsets in its database as well as in Kafka,
+    /// so that it can detect a database restore. It must be run with [`run_with_steps`](Self::run_with_steps).
     #[must_use]
     pub fn tracked(mut self, is_tracked: bool) -> Self {
         self.members.iter_mut().for_each(|member| member.source.is_tracked = is_tracked);
         self
     }
 
-    /// Consumes batches until `shutdown`, or until the topics have been read to their end in
-    /// [`ConsumeMode::UntilIdle`].
+    /// Consumes batches until `shutdown`. In [`ConsumeMode::UntilIdle`], also stops when the topics have been read to
+    /// their end.
     ///
     /// `decode` parses a record. If it fails, the record is dead-lettered with that error as the reason. `apply` must
-    /// apply all records of a batch or none, in one transaction that also marks them as applied. Offsets are committed
-    /// after that transaction, so `apply` receives some records again after a crash.
+    /// apply either all records of a batch or none. It must use one transaction, which also marks the records as
+    /// applied. Offsets are committed after that transaction, so `apply` receives some records again after a crash.
     ///
     /// An error from `apply` is handled according to its kind:
     ///
@@ -152,9 +153,10 @@ impl Consumer {
     /// * After [bad data](ApplyError::Data), the batch is split until the bad record is isolated and dead-lettered.
     ///
     /// If `dead_letter_aggregates_wait` is set, `on_dead_letter` is called for each record that `decode` or `apply`
-    /// rejected. The callback must durably mark the record's aggregate as blocked. It completes before `apply` receives
-    /// a later record of that aggregate. `apply` must not apply those later records. It must mark them as blocked in
-    /// its transaction, and return them as [`HeldBack`]. The consumer then dead-letters them too.
+    /// rejected. The callback must durably mark the record's aggregate as blocked. The consumer waits for the callback
+    /// before it passes a later record of that aggregate to `apply`. `apply` must not apply those later records. It
+    /// must mark them as blocked in its transaction, and return them as [`HeldBack`]. The consumer then dead-letters
+    /// them too.
     ///
     /// # Errors
     /// Returns an error if a member gets a fatal librdkafka error. The other members have stopped by then. A record's
@@ -178,9 +180,9 @@ impl Consumer {
     }
 
     /// Consumes as [`run`](Self::run) does. If the consumer is [tracked](Self::tracked), `apply` also receives a list
-    /// of `Step`s: the offsets that it must check and store in its transaction. `apply` may then be called without
-    /// records. If `apply` returns [`Progress::Behind`], the consumer rewinds to the offsets that are stored in the
-    /// database.
+    /// of `Step`s: the offsets that it must check and store in its transaction. A tracked consumer may call `apply`
+    /// with steps but no records. If `apply` returns [`Progress::Behind`], the consumer rewinds to the offsets that are
+    /// stored in the database.
     ///
     /// # Errors
     /// Returns the same errors as [`run`](Self::run).

@@ -1,4 +1,5 @@
-//! Writes dead letters: copies of the records that a consumer cannot decode or apply, with the reason.
+//! Writes dead letters. A dead letter is a copy of a record that a consumer cannot decode or apply. Its headers give
+//! the reason for the failure.
 
 use std::{
     sync::LazyLock,
@@ -13,8 +14,8 @@ use tokio::time::Instant;
 
 use crate::{Ack, Error, Headers, KafkaOptions, Producer, Received, Record, processing::count_retry};
 
-/// The extra bytes that dead-letter topics add to their size limit, so that a record of maximum size still fits with
-/// the dead-letter headers.
+/// The size limit of a dead-letter topic is raised by this many bytes, so that a record of maximum size still fits
+/// after the dead-letter headers are added.
 pub(crate) const EXTRA_BYTES: usize = 64 * 1024;
 
 static DEAD_LETTERS: LazyLock<Counter<u64>> = LazyLock::new(|| metrics::counter(&catalogue::CONSUMER_DEAD));

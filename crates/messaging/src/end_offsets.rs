@@ -57,8 +57,8 @@ impl Ends {
         let (consumer, timeout) = (Arc::clone(&self.consumer), self.timeout);
         let mut request = TopicPartitionList::new();
         for partition in 0..self.partitions {
-            // `offsets_for_times` treats this field as the timestamp to look up. The special value `Offset::End`
-            // requests the partition's end offset.
+            // `offsets_for_times` treats the offset in the request as a timestamp to look up. The special value
+            // `Offset::End` requests the partition's end offset.
             request
                 .add_partition_offset(&self.topic, partition, Offset::End)
                 .map_err(Error::kafka("failed to add a partition to the offset request"))?;

@@ -92,8 +92,8 @@ pub struct Committed {
 /// A client for one group's offsets. Topics that do not exist are left out of every result.
 pub struct Group {
     client: Arc<BaseConsumer<LogContext>>,
-    /// Dropping this sender makes a background task close the client on a blocking thread. The sender must stay the
-    /// last field, so that the `client` field is dropped first and the task holds the last reference to the client.
+    /// Dropping this sender makes a background task close the client on a blocking thread. The task must hold the last
+    /// reference to the client. This field must therefore come last, so that the `client` field is dropped before it.
     _alive: tokio::sync::oneshot::Sender<()>,
 }
 
@@ -139,8 +139,8 @@ impl Group {
         self.list_offsets(topics, Offset::End).await
     }
 
-    /// Returns each partition's first offset whose timestamp is at or after `unix_ms`, a Unix time in milliseconds. The
-    /// offset is `i64::MAX` if all records of the partition are older.
+    /// For each partition, returns the offset of the first record whose timestamp is at or after `unix_ms` (a Unix time
+    /// in milliseconds). The offset is `i64::MAX` if all records of the partition are older.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
@@ -161,7 +161,8 @@ impl Group {
         .await
     }
 
-    /// Whether a [tracked](crate::Consumer::tracked) consumer has committed any of the group's offsets.
+    /// Whether a [tracked](crate::Consumer::tracked) consumer has committed any of the group's offsets. A tracked
+    /// consumer is one that also stores its offsets in its database.
     ///
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
@@ -237,7 +238,8 @@ impl Group {
 fn partitions(client: &BaseConsumer<LogContext>, topics: &[String]) -> Result<TopicPartitionList, Error> {
     let mut list = TopicPartitionList::new();
     for name in topics {
-        // Request each topic by name, because the list of all topics silently omits the topics that an ACL denies.
+        // Request each topic by name, because a request for all topics silently omits a topic if an ACL denies access
+        // to it.
         let metadata =
             client.fetch_metadata(Some(name), TIMEOUT).map_err(Error::kafka("fetch topic metadata"))?;
         for topic in metadata.topics() {

@@ -2,7 +2,7 @@
 
 use rdkafka::message::{Header, OwnedHeaders};
 
-/// The number of headers that the relay usually sends. The list grows if there are more.
+/// The number of headers that Brew's outbox relay usually puts on a record. The list grows if there are more.
 const INITIAL_CAPACITY: usize = 8;
 
 /// A record's headers, in order. Each header is copied straight into librdkafka's list when it is added. That avoids a

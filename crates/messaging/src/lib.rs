@@ -1,11 +1,11 @@
 //! Brew's Kafka clients. This is the only crate that depends on librdkafka, and it never uses Postgres.
 //!
-//! * [`Producer`] sends batches. It guarantees that an acknowledged record is stored, and that no record is written
-//!   after an earlier record with the same key has failed.
+//! * [`Producer`] sends batches. It guarantees that an acknowledged record is stored. If a record fails, no later
+//!   record with the same key is written.
 //! * [`Consumer`] runs the consume loop of a group. It commits an offset only after the record is applied or
 //!   dead-lettered.
-//! * [`DeadLetters`] writes dead letters, [`dead_letters`] lists them and [`redrive()`] sends the failed records back
-//!   to their original topics.
+//! * [`DeadLetters`] writes dead letters, which are copies of the records that a consumer could not apply.
+//!   [`dead_letters`] lists them, and [`redrive()`] sends the failed records back to their original topics.
 //! * [`read_all`], [`RangeReader`] and [`Group`] read records and offsets without joining a group.
 //! * [`admin`] creates, checks and deletes topics.
 
@@ -105,7 +105,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Converts a librdkafka error event into an error if it reports a failed SASL login or TLS handshake. Returns
+    /// If the librdkafka `event` reports a failed SASL login or TLS handshake, returns an error that says so. Returns
     /// `None` for any other event.
     pub(crate) fn refused_connection(event: &KafkaError) -> Option<Self> {
         let code = event.rdkafka_error_code()?;

@@ -20,8 +20,8 @@ pub struct KafkaOptions {
     /// The partition count of every event topic. It must not change, because that would move aggregates between
     /// partitions.
     pub partitions: usize,
-    /// Additional librdkafka properties, with `_` in place of `.`, such as `security_protocol`, `sasl_username` or
-    /// `compression_type`. A property cannot be set here if Brew's guarantees depend on it.
+    /// Additional librdkafka properties, such as `security_protocol`, `sasl_username` or `compression_type`. Their
+    /// names are written with `_` in place of `.`. A property cannot be set here if Brew's guarantees depend on it.
     #[serde(deserialize_with = "checked_properties")]
     pub client: BTreeMap<String, SecretString>,
 }
@@ -48,7 +48,8 @@ const FIXED: &str = "
     offset.store.method auto.offset.reset isolation.level enable.partition.eof statistics.interval.ms
     test.mock.num.brokers";
 
-/// Brew reads these two properties from `kafka.client` itself, and does not pass the user's value to librdkafka.
+/// If the user sets one of these two properties in `kafka.client`, Brew interprets the value itself and does not pass
+/// it to librdkafka.
 const PARTITIONER: &str = "partitioner";
 const CREATE_TOPICS: &str = "allow.auto.create.topics";
 
@@ -89,7 +90,8 @@ fn checked_properties<'de, D: Deserializer<'de>>(
 /// separated by commas, semicolons or whitespace.
 ///
 /// # Errors
-/// Returns an error if the list is empty, or if an entry is not `host` or `host:port` after any protocol prefix.
+/// Returns an error if the list is empty or an entry is malformed. An entry must be `host` or `host:port`, with an
+/// optional protocol prefix.
 pub fn parse_brokers(text: &str) -> Result<String, &'static str> {
     const RULE: &str =
         "expected host:port, or several separated by commas; TLS and logins go in `kafka.client`";
@@ -205,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parse_brokers_normalises_valid_lists_and_rejects_malformed_ones() {
+    fn valid_broker_lists_are_normalised_and_malformed_ones_are_rejected() {
         for text in ["a:1 b", "a:1;b", "kafka://a:1, kafka://b/\n"] {
             assert_eq!(parse_brokers(text).as_deref(), Ok("a:1,b"));
         }
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn kafka_client_setting_rejects_invalid_and_reserved_librdkafka_properties() {
+    fn librdkafka_property_is_rejected_if_it_is_invalid_or_reserved() {
         let checked = |key: &str, value: &str| -> Result<_, value::Error> {
             checked_properties(BTreeMap::from([(key, value)]).into_deserializer())
         };

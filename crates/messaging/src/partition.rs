@@ -23,8 +23,8 @@ impl Partitioner {
         }
     }
 
-    /// The value for librdkafka's `partitioner` property. `consistent_random` is never used, because it would spread
-    /// the records with an empty key over all partitions.
+    /// The value for librdkafka's `partitioner` property. `consistent_random` is never used, because it would send each
+    /// record that has an empty key to a random partition.
     pub(crate) fn property(self) -> &'static str {
         match self {
             Self::Murmur2 => "murmur2_random",

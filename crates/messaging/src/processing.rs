@@ -22,7 +22,7 @@ static BATCHES: LazyLock<Histogram<f64>> = LazyLock::new(|| metrics::seconds(&ca
 
 /// The time limit for applying one batch. The database driver's sockets have no TCP keepalive, so without a limit the
 /// driver would wait indefinitely for an unreachable server. The limit is well below `max.poll.interval.ms` (five
-/// minutes), after which the group reassigns the partitions.
+/// minutes), because a consumer that exceeds that interval loses its partitions.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One attempt to apply a batch.
@@ -33,9 +33,9 @@ pub struct Processing {
 }
 
 impl Processing {
-    /// Starts timing an attempt to apply `events`, and starts a span for each event if spans are exported. Each
-    /// envelope's trace context is replaced with that of the new span, so that the work caused by the event becomes a
-    /// child of that span.
+    /// Starts timing an attempt to apply `events`, and starts a span for each event if spans are exported. Each new
+    /// span's trace context replaces the one in the event's envelope. Any work that the event causes is therefore
+    /// traced as a child of the new span.
     #[must_use]
     pub fn of<'a>(group: &'static str, events: impl Iterator<Item = (&'a mut Envelope, &'a Place)>) -> Self {
         let spans = if spans::enabled() {

@@ -1,14 +1,15 @@
-//! A Kafka producer with two guarantees: an acknowledged record is stored, and no record is written after an earlier
-//! record with the same key has failed.
+//! A Kafka producer with two guarantees. First, an acknowledged record is stored. Second, if a record fails, no later
+//! record with the same key is written.
 //!
 //! librdkafka guarantees neither by default. A broker accepts any first sequence number from a new producer, so the
-//! second produce request can succeed after the first request failed. librdkafka then reports the records of both as
-//! written. Brew prevents this with the settings in `KafkaOptions::producer` and four rules:
+//! second produce request can succeed after the first request failed. librdkafka then reports the records of both
+//! requests as written. Brew prevents this with the settings in `KafkaOptions::producer` and four rules:
 //!
-//! 1. The first record for each partition is sent alone, and is acknowledged before the next one is sent. A batch is
-//!    therefore sent in **phases**, each of which waits for its acks.
+//! 1. The first record for each partition is sent alone: no other record is sent to that partition until the first is
+//!    acknowledged. A batch is therefore sent in **phases**. Each phase sends some of the records and waits for their
+//!    acks.
 //! 2. Only one batch is in flight at a time.
-//! 3. The deadline passed to [`Producer::send`] limits the wait for acks, instead of librdkafka's message timeout.
+//! 3. The wait for acks is limited by the deadline passed to [`Producer::send`], not by librdkafka's message timeout.
 //! 4. After any failure, the caller closes the producer with [`Producer::retire`] and creates a new one.
 //!
 //! `docs/design/producer.md` has the details.
@@ -49,7 +50,7 @@ const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
 /// two, unless a partition is unresponsive or the records are sent one by one.
 const MAX_PHASES: usize = 32;
 
-/// How long requests in flight may take to finish after an error.
+/// After an error, the producer waits this long for the requests that are still in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A record to send.
@@ -77,11 +78,11 @@ impl Record<'_> {
 pub struct SendOutcome {
     /// One entry per record, in batch order. An entry is `Some` only if the broker has certainly stored the record.
     pub acks: Vec<Option<Ack>>,
-    /// The index and the reason of each record that was refused individually. Later records with the same key were not
-    /// sent, and are not listed here.
+    /// The index of each record that was refused individually, and the reason for the refusal. Later records with the
+    /// same key were not sent, and are not listed here.
     pub refused: Vec<(usize, RefusedReason)>,
-    /// A failure of the producer as a whole. If it is set, the caller must close the producer with
-    /// [`Producer::retire`], and records without an ack may or may not have been written.
+    /// A failure of the producer as a whole. If it is set, records without an ack may or may not have been written. The
+    /// caller must then close the producer with [`Producer::retire`].
     pub failure: Option<ProducerFailure>,
 }
 
@@ -188,7 +189,7 @@ impl Producer {
         self.one_by_one = one_by_one;
     }
 
-    /// Sends `records` and waits for their acks, the first error or `deadline`.
+    /// Sends `records`. Waits until all their acks have arrived, an error occurs or `deadline` passes.
     ///
     /// Records with the same key are written in the given order. If one fails, the later records with its key are not
     /// written. A partition that accepts no writes does not block the other partitions.
@@ -238,9 +239,9 @@ impl Producer {
         outcome
     }
 
-    /// Waits for all delivery reports, the first error or `deadline`. Also returns `Ok` when the optional `ack_timeout`
-    /// expires, so that the caller can skip the partitions that have not responded. `ack_timeout` is capped at three
-    /// quarters of the time until `deadline`.
+    /// Waits until all delivery reports have arrived, an error occurs or `deadline` passes. Also returns `Ok` when the
+    /// optional `ack_timeout` expires, so that the caller can skip the partitions that have not responded.
+    /// `ack_timeout` is capped at three quarters of the time until `deadline`.
     async fn wait_for_acks(
         &mut self,
         deadline: Instant,
@@ -277,8 +278,8 @@ impl Producer {
         }
     }
 
-    /// Discards the records in librdkafka's queue after an error, and waits up to [`DRAIN_TIMEOUT`] for the requests in
-    /// flight. Records that are acknowledged meanwhile need not be sent again.
+    /// Runs after an error. Discards the records in librdkafka's queue, and waits up to [`DRAIN_TIMEOUT`] for the
+    /// requests in flight. Records that are acknowledged meanwhile need not be sent again.
     async fn drain_in_flight(&self, deadline: Instant) {
         self.client.purge(PurgeConfig::default().queue().non_blocking());
         let until = deadline.min(Instant::now() + DRAIN_TIMEOUT);
@@ -345,10 +346,10 @@ impl Producer {
     }
 
     /// Notes which partitions have acknowledged a record, and returns the failure of the latest phase, if there was
-    /// one. The failure has three possible sources: the `failure` argument, a fatal librdkafka error that was in no
-    /// delivery report, and an ack from an unexpected partition (`PartitionsChanged`). Such an ack means that the
-    /// producer computed the wrong partitions. The producer may therefore have broken the rule that the first record
-    /// for each partition is sent alone.
+    /// one. Besides the `failure` argument, two things count as a failure. One is a fatal librdkafka error that no
+    /// delivery report mentioned. The other is an ack from an unexpected partition (`PartitionsChanged`). Such an ack
+    /// means that the producer computed the wrong partitions. The producer may therefore have broken the rule that the
+    /// first record for each partition is sent alone.
     fn check_phase(
         &mut self,
         targets: &[Option<TopicPartition>],
@@ -375,8 +376,8 @@ impl Producer {
     }
 }
 
-/// Closes the client once its producer is retired or dropped, even in the middle of a batch. Closing blocks, so it runs
-/// on a blocking thread.
+/// Closes the client when its producer is retired or dropped, even in the middle of a batch. The close is a blocking
+/// call, so it runs on a blocking thread.
 async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, dropped: oneshot::Receiver<()>) {
     // No value is ever sent. The wait ends when the sender is dropped.
     let _dropped = dropped.await;
@@ -387,8 +388,8 @@ async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, dropped: oneshot::R
     let _joined = closing.await;
 }
 
-/// Converts `record` for librdkafka and moves its headers out. `timestamp_ms` is the Unix time. The caller reads the
-/// clock only once for each group of records that it enqueues.
+/// Converts `record` for librdkafka and moves its headers out. `timestamp_ms` is the record's timestamp as a Unix time.
+/// It is a parameter so that the caller can read the clock once for a whole group of records.
 fn base_record<'a>(
     record: &mut Record<'a>,
     position: usize,

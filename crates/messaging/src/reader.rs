@@ -1,4 +1,4 @@
-//! Reads topics without joining a consumer group or committing offsets, for checks, benchmarks and tests.
+//! Topic readers for checks, benchmarks and tests. They neither join a consumer group nor commit offsets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +25,8 @@ const READ_FAILED: &str = "failed to read a partition";
 /// waits for open transactions to commit or abort.
 ///
 /// # Errors
-/// Returns an error if the topic does not exist or a Kafka request fails. Returns [`Error::EndNotReached`] if no record
-/// arrives for `timeout` before the end is reached.
+/// Returns an error if the topic does not exist or a Kafka request fails. Returns [`Error::EndNotReached`] if it has
+/// not reached the end and has waited longer than `timeout` for the next record.
 pub async fn read_all(
     options: &KafkaOptions,
     topic: &str,
@@ -162,8 +162,8 @@ async fn fold_ranges<T: Send + 'static>(
     tokio::task::spawn_blocking(read).await?
 }
 
-/// Calls `visit` for each new record of `topic` as it arrives, on a separate thread, until `shutdown`. `visit` receives
-/// every record that is written after this function returns.
+/// Calls `visit` for each new record of `topic` until `shutdown`. `visit` runs on a separate thread, and receives every
+/// record that is written after this function returns.
 ///
 /// # Errors
 /// Returns an error if a Kafka request fails, or [`Error::BrokerAway`] if no broker responds within `timeout`. The
@@ -201,8 +201,9 @@ fn assigned_consumer(
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
     // If retention deletes the start offset before it is read, continue at the oldest remaining record.
     config.set("auto.offset.reset", "earliest");
-    // Keep the prefetch queue small. The shop's services use this reader to compare their databases with Kafka after a
-    // database restart or restore. The default of 64 MB would exceed their memory limits.
+    // Keep the prefetch queue small. After a database restart or restore, the services of Brew's example shop use this
+    // reader to compare their databases with Kafka. The default queue size of 64 MB would exceed those services' memory
+    // limits.
     config
         .set("queued.max.messages.kbytes", "2048")
         .set("fetch.message.max.bytes", "131072")
@@ -259,8 +260,8 @@ fn read_ranges(
                 last_error = Some(error.clone());
                 fail_if_fatal(error)?;
             }
-            // No record arrived. Use the consumer's position to find the finished partitions, because a range can end
-            // with transaction markers, which take up offsets but are never delivered.
+            // No record arrived. A range can end with transaction markers, which take up offsets but are never
+            // delivered. Therefore use the consumer's position to find the finished partitions.
             None => {
                 let positions =
                     consumer.position().map_err(Error::kafka("failed to get consumer positions"))?;
@@ -284,8 +285,8 @@ fn read_ranges(
     Ok(())
 }
 
-/// Returns `error` only if it is fatal. librdkafka recovers from the others by itself, such as an unreachable broker or
-/// a leaderless partition.
+/// Returns `error` only if it is fatal. Other errors, such as an unreachable broker or a leaderless partition, are
+/// ignored because librdkafka recovers from them by itself.
 fn fail_if_fatal(error: KafkaError) -> Result<(), Error> {
     match error {
         KafkaError::MessageConsumptionFatal(_) => Err(Error::Kafka { context: READ_FAILED, source: error }),

@@ -1,4 +1,4 @@
-//! An owned copy of a consumed record, which exposes no librdkafka type.
+//! An owned copy of a consumed record. The copy exposes no librdkafka type.
 
 use events::{Place, header};
 use rdkafka::{Message, message::BorrowedMessage, message::Headers};
@@ -80,9 +80,9 @@ impl Received {
     }
 }
 
-/// Returns the position at which a record was first published, which a redrive stores in the `redriven-from` header.
-/// Returns `current` if there is no such header. Also returns `current` if the header names another partition, because
-/// offsets of different partitions are not comparable.
+/// Returns the position at which a record was first published. A redrive from a dead-letter topic stores that position
+/// in the `redriven-from` header. Returns `current` if there is no such header. Also returns `current` if the header
+/// names another partition, because offsets of different partitions are not comparable.
 pub(crate) fn first_place(headers: &[(String, Vec<u8>)], current: Place) -> Place {
     let original = headers.iter().rfind(|(name, _)| name == header::REDRIVEN_FROM);
     let original = original.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<Place>().ok());

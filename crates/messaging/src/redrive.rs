@@ -15,7 +15,7 @@ use crate::{
 /// A redrive adds this to `max_message_bytes`, to leave room for librdkafka's overhead per record.
 const FRAMING_BYTES: usize = 2048;
 
-/// The headers that a dead letter appends to the original record's headers, in order.
+/// A dead letter has the original record's headers, followed by these headers in this order.
 const ADDED_HEADERS: [&str; 4] =
     [header::DEAD_REASON, header::DEAD_AT, header::DEAD_ORIGIN, header::DEAD_CONSUMER];
 
@@ -73,12 +73,13 @@ impl DeadLetter {
     }
 }
 
-/// Reads the dead letters in `topic` that have not been redriven or discarded, ordered by the original position of
-/// their records.
+/// Reads the dead letters in `topic` that have not been redriven or discarded. They are sorted by the position at which
+/// each failed record was first published.
 ///
-/// If a record has several dead letters, only the latest counts. Each earlier one is a duplicate, or was already
-/// redriven and the record then failed again. `settled` lists the dead letters that were already redriven or discarded.
-/// Each entry holds two positions: the dead letter's position in `topic`, and its [`origin`](DeadLetter::origin).
+/// If a record has several dead letters, only the latest counts. Each earlier one is either a duplicate or has already
+/// been redriven (and the record failed again). `settled` lists the dead letters that were already redriven or
+/// discarded. Each entry holds two positions: the dead letter's position in `topic`, and its
+/// [`origin`](DeadLetter::origin).
 ///
 /// # Errors
 /// Returns the errors of [`read_all`].
@@ -114,8 +115,8 @@ pub async fn redrive(
 ) -> Result<SendOutcome, Error> {
     let mut options = options.clone();
     let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
-    // Raise the producer's size limit to fit the largest record, because the original topics have already accepted
-    // these records once.
+    // Raise the producer's size limit to fit the largest record. This is safe because the original topics have already
+    // accepted these records once.
     let largest = records.iter().map(Record::bytes).max().unwrap_or_default();
     options.max_message_bytes = options.max_message_bytes.max(largest) + FRAMING_BYTES;
     let deadline = Instant::now() + timeout;

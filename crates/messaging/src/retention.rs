@@ -24,7 +24,7 @@ pub async fn retentions(
     describe(options, topics, timeout, max_retention_ms).await
 }
 
-/// Whether the broker may remove records of `topic` when later ones have the same key.
+/// Whether `topic` is compacted, which lets the broker remove a record if a later record has the same key.
 ///
 /// # Errors
 /// Returns the same errors as [`retentions`].

@@ -1,8 +1,8 @@
-//! Keeps the shop's services correct through database restores and pipeline outages.
+//! Keeps the services of Brew's example shop correct when a database is restored or events stop flowing.
 //!
-//! [`restore`] runs the **restore check**, which compares a database with Kafka and rebuilds it if it has lost
-//! committed transactions. [`progress`] lets order-service check that events are flowing, so that an outage does not
-//! count against an order's timeout.
+//! [`restore`] runs the **restore check**, which compares a database with Kafka. If the database has lost committed
+//! transactions, the check rebuilds the lost data. [`progress`] lets order-service check that events are flowing, so
+//! that an order does not time out merely because of an outage.
 
 pub mod progress;
 pub mod restore;
@@ -63,15 +63,17 @@ pub enum Error {
     /// The service could not apply an event.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// The stored Kafka offsets at which the restore check starts reading (`restore_check.checkpoint`) are invalid.
+    /// The column `restore_check.checkpoint` is invalid. It holds the Kafka offsets at which the restore check starts
+    /// reading.
     #[error("invalid restore_check.checkpoint")]
     Checkpoint(#[from] serde_json::Error),
-    /// The check is no longer needed: another replica has finished it, or the database was restarted or restored again
-    /// while it ran.
+    /// This run of the restore check is no longer needed. Either another replica has finished the check, or the
+    /// database was restarted or restored again during the run.
     #[error("the restore check was superseded")]
     Superseded,
-    /// An old dump without the `restore_check` table was restored over the database, so the existing table was left in
-    /// place. The Kafka offsets in that table are newer than the restored data, so they cannot be trusted.
+    /// An old dump was restored over the existing database. The dump has no `restore_check` table, so the restore left
+    /// the existing table in place. The Kafka offsets in that table are newer than the restored data, so they cannot be
+    /// trusted.
     #[error(
         "a dump with an older schema was restored over this database; restore it into an empty one and migrate"
     )]

@@ -5,9 +5,9 @@
 //! reports an offset for each partition of the orders topic. The report means that the service has consumed all events
 //! below those offsets and has published its replies.
 //!
-//! A report is an offset commit in the consumer group `brew.answered.<service>`, which has no members. Reports
-//! therefore need no topic of their own, and no consumer ever sees them. Each commit carries a random id as its
-//! metadata, so that a reader can recognise a new report without comparing clocks.
+//! A service sends a report by committing the offsets to the consumer group `brew.answered.<service>`. That group has
+//! no members. Reports therefore need no topic of their own, and no consumer ever sees them. Each commit carries a
+//! random id as its metadata, so that a reader can recognise a new report without comparing clocks.
 
 use std::time::Duration;
 
@@ -24,16 +24,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long [`Probe::round_trip`] waits for each of these to catch up: the service's own outbox, each other service,
 /// and the service's own consumer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// While the committed offsets are behind the end offsets, the topics are read once every `READ_EVERY` polls, to check
-/// whether the gap holds any records. See [`Stages::has_records`].
+/// A consumer that has processed every record can still have committed offsets below the end offsets. To detect that
+/// case, the wait for the consumer reads the gap between those offsets once every `READ_EVERY` polls. See
+/// [`Stages::has_records`].
 const READ_EVERY: u64 = 10;
 
 fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
     Ok(Group::new(&service.kafka, &format!("brew.answered.{name}"))?)
 }
 
-/// Once a second until `shutdown`, reports the offsets below which `service` has consumed every event and published its
-/// replies. No report is sent while `is_backlogged` returns true.
+/// Reports the progress of `service` once a second, until `shutdown`. A report holds offsets: the service has consumed
+/// every event below them and has published its replies. No report is sent while `is_backlogged` returns true, which
+/// means that the service is behind with other work, such as calls to the payment provider.
 ///
 /// # Errors
 /// Returns an error if the Kafka client settings are invalid.
@@ -67,7 +69,8 @@ where
     Ok(())
 }
 
-/// Checks that a service's events reach its peers (the services that reply to them), and that the replies are applied.
+/// Checks that a service's events reach its peers, and that the service applies the peers' replies. A peer is another
+/// service that replies to those events.
 pub struct Probe {
     stages: Stages,
     peers: Vec<(&'static str, Group)>,
@@ -118,8 +121,8 @@ impl Probe {
     }
 }
 
-/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. The next call of [`Probe::round_trip`]
-/// then fetches new end offsets to wait for.
+/// Awaits `wait`, and fails with [`Error::Stalled`] after [`STAGE_TIMEOUT`]. After such a failure, the next call of
+/// [`Probe::round_trip`] starts over with new end offsets.
 async fn wait_for<T>(stage: &'static str, wait: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     tokio::time::timeout(STAGE_TIMEOUT, wait).await.map_err(|_| Error::Stalled(stage))?
 }
@@ -139,7 +142,8 @@ impl Stages {
         Ok(Self { service, group, consumed: Offsets::default() })
     }
 
-    /// Waits until the consumer has processed all records that are in its topics now. Returns those end offsets.
+    /// Waits until the consumer has processed all records that are in its topics now. Returns the end offsets that it
+    /// waited for.
     async fn await_consumer(&mut self) -> Result<Offsets, Error> {
         let topics = &self.service.consumer.topics;
         let ends = self.group.ends(topics).await?;
@@ -156,8 +160,9 @@ impl Stages {
         Ok(ends)
     }
 
-    /// Whether any committed record lies between `from` and `to`. The offsets alone do not show that, because
-    /// transaction markers, aborted records and expired records take up offsets that a consumer never commits.
+    /// Whether any committed record lies between `from` and `to`. A gap between the offsets does not prove that such a
+    /// record exists. Transaction markers, aborted records and expired records also take up offsets, and a consumer
+    /// never commits those offsets.
     async fn has_records(&self, from: &Offsets, to: &Offsets) -> Result<bool, Error> {
         let topics = &self.service.consumer.topics;
         let from = self.group.starts(topics).await?.zip(from, i64::max);
@@ -169,8 +174,8 @@ impl Stages {
         Ok(false)
     }
 
-    /// Waits until all rows that are in the outbox now have been published or parked (set aside for an operator). Then
-    /// fails if the database has not been compared with Kafka since its last restart or restore.
+    /// Waits until all rows that are in the outbox now have been published or parked (set aside for an operator). After
+    /// the wait, returns an error if the database has not been compared with Kafka since its last restart or restore.
     async fn await_outbox(&self) -> Result<(), Error> {
         let (db, started) = (&self.service.db, Instant::now());
         while database::with_timeout(outbox::has_pending_older_than(db, started.elapsed())).await? {

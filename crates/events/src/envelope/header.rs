@@ -19,8 +19,8 @@ pub const CREATED_AT: &str = "outbox-created-at";
 pub const TOMBSTONE: &str = "outbox-tombstone";
 /// The payload's content type: [`JSON`], or the type that the writer gave to a binary payload.
 pub const CONTENT_TYPE: &str = "content-type";
-/// The event's id in an application's own outbox table. Debezium's outbox router sets this header. Brew can set it too,
-/// for events that it copies from such a table.
+/// The event's id in an application's own outbox table. Debezium's outbox router sets this header. Brew can also set
+/// the header when it copies events from such a table.
 pub const ID: &str = "id";
 /// The CloudEvents attribute `id`, in binary content mode.
 pub const CLOUDEVENTS_ID: &str = "ce_id";
@@ -53,6 +53,6 @@ pub const DEAD_ORIGIN: &str = "dead-letter-origin";
 /// The name of the consumer that dead-lettered the record.
 pub const DEAD_CONSUMER: &str = "dead-letter-consumer";
 
-/// Present on a record that was redriven from a dead-letter topic. It holds the position at which the record was first
-/// published, as `topic/partition/offset`.
+/// Present on a record that was redriven, which means sent back from a dead-letter topic to its original topic. The
+/// header holds the position at which the record was first published, as `topic/partition/offset`.
 pub const REDRIVEN_FROM: &str = "redriven-from";

@@ -4,7 +4,8 @@ use std::fmt;
 
 use uuid::Uuid;
 
-/// An outbox row's id. It is unique only within one outbox, and can repeat after a restore or a sequence reset.
+/// An outbox row's id. It is unique only within one outbox, and can be reused after a database restore or a sequence
+/// reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OutboxId(pub i64);
 

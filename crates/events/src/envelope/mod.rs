@@ -27,7 +27,7 @@ pub enum DecodeError {
         /// The reason why the value is invalid.
         problem: &'static str,
     },
-    /// The `event-type` header names an unknown type.
+    /// The `event-type` header holds an unknown type.
     #[error("unknown event type `{0}`")]
     UnknownEventType(String),
     /// The type in the `event-type` header differs from the type in the payload.
@@ -154,8 +154,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
+        /// A valid value has 1 to 1,024 bytes and contains no NUL character.
         #[test]
-        fn aggregate_id_header_needs_1_to_1024_bytes_and_no_nul(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
+        fn aggregate_id_header_is_accepted_only_if_it_is_valid(id: i64, key in ".{0,20}|[a-z]{1020,1030}") {
             let id_text = id.to_string();
             let own = [(header::OUTBOX_ID, id_text.as_bytes()), (header::AGGREGATE_ID, key.as_bytes())];
             let read = Envelope::from_headers(own.into_iter().chain(VALID));

@@ -7,7 +7,8 @@ pub fn is_name(name: &str) -> bool {
     (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) && !matches!(name, "." | "..")
 }
 
-/// The dead-letter topic for the records of `topic` that `consumer` cannot decode or apply.
+/// Returns the name of a dead-letter topic. If `consumer` cannot decode or apply a record of `topic`, it writes the
+/// record to this dead-letter topic.
 #[must_use]
 pub fn dead_letter(topic: &str, consumer: &str) -> String {
     format!("{topic}.{consumer}.dlq")

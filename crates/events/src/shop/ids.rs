@@ -32,7 +32,7 @@ impl From<OrderId> for String {
 impl FromStr for OrderId {
     type Err = IdError;
 
-    /// Accepts only the form that `Display` writes, without a sign, leading zeros or spaces.
+    /// Accepts only the form that `Display` writes. A sign, leading zeros and spaces are all rejected.
     fn from_str(text: &str) -> Result<Self, IdError> {
         text.strip_prefix("order-")
             .and_then(|digits| digits.parse::<i64>().ok())

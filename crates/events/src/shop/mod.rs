@@ -139,8 +139,8 @@ impl Envelope {
     /// Decodes the payload of this envelope's record as one of the shop's events.
     ///
     /// # Errors
-    /// Returns an error if the event type is unknown, if the payload does not match that type, or if the payload
-    /// names another aggregate.
+    /// Returns an error if the event type is unknown, if the payload does not match that type, or if the payload's
+    /// order id differs from the envelope's aggregate id.
     pub fn decode(&self, payload: &[u8]) -> Result<Event, DecodeError> {
         let not_an_object = match payload.trim_ascii_start() {
             [b'"', b'{' | b'[', ..] => {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn envelope_decoding_rejects_a_payload_whose_type_or_aggregate_differs_from_the_headers() {
+    fn payload_is_rejected_if_it_does_not_match_the_headers() {
         let envelope = envelope_of("stock.reserved");
         let good = br#"{"type":"stock.reserved","order_id":"order-7","version":1,"lines":[]}"#;
         assert!(envelope.decode(good).is_ok());
@@ -240,8 +240,9 @@ mod tests {
         assert!(!Event::knows("order.vanished"));
     }
 
+    /// The currency must be an ISO 4217 code. The amount must be an integer that fits in an `i64`.
     #[test]
-    fn event_deserialization_rejects_unknown_currencies_and_amounts_that_are_not_an_i64() {
+    fn event_is_rejected_if_its_currency_or_amount_is_invalid() {
         let good = r#"{"type":"payment.captured","order_id":"order-7","version":1,"amount_minor":1,"currency":"EUR"}"#;
         assert!(serde_json::from_str::<Event>(good).is_ok());
         for code in ["", "eur", "EURO", "QQQ", "€"] {
@@ -254,9 +255,10 @@ mod tests {
         }
     }
 
-    /// For example, older versions of order-service publish `order.created` without a payment token.
+    /// Older versions of order-service publish `order.created` without a payment token. Newer versions may add fields
+    /// that this version does not know.
     #[test]
-    fn events_from_older_and_newer_versions_deserialize_despite_missing_or_unknown_fields() {
+    fn events_from_other_service_versions_can_be_deserialized() {
         let old = r#"{"type":"order.created","order_id":"order-7","version":1,"lines":[],
                       "total_minor":1,"currency":"EUR"}"#;
         let Event::OrderCreated(event) = serde_json::from_str(old).unwrap() else {

@@ -26,8 +26,8 @@ pub(super) enum Applied {
     All {
         dead_letters: u64,
     },
-    /// The batch was abandoned, because the database has lost transactions. The value holds the database's offsets for
-    /// the partitions in which it is behind.
+    /// The batch was abandoned, because the database has lost transactions. The value holds the database's offset for
+    /// each partition in which the database is behind Kafka.
     Behind(Offsets),
     /// The batch was abandoned, because a rebalance has revoked one of its partitions.
     Revoked,
@@ -91,7 +91,8 @@ where
             continue;
         }
         // Abandon the batch if one of its partitions was revoked, because that partition's offset in the database can
-        // no longer be checked. If the database has lost earlier records, this batch would overtake them.
+        // no longer be checked. The database may have lost earlier records of that partition, and applying this batch
+        // before them would break the order.
         if io.source.is_tracked && io.source.expected().has_lost_any(records) {
             return Ok(Applied::Revoked);
         }
@@ -106,7 +107,7 @@ where
             }
             Err(error @ (ApplyError::Conflict(_) | ApplyError::Unavailable(_))) => {
                 // If the attempt timed out, retry the slice in two halves, because it may be too large for a slow
-                // handler. Otherwise retry the whole slice, in which case `first` is empty.
+                // handler. After any other failure, `first` is empty and the whole slice is retried.
                 let (first, rest) =
                     part.split_at(if started.elapsed() >= APPLY_TIMEOUT { part.len() / 2 } else { 0 });
                 parts.extend([rest, first]);
@@ -157,13 +158,13 @@ where
 }
 
 impl BatchIo<'_> {
-    /// Dead-letters `record`, then calls the `on_dead_letter` callback, with retries, to block the record's aggregate.
-    /// No later record of the aggregate may be applied until the callback has succeeded. Returns true if shutdown
-    /// interrupted the retries.
+    /// Dead-letters `record`, then calls the `on_dead_letter` callback to block the record's aggregate. The callback is
+    /// retried until it succeeds, because no later record of the aggregate may be applied before the aggregate is
+    /// blocked. Returns true if shutdown interrupted the retries.
     ///
     /// The dead letter is written before `on_dead_letter` blocks the aggregate. A crash between the two steps then
-    /// causes only a duplicate dead letter. In the opposite order, a crash could leave a blocked aggregate without a
-    /// dead letter for an operator to redrive.
+    /// causes only a duplicate dead letter. In the opposite order, a crash could leave the aggregate blocked, and an
+    /// operator would have no dead letter to redrive.
     async fn dead_letter<G, H>(
         &mut self,
         record: &Received,

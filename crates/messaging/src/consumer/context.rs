@@ -1,5 +1,5 @@
 //! The librdkafka callbacks of a consumer group member. They report the member's lag, detect assigned partitions that
-//! are not being fetched, keep track of its assignment, and unpause partitions when they are revoked.
+//! are not being fetched, keep track of the member's assignment, and unpause partitions when they are revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,10 +42,10 @@ pub(super) struct MemberContext {
 /// The assigned partitions that librdkafka is not fetching.
 #[derive(Default)]
 struct Unfetched {
-    /// The partitions that were not being fetched in the latest statistics report. That is normal just after an
-    /// assignment.
+    /// The partitions that the latest statistics report shows as not being fetched. That state is normal just after a
+    /// partition is assigned.
     latest: Partitions,
-    /// The partitions that were not being fetched in two consecutive statistics reports: the latest and the one before.
+    /// The partitions that both of the last two statistics reports show as not being fetched.
     stalled: Partitions,
 }
 
@@ -117,8 +117,8 @@ impl ConsumerContext for MemberContext {
             Rebalance::Revoke(partitions) => self.expected().revoke(partitions),
             Rebalance::Error(_) => {}
         }
-        // Resume the partitions before they are revoked. librdkafka remembers that a partition is paused, and would not
-        // fetch it if it were later assigned to this member again.
+        // Resume the partitions before they are revoked. librdkafka remembers a pause even after a revocation. If a
+        // paused partition were later assigned to this member again, it would not be fetched.
         if let Rebalance::Revoke(partitions) = rebalance
             && let Err(error) = consumer.resume(partitions)
         {
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn assigned_partition_is_stalled_after_two_statistics_reports_without_fetching() {
+    fn unfetched_partition_counts_as_stalled_after_two_statistics_reports() {
         let context = MemberContext::new("g");
         let assigned = |state| rdkafka::statistics::Partition { desired: true, ..partition(state, -1, -1) };
         let states =
@@ -198,8 +198,9 @@ mod tests {
         assert_eq!(other.update_lag("orders", 5), 5);
     }
 
+    /// The lag is measured from the stored offset. If no offset is stored, it is measured from the committed offset.
     #[test]
-    fn lag_counts_only_active_partitions_and_prefers_the_stored_offset_to_the_committed_one() {
+    fn consumer_lag_counts_only_partitions_that_are_being_fetched() {
         let partitions = [
             partition("active", 3, 9),
             partition("active", -1, 5),

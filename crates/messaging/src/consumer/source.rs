@@ -1,4 +1,4 @@
-//! One member of a consumer group, which collects records into batches and stores their offsets.
+//! One member of a consumer group. The member collects records into batches and stores their offsets.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -60,8 +60,8 @@ impl Source {
             .set("group.id", &options.group)
             // Store an offset only after its record is applied or dead-lettered, and let librdkafka commit the stored
             // offsets. librdkafka retries a failed commit, and also commits before a partition is revoked and at close.
-            // A manual commit would be lost if it failed during a rebalance, and could rewind a partition that another
-            // member now owns.
+            // Committing manually would have two problems. A commit that failed during a rebalance would be lost, and a
+            // late commit could rewind a partition that another member now owns.
             .set("enable.auto.offset.store", "false")
             .set("enable.auto.commit", "true")
             // Commit only once a second, because commits and heartbeats share a connection. If commits came faster than
@@ -99,8 +99,8 @@ impl Source {
         })
     }
 
-    /// Waits for the next batch. Returns an empty batch when it is time to check the offsets that are stored in the
-    /// database.
+    /// Waits for the next batch. Returns an empty batch to signal that the offsets in the database are due to be
+    /// checked.
     pub(super) async fn collect(
         &mut self,
         mode: ConsumeMode,
@@ -179,9 +179,9 @@ impl Source {
         Ok(stopped)
     }
 
-    /// Stores the offsets of `records`, which have been applied or dead-lettered, for librdkafka to commit. Skips
-    /// partitions that another member now owns. A failed commit is harmless, because the inbox skips the redelivered
-    /// records.
+    /// Hands the offsets of `records` to librdkafka, which commits them later. The records must have been applied or
+    /// dead-lettered. Skips partitions that another member now owns. A failed commit is harmless, because the inbox
+    /// skips the redelivered records.
     pub(super) fn settle(&mut self, records: &[Received]) {
         let mut next: BTreeMap<(&str, i32), i64> = BTreeMap::new();
         for record in records {
@@ -204,8 +204,7 @@ impl Source {
         }
     }
 
-    /// The offsets that this member expects to find stored in the database. They stay unknown unless `is_tracked` is
-    /// set.
+    /// The offsets that this member expects to find stored in the database. They are known only if `is_tracked` is set.
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
         self.inner.context().expected()
     }
@@ -243,8 +242,8 @@ impl Source {
         steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
     }
 
-    /// Rewinds the partitions in `offsets` to those offsets, which were read from the database. All other partitions
-    /// resume after their last applied record.
+    /// Rewinds each partition in `offsets` to the given offset. The caller has read these offsets from the database.
+    /// All other partitions resume after their last applied record.
     pub(super) async fn rewind(&mut self, offsets: &Offsets) -> Result<(), Error> {
         for (topic, partition, offset) in offsets.iter() {
             tracing::warn!(
@@ -301,9 +300,9 @@ impl Source {
         }
     }
 
-    /// Unassigns and reassigns the partitions that this member owns but does not fetch, which restarts their fetching.
-    /// This works around librdkafka issue 5586: librdkafka requests a partition's committed offset only once, and never
-    /// fetches the partition if the group coordinator moves during that request.
+    /// Restarts fetching for the partitions that this member owns but is not fetching. It does so by unassigning and
+    /// reassigning them. This works around librdkafka issue 5586: librdkafka requests a partition's committed offset
+    /// only once. If the group coordinator moves during that request, librdkafka never fetches the partition.
     fn reassign_stalled_partitions(&self) {
         let stalled = self.inner.context().take_stalled();
         if stalled.is_empty() {
@@ -365,7 +364,8 @@ fn at_end(consumer: &StreamConsumer<MemberContext>) -> Result<bool, KafkaError> 
             Offset::Offset(offset) => Some(offset),
             _ => None,
         };
-        // After a rewind, the committed offset is ahead of the next record to apply.
+        // Prefer the expected offset to the committed one. After a rewind, the committed offset is ahead of the next
+        // record to apply, so the partition could wrongly appear to be finished.
         let expected = consumer.context().expected().get(topic, partition);
         let offset = in_list(&read).or(expected).or_else(|| in_list(&committed));
         if offset.unwrap_or(low).max(low) < high {

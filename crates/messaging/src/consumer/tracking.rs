@@ -1,12 +1,14 @@
 //! Detects that a consumer's database has lost transactions, for example in a restore.
 //!
 //! A **tracked** consumer stores each partition's next offset in its database, in the transaction that applies the
-//! records. It commits that offset to Kafka afterwards. The database's offset is therefore never lower than Kafka's,
-//! unless the database has lost transactions. If the database's offset is lower, the consumer reads the partition again
-//! from the database's offset.
+//! records. The consumer commits that offset to Kafka afterwards. The database's offset is therefore never lower than
+//! Kafka's, unless the database has lost transactions. The consumer compares the two offsets in an **offset check**,
+//! which runs every five seconds and after partitions are assigned. If the database's offset is lower, the consumer
+//! reads the partition again from the database's offset.
 //!
 //! A tracked consumer's offset commits carry [`METADATA`]. A committed offset without that metadata was set by an
-//! operator or by an older version of Brew. The consumer accepts it without comparing it with the database.
+//! operator or by an older version of Brew. The consumer accepts such an offset without comparing it with the
+//! database's offset.
 
 use std::collections::BTreeMap;
 
@@ -47,8 +49,9 @@ pub enum Progress {
 enum Expected {
     /// The group's committed offset has not been fetched yet.
     Unknown,
-    /// The database may have any offset, because the group's offset in Kafka was not committed by a tracked consumer.
-    /// The value is that committed offset, if there is one. The next offset check stores it in the database.
+    /// Any offset in the database is acceptable, because the group's offset in Kafka was not committed by a tracked
+    /// consumer. The value is the group's offset in Kafka, if there is one. The consumer copies it to the database the
+    /// next time that it checks the database's offsets.
     Any(Option<i64>),
     AtLeast(i64),
 }
@@ -133,7 +136,8 @@ impl ExpectedOffsets {
         self.0.iter().filter_map(check).collect()
     }
 
-    /// Whether a rebalance has revoked the partition of any of `records`, even if it was then assigned again.
+    /// Whether any of `records` comes from a partition that a rebalance has revoked. A partition that was revoked and
+    /// then assigned again also counts.
     pub(super) fn has_lost_any(&self, records: &[Received]) -> bool {
         let expected = |record: &Received| self.0.get(&(record.topic.clone(), record.partition));
         records.iter().any(|record| matches!(expected(record), None | Some(Expected::Unknown)))

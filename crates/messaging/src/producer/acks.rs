@@ -1,4 +1,4 @@
-//! Collects a batch's delivery reports in one shared list, which avoids a future per record.
+//! Collects a batch's delivery reports in one shared list, so that the producer does not need a future for each record.
 
 use std::{
     collections::BTreeSet,
@@ -65,7 +65,7 @@ impl Acks {
         self.batch().outstanding += records;
     }
 
-    /// Stops expecting delivery reports for records that were not enqueued. `records` is the number of such records.
+    /// Lowers the number of outstanding delivery reports by `records`. Use this for records that were not enqueued.
     pub(super) fn expect_fewer(&self, records: usize) {
         let mut batch = self.batch();
         batch.outstanding = batch.outstanding.saturating_sub(records);
@@ -86,8 +86,8 @@ impl Acks {
         self.batch().failed.clone()
     }
 
-    /// Stops waiting for a record's delivery report. If its ack arrives later in the batch, it is still recorded.
-    /// Returns false if this was already called for the record.
+    /// Stops waiting for a record's delivery report. The record's ack is still recorded if it arrives before the batch
+    /// ends. Returns false if the record had already been abandoned.
     pub(super) fn abandon(&self, position: usize) -> bool {
         let mut batch = self.batch();
         let new = batch.abandoned.insert(position);

@@ -1,10 +1,10 @@
 //! Classifies each librdkafka error as either the refusal of one record or a failure of the whole producer.
 //!
-//! `docs/design/producer.md` lists how the relay responds to each kind of error.
+//! `docs/design/producer.md` lists how Brew's outbox relay responds to each kind of error.
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-/// The reason why one record was not sent.
+/// The reason why one record was refused, by either the producer or the broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RefusedReason {
     /// The record exceeds the size limit.
@@ -24,7 +24,7 @@ pub enum RefusedReason {
     /// The broker rejected the record as too large or invalid.
     #[error("refused by the broker: {0}")]
     Rejected(String),
-    /// The record is valid, but its partition currently accepts no writes, for the given reason.
+    /// The record is valid, but its partition currently accepts no writes. The string gives the reason.
     #[error("the partition is not accepting writes: {0}")]
     PartitionAway(&'static str),
     /// The record is valid, but librdkafka's queue is full.
@@ -39,7 +39,8 @@ pub enum ProducerFailure {
     /// written.
     #[error("not all records were acknowledged in time")]
     Deadline,
-    /// One partition did not respond while others did. Its records were refused, and the other records were sent.
+    /// One partition did not respond while others did. The producer refused the records for that partition, and sent
+    /// the other records.
     #[error("a partition is not responding")]
     Silent,
     /// A temporary or unrecognised error. No record is treated as invalid because of it.
@@ -51,7 +52,7 @@ pub enum ProducerFailure {
     /// A topic or partition disappeared while records were in flight.
     #[error("topic or partition unavailable: {0}")]
     Topic(String),
-    /// The ACLs do not allow this client to write. An operator must grant the permission.
+    /// The Kafka ACLs deny this client write access. An operator must grant the permission.
     #[error("not authorized: {0}")]
     Unauthorized(String),
     /// The producer is unusable, but a new producer can send the same records.

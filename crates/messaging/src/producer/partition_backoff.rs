@@ -25,8 +25,8 @@ pub(super) const SLOWDOWN_FACTOR: u32 = 5;
 /// A partition that missed its ack timeout is skipped for that timeout multiplied by this factor.
 const BACKOFF_FACTOR: u32 = 10;
 
-/// How long an expired backoff is extended if the partition has no leader. It is also the timeout of the metadata
-/// request that checks for a leader.
+/// If a partition has no leader after its backoff has expired, the backoff is extended by this duration. This is also
+/// the timeout of the metadata request that checks for a leader.
 const LEADERLESS_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The partitions that a producer is skipping. When the producer is replaced, pass them to [`Producer::avoid`] on the
@@ -36,8 +36,8 @@ pub struct Avoided {
     backoffs: Vec<Backoff>,
 }
 
-/// A partition that accepted no writes and is skipped until `until`. The entry is kept after that time, so that the
-/// next attempt can double `ack_timeout`.
+/// A partition that accepted no writes and is skipped until `until`. The entry is kept after `until` has passed, so
+/// that the next attempt to write to the partition can wait twice as long as `ack_timeout`.
 #[derive(Debug, Clone)]
 pub(super) struct Backoff {
     topic: String,
@@ -57,7 +57,8 @@ pub(super) struct AckTimeout {
 }
 
 impl Producer {
-    /// Returns the partitions that have recently accepted no writes, to pass to [`Self::avoid`] on a new producer.
+    /// Returns the partitions that have recently accepted no writes. Pass the result to [`Self::avoid`] on the producer
+    /// that replaces this one.
     #[must_use]
     pub fn avoided(&self) -> Avoided {
         Avoided { backoffs: self.backoffs.clone() }
@@ -69,8 +70,9 @@ impl Producer {
         self.backoffs = avoided.backoffs;
     }
 
-    /// Extends a partition's expired backoff if the partition has no leader, because sending to it would delay the
-    /// whole batch by the ack timeout. The metadata is fetched only if one of `targets` has an expired backoff.
+    /// Extends a partition's expired backoff if the partition has no leader. Sending to such a partition would delay
+    /// the whole batch until the ack timeout expired. The metadata is fetched only if one of `targets` has an expired
+    /// backoff.
     pub(super) async fn extend_leaderless_backoff(&mut self, targets: &[Option<TopicPartition>]) {
         let now = Instant::now();
         let has_expired = |target: &TopicPartition| {
@@ -106,7 +108,8 @@ impl Producer {
         active.map(|backoff| ((backoff.topic.as_str(), backoff.partition), backoff.reason)).collect()
     }
 
-    /// Returns how long to wait for the first acks from `targets`, which is the longest ack timeout of any of them.
+    /// Returns how long to wait for the first acks from the partitions `targets`. Each partition has its own ack
+    /// timeout, and the longest one is used.
     pub(super) fn ack_timeout(&self, targets: impl Iterator<Item = TopicPartition>) -> AckTimeout {
         let (mut duration, mut all_backed_off) = (INITIAL_ACK_TIMEOUT, true);
         for target in targets {
@@ -119,7 +122,7 @@ impl Producer {
     }
 
     /// Starts skipping the partition `target` for [`BACKOFF_FACTOR`] times its ack timeout. If the partition has been
-    /// skipped before, that timeout first doubles, up to [`MAX_ACK_TIMEOUT`].
+    /// skipped before, its ack timeout is doubled beforehand, up to [`MAX_ACK_TIMEOUT`].
     pub(super) fn back_off(&mut self, target: TopicPartition, reason: &'static str) {
         let index = self.backoff_index(target);
         let ack_timeout =

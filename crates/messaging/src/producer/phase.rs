@@ -20,15 +20,16 @@ pub(super) struct Phase {
     /// Whether this group of records has at most one record per partition. If so, a record can fail without failing
     /// another record for the same partition.
     pub(super) alone: bool,
-    /// The index of each record in the whole batch that cannot be sent, with the reason.
+    /// The index of each record that cannot be sent, and the reason. This list covers the whole batch, not only this
+    /// phase.
     pub(super) refused: Vec<(usize, RefusedReason)>,
 }
 
 impl Producer {
     /// Chooses the records to send next. A partition is **cold** if this producer has had no ack from it in the last
-    /// hour, and **warm** otherwise. The first record of each cold partition is sent alone. All other records follow
-    /// once no partition is cold. After a record is refused, no later record with its key is sent, even to another
-    /// topic.
+    /// hour, and **warm** otherwise. While the batch has records for cold partitions, a phase holds only the first
+    /// record for each of those partitions. All other records are sent when no such partition remains. After a record
+    /// is refused, no later record with its key is sent, even to another topic.
     pub(super) fn next_phase(
         &self,
         records: &[Record<'_>],
@@ -65,15 +66,15 @@ impl Producer {
         if !first.is_empty() {
             return Phase { positions: first, alone: true, refused };
         }
-        // Sort the records by partition. librdkafka starts sending while records are still being enqueued, so with
-        // interleaved partitions the first request to each would be small. Records with the same key stay in order,
-        // because the sort is stable and a key has one partition per topic.
+        // Sort the records by partition. librdkafka starts sending while records are still being enqueued. If the
+        // partitions were interleaved, the first request for each partition would hold only a few records. Records with
+        // the same key stay in order, because the sort is stable and a key has one partition per topic.
         rest.sort_by_key(|position| targets.get(*position));
         Phase { positions: rest, alone: false, refused }
     }
 
-    /// `sent` lists the records that were just sent, at most one per partition. Starts skipping each partition that did
-    /// not acknowledge its record, and clears the backoff of each partition that did. Returns
+    /// Starts skipping each partition that did not acknowledge its record in `sent`. Stops skipping each partition that
+    /// did. `sent` lists the records that were just sent, at most one per partition. Returns
     /// [`ProducerFailure::Silent`] if it started to skip any partition.
     pub(super) fn back_off_unresponsive(
         &mut self,
@@ -95,9 +96,9 @@ impl Producer {
         failure
     }
 
-    /// Adds the records that the broker rejected to `faults`, and starts skipping the partitions that this client is
-    /// not authorized to write. One bad record fails its whole request, so a record is identified as bad only if it is
-    /// the only failure in its partition.
+    /// Adds to `faults` each record that the broker rejected. Also starts skipping the partitions to which this client
+    /// is not authorized to write. One bad record makes every record in its request fail. A record is therefore blamed
+    /// only if no other record failed in its partition.
     pub(super) fn attribute_failures(
         &mut self,
         targets: &[Option<TopicPartition>],

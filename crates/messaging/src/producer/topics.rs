@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use super::Ack;
 use crate::Partitioner;
 
-/// If a partition has sent no ack for this long, its next record is sent alone again, as if it were the first. The
-/// reason is that the broker forgets an idle producer after `producer.id.expiration.ms`, which is one day by default,
-/// and then accepts any sequence number from it.
+/// The producer sends its first record to a partition alone, and waits for the ack. It does so again if it has had no
+/// ack from the partition for this long. The reason is that the broker forgets an idle producer after
+/// `producer.id.expiration.ms` (one day by default). The broker then accepts any sequence number from that producer.
 const WARM_FOR: Duration = Duration::from_secs(3600);
 
 /// A partition of a topic. `topic` is an index, so the value is valid only for the [`Topics`] that returned it.

@@ -11,9 +11,9 @@ use super::{ACK_POLL_INTERVAL, Acks, Producer};
 
 impl Producer {
     /// Like [`connect`](Self::connect), but creates a transactional producer. From then on, the broker rejects writes
-    /// from the previous producer with the same `transactional_id`. That producer's open transaction is committed or
-    /// aborted by the time this returns. The broker aborts any transaction that stays open for longer than
-    /// `transaction_timeout`.
+    /// from the previous producer with the same `transactional_id`. If the previous producer left a transaction open,
+    /// the broker commits or aborts it before this method returns. The broker aborts any transaction that stays open
+    /// for longer than `transaction_timeout`.
     ///
     /// # Errors
     /// Returns an error if the broker is unreachable, refuses the request or does not finish the previous transaction
@@ -29,8 +29,8 @@ impl Producer {
         config
             .set("transactional.id", transactional_id)
             .set("transaction.timeout.ms", &transaction_ms)
-            // librdkafka requires the message timeout not to exceed the transaction timeout. The deadline that the
-            // caller passes to `send` is shorter, so it expires before the message timeout.
+            // librdkafka requires the message timeout not to exceed the transaction timeout. The message timeout should
+            // never be reached, because the caller passes a shorter deadline to `send`.
             .set("message.timeout.ms", &transaction_ms);
         let mut producer = Self::create(options, &config)?;
         let initialized = producer
@@ -56,8 +56,7 @@ impl Producer {
     ///
     /// # Errors
     /// Returns an error if the commit fails or times out. The caller must then call [`Self::retire`]. The transaction
-    /// may still have committed. Its outcome is final once the next producer with the same transactional id has
-    /// connected.
+    /// may still have committed. Its outcome becomes final when a new producer connects with the same transactional id.
     pub async fn commit(&self, timeout: Duration) -> Result<(), Error> {
         self.blocking("failed to commit a transaction", move |client| client.commit_transaction(timeout))
             .await

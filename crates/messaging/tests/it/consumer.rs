@@ -164,7 +164,7 @@ async fn consumer_commits_no_offset_if_it_is_stopped_during_a_database_outage() 
 /// With `dead_letter_aggregates_wait`, the records after a bad record are dead-lettered too. `on_dead_letter` must
 /// succeed before `apply` receives those later records.
 #[tokio::test]
-async fn consumer_waits_for_the_dead_letter_callback_to_succeed_before_handling_later_records() {
+async fn consumer_handles_no_later_record_until_the_dead_letter_callback_succeeds() {
     let topic = topic_with(&["a", "bad", "b", "unreadable", "c"]).await;
     let (recorded, applied, attempts) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()), Mutex::new(0));
     let apply = |batch: Vec<Arc<String>>| {

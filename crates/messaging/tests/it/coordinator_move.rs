@@ -14,7 +14,7 @@ use crate::{
 /// librdkafka does not retry an `OffsetFetch` request that fails with `NOT_COORDINATOR`. Without Brew's workaround, the
 /// partitions would stay assigned but never be fetched.
 #[tokio::test]
-async fn consumer_reads_a_partition_even_if_fetching_its_committed_offset_fails_once() {
+async fn consumer_still_reads_a_partition_after_an_offset_fetch_request_fails() {
     let (cluster, kafka) = mock_cluster("t");
     let record = Record { topic: "t", key: b"k", payload: b"a", headers: Headers::default() };
     testkit::send(&kafka, vec![record]).await;

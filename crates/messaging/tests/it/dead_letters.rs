@@ -1,4 +1,4 @@
-//! Writing, reading and redriving a dead letter preserves the original record.
+//! A record is unchanged after it is dead-lettered and then redriven (sent back to its original topic).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -47,8 +47,9 @@ async fn redrive_all(letters: &[DeadLetter]) {
     assert_eq!(outcome.acks.iter().flatten().count(), letters.len(), "{outcome:?}");
 }
 
+/// The key, payload and headers are preserved. The redrive adds only the `redriven-from` header.
 #[tokio::test]
-async fn redrive_preserves_the_key_payload_and_headers_of_the_original_record() {
+async fn redriven_record_matches_the_original_record() {
     let topic = testkit::topic(&testkit::kafka(), Some(NAME)).await;
     // A record near the size limit must still fit after the redrive adds its `redriven-from` header.
     let large = vec![b'x'; 1_000_000 - 1024 - 400];

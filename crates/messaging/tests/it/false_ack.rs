@@ -38,7 +38,7 @@ const ERRORS: [RDKafkaRespErr; 2] = [
     RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION,
 ];
 
-/// After this error, librdkafka reports success without an offset.
+/// When the broker returns this error, librdkafka reports the record as delivered, but gives no offset.
 const DUPLICATE_SEQUENCE: RDKafkaRespErr = RDKafkaRespErr::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER;
 
 fn records(payloads: &[String]) -> Vec<Record<'_>> {
@@ -46,8 +46,9 @@ fn records(payloads: &[String]) -> Vec<Record<'_>> {
     payloads.iter().map(|payload| record(payload.as_bytes())).collect()
 }
 
-/// The control case for the tests below. It shows that records are lost without Brew's two safeguards: its producer
-/// settings, and sending the first record for each partition alone.
+/// The control case for the tests below. It shows that a producer loses records if it lacks Brew's two safeguards. One
+/// safeguard is Brew's producer settings. The other is to wait for the ack of each partition's first record before
+/// sending more.
 #[tokio::test]
 async fn plain_idempotent_producer_acks_lost_records() {
     let mut lost = 0;
@@ -93,7 +94,7 @@ async fn producer_delivers_all_records_in_order_even_if_its_first_produce_reques
 /// A broker can report a duplicate sequence number for a request that it never stored. That happens after a leader
 /// change that lost the last writes, or because of a broker bug.
 #[tokio::test]
-async fn producer_does_not_count_a_delivery_report_without_an_offset_as_an_ack() {
+async fn delivery_report_is_not_an_ack_if_it_has_no_offset() {
     let (cluster, options) = mock_cluster(TOPIC);
     let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
     refuse_once(&cluster, DUPLICATE_SEQUENCE);

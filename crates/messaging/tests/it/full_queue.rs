@@ -10,7 +10,7 @@ const KEYS: usize = 5;
 /// Overfills the queue while the broker responds slowly. A record that does not fit is refused, and later records with
 /// its key are not sent, so that they cannot overtake it. The producer stays usable.
 #[tokio::test]
-async fn record_that_does_not_fit_in_the_producer_queue_blocks_later_records_with_the_same_key() {
+async fn producer_keeps_each_key_in_order_when_its_queue_is_full() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     broker.delay(Duration::from_millis(200)).unwrap();
     let options = KafkaOptions::new(broker.brokers());

@@ -1,4 +1,5 @@
-//! Tests consumer groups with several members, which run either as separate `Consumer`s or inside one `Consumer`.
+//! Tests consumer groups with several members. In some tests each member is a separate `Consumer`, and in others one
+//! `Consumer` runs all members.
 
 use std::{
     collections::BTreeMap,
@@ -18,13 +19,14 @@ use rdkafka::{
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-/// How long a batch waits for the other member to start a batch.
+/// In the concurrency test, a member that has started a batch waits this long for the other member to start one too.
 const OVERLAP_WAIT: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PARTITIONS: i32 = 6;
 /// The number of distinct keys. Each `produce` call sends one record per key, which is enough to reach every partition.
 const KEYS: i64 = 120;
-/// The concurrency test fails if two members have not applied batches at the same time after this many `produce` calls.
+/// The concurrency test calls `produce` until two members apply batches at the same time. It fails if this many calls
+/// are not enough.
 const MAX_ROUNDS: i64 = 50;
 
 fn options(topic: &str) -> ConsumerOptions {
@@ -48,7 +50,7 @@ async fn produce(topic: &str) {
     testkit::send(&testkit::kafka(), batch).await;
 }
 
-/// The number of records that a member has applied, and whether its simulated database is unavailable.
+/// The number of records that a member has applied, and whether the member's simulated database is unavailable.
 #[derive(Default)]
 struct MemberState {
     seen: AtomicI64,
@@ -150,7 +152,7 @@ async fn member_that_leaves_the_group_does_not_rewind_the_offsets_of_another_mem
 /// A member pauses its partitions while its database is unavailable. If such a partition is revoked and later assigned
 /// again, the member must resume reading it.
 #[tokio::test]
-async fn member_resumes_a_paused_partition_that_is_revoked_and_later_assigned_to_it_again() {
+async fn group_member_resumes_a_paused_partition_after_losing_and_regaining_it() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     let group = Group::of(&topic);
     let (first_state, second_state) = (Arc::<MemberState>::default(), Arc::<MemberState>::default());
@@ -246,8 +248,9 @@ async fn two_group_members_apply_batches_concurrently_and_keep_each_key_in_order
     }
 }
 
+/// The consumer runs in `ConsumeMode::UntilIdle`, in which it stops at the end of its partitions.
 #[tokio::test]
-async fn consumer_in_until_idle_mode_reads_all_records_even_if_two_members_are_configured() {
+async fn consumer_configured_with_two_members_reads_all_records_before_it_stops() {
     let topic = testkit::topic(&testkit::kafka(), Some("tester")).await;
     produce(&topic).await;
     let seen = consume(&topic, ConsumeMode::UntilIdle, async || {}, CancellationToken::new()).await;

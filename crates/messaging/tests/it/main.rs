@@ -1,4 +1,4 @@
-//! Tests the Kafka clients against a real broker, and against the mock cluster where a test injects faults.
+//! Tests the Kafka clients against a real broker. Tests that inject faults use librdkafka's mock cluster instead.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a panic fails the test")]
 
 mod consumer;

@@ -29,8 +29,8 @@ fn batch(keys: &[String]) -> Vec<Record<'_>> {
     (0..10).flat_map(each).collect()
 }
 
-/// Asserts that, for each key in the partition [`LEADERLESS`], the first record is refused and no record is
-/// acknowledged. Also asserts that all records for the other partitions are acknowledged.
+/// Asserts that no record for the partition [`LEADERLESS`] is acknowledged, and that the first record of each key in
+/// that partition is refused. Also asserts that all records for the other partitions are acknowledged.
 fn assert_only_leaderless_is_refused(keys: &[String], outcome: &SendOutcome) {
     let is_leaderless =
         |position: usize| partition_of(keys[position % keys.len()].as_bytes(), PARTITIONS) == LEADERLESS;
@@ -73,7 +73,7 @@ async fn producer_skips_a_leaderless_partition_and_still_sends_to_the_others() {
 /// After an authorization failure, the producer must be replaced. The new producer takes over the list of skipped
 /// partitions, and sends nothing to the partition that denied the write.
 #[tokio::test]
-async fn replacement_producer_skips_a_partition_where_the_previous_write_was_unauthorized() {
+async fn replacement_producer_skips_a_partition_that_returned_an_authorization_error() {
     let (cluster, options) = mock_cluster(TOPIC);
     let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
     cluster.request_errors(RDKafkaApiKey::Produce, &[error]);

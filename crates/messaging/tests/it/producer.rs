@@ -132,8 +132,9 @@ async fn producer_fails_to_connect_if_the_broker_is_unreachable() {
     assert!(matches!(failed, Err(messaging::Error::BrokerAway(_))));
 }
 
+/// The record is not listed as refused, because the failure concerns the whole producer.
 #[tokio::test]
-async fn missed_send_deadline_is_reported_as_a_producer_failure_and_not_as_a_refused_record() {
+async fn producer_reports_a_failure_when_the_send_deadline_passes() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     let options = KafkaOptions::new(broker.brokers());
     let mut producer = Producer::connect(&options, "test", TIMEOUT).await.unwrap();

@@ -54,7 +54,7 @@ async fn topic_follower_receives_only_the_records_written_after_it_started() {
 }
 
 #[tokio::test]
-async fn partition_reader_ends_each_chunk_once_its_payloads_reach_max_bytes() {
+async fn partition_reader_ends_a_chunk_when_the_total_payload_size_reaches_the_limit() {
     let topic = topic(&kafka(), None).await;
     write(&topic, 0..100).await;
     let all = read_all(&kafka(), &topic, TIMEOUT).await.unwrap();
@@ -128,9 +128,9 @@ async fn end_offsets_client_returns_an_error_if_the_topic_does_not_exist() {
 
 /// Kafka reports a transaction as committed before its commit markers reach all partitions, so the transaction can
 /// still look open to a reader. A reader that stopped at the first open transaction would miss the committed records
-/// after it.
+/// after it. This test also checks that aborted records are not returned.
 #[tokio::test]
-async fn topic_readers_wait_for_an_open_transaction_and_return_only_committed_records() {
+async fn topic_readers_wait_for_an_open_transaction_to_finish() {
     let topic = topic(&kafka(), None).await;
     let timeouts = (TIMEOUT, TIMEOUT);
     let mut open = Producer::connect_transactional(&kafka(), "test", &topic, timeouts).await.unwrap();
@@ -166,7 +166,7 @@ async fn topic_readers_wait_for_an_open_transaction_and_return_only_committed_re
 }
 
 #[tokio::test]
-async fn read_all_returns_nothing_for_a_topic_with_only_aborted_records() {
+async fn topic_reader_returns_nothing_if_all_records_were_aborted() {
     let topic = topic(&kafka(), None).await;
     let aborted = Producer::connect_transactional(&kafka(), "test", &topic, (TIMEOUT, TIMEOUT)).await;
     let mut aborted = aborted.unwrap();
@@ -180,7 +180,7 @@ async fn read_all_returns_nothing_for_a_topic_with_only_aborted_records() {
 }
 
 #[tokio::test]
-async fn topics_are_created_with_segment_ms_of_one_week_instead_of_the_broker_default() {
+async fn new_topic_has_an_explicit_segment_ms_of_one_week() {
     use rdkafka::admin::{AdminClient, AdminOptions, ConfigSource, ResourceSpecifier};
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;

@@ -145,8 +145,8 @@ impl<R: Rebuild> Check<'_, R> {
         committed: &Offsets,
     ) -> Result<(), Error> {
         let tx = self.begin_step().await?;
-        // Skip the records that were dead-lettered, even if they could be applied now. Only an operator may redrive
-        // them.
+        // Skip the records that were dead-lettered, even if they could be applied now. Only an operator may decide to
+        // process them again, by redriving them.
         let is_dead = |record: &Received| dead_letters.contains(&(record.place(), record.outbox_id()));
         for record in &records {
             if is_dead(record) {
@@ -206,9 +206,9 @@ impl<R: Rebuild> Check<'_, R> {
             }
             Err(error) => return Err(error.into()),
         }
-        // Dead-letter each record whose aggregate is blocked, if the record is below the consumer group's committed
-        // offset. The consumer will not read such a record again, and an operator needs its dead letter to unblock the
-        // aggregate.
+        // Dead-letter the records in `blocked`. Each belongs to an aggregate that an earlier dead letter blocks, and
+        // lies below the consumer group's committed offset. The consumer will not read such a record again, so it will
+        // not dead-letter the record itself. An operator needs the dead letter to unblock the aggregate.
         DeadLetters::new(&self.service.kafka, self.service.name).write(&mut blocked).await?;
         if consumed_before {
             store::note_data_lost(tx).await?;
@@ -216,8 +216,8 @@ impl<R: Rebuild> Check<'_, R> {
         Ok(None)
     }
 
-    /// Blocks the later records of `record`'s aggregate, if `dead_letter_aggregates_wait` is set and no operator has
-    /// redriven or discarded the record.
+    /// Blocks the later records of `record`'s aggregate. Does nothing if `dead_letter_aggregates_wait` is false, or if
+    /// an operator has already redriven or discarded `record`.
     async fn block_aggregate(&self, tx: &DatabaseTransaction, record: &Received) -> Result<(), Error> {
         if self.service.consumer.dead_letter_aggregates_wait
             && !store::is_decided(tx, &record.place()).await?

@@ -4,17 +4,19 @@
 //! * An **incarnation** identifies one copy of the database during one run of the Postgres server. It changes with
 //!   every restart, failover or restore. A restore cannot be distinguished from a restart, so every new incarnation is
 //!   checked.
-//! * A transaction that acts on stored state is started with [`Fence::begin`], which fails until the current
-//!   incarnation has passed the check. This also protects a service that keeps running through a failover.
+//! * A service calls [`Fence::begin`] to start any transaction that relies on the data in its database. The call fails
+//!   until the current incarnation has passed the check. This also protects a service that keeps running through a
+//!   failover.
 //! * The **checkpoint** is a set of Kafka offsets that is stored in the database. The database contains the effect of
 //!   every record below those offsets. Restoring a backup also restores the checkpoint that was current when the backup
 //!   was taken.
 //!
-//! The check reads Kafka from the checkpoint in two passes:
+//! The check makes two passes over Kafka. Both start at the checkpoint:
 //!
 //! 1. It restores the events that are on the service's output topic but missing from its outbox. Each such event
 //!    announced a decision, such as a stock reservation. [`Rebuild::adopt`] writes that decision back into the
-//!    database. Other services have acted on those decisions, so they are restored as they were and never made again.
+//!    database. Other services have acted on the decision, so the service must restore it unchanged instead of deciding
+//!    again.
 //! 2. It **replays** the service's input topics through the inbox. The service makes a decision again only if the
 //!    decision's event never reached Kafka.
 //!
@@ -36,27 +38,29 @@ use tokio_util::sync::CancellationToken;
 use crate::{Error, Service};
 pub use store::{Fence, is_fenced, record_finding};
 
-/// How often the monitor checks whether the database was restarted or restored, and retries a failed restore check.
+/// How often the monitor checks whether the database was restarted or restored. A failed restore check is retried at
+/// the same interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The service-specific steps of the restore check.
 pub trait Rebuild: Send + Sync {
-    /// The service's error type. An [`ApplyError::Data`] is recorded for an operator with [`record_finding`]. After any
-    /// other error, the check is retried.
+    /// The service's error type. If an error converts to [`ApplyError::Data`], the check calls [`record_finding`] to
+    /// report it to an operator. After any other error, the check is retried.
     type Error: Into<ApplyError> + Send;
 
     /// A description of the service's data that cannot be rebuilt from Kafka. If the check finds that data was lost, it
-    /// records this text for an operator with [`record_finding`].
+    /// calls [`record_finding`] to show this text to an operator.
     const UNRECOVERABLE: &str;
 
-    /// Whether applying an input event can have effects that neither the database nor Kafka shows after a restore, such
-    /// as a call to the payment provider. If so, the check always replays the input topics to their end.
+    /// Whether applying an input event can have an external effect, such as a call to the payment provider. After a
+    /// restore, such an effect is visible in neither the database nor Kafka. If this constant is true, the check always
+    /// replays the input topics to their end.
     const HAS_OUTSIDE_EFFECTS: bool = false;
 
-    /// Restores the state change that the event `lost` announced. This service published the event, but its outbox row
-    /// is missing. This method must not write to the outbox. Returns false if the tables already contain the change,
-    /// which happens when the outbox row was merely pruned.
+    /// `lost` is an event that this service published, but whose outbox row is missing. Restores the state change that
+    /// the event announced. This method must not write to the outbox. Returns false if the tables already contain the
+    /// change, which happens when the outbox row was merely pruned.
     fn adopt(
         &self,
         tx: &DatabaseTransaction,
@@ -138,11 +142,12 @@ impl Monitor {
         metrics::gauge(&catalogue::RESTORE_CHECK).record(f64::from(!state.passed), &label);
         metrics::gauge(&catalogue::RESTORE_FINDINGS).record(state.open_findings as f64, &label);
         if !state.passed {
-            // Normally, replay the input topics to their end, past the committed offsets. The database may have lost
-            // the effects of records past those offsets too: a running consumer can be ahead of its committed offsets,
-            // and an operator can reset the offsets. The replay stops at the committed offsets only for a new database
-            // and in `ConsumeMode::UntilIdle`, which the lab tutorial uses. A service with `HAS_OUTSIDE_EFFECTS`
-            // replays to the end even in those two cases.
+            // Normally, replay the input topics to their end instead of stopping at the committed offsets. Records past
+            // those offsets may also have been applied and then lost. That can happen because a running consumer can be
+            // ahead of its committed offsets, or because an operator has reset the offsets. The replay stops at the
+            // committed offsets in only two cases: if the database is new, or if the mode is `ConsumeMode::UntilIdle`
+            // (used by the lab tutorial). A service with `HAS_OUTSIDE_EFFECTS` replays to the end even in those two
+            // cases.
             let is_new =
                 state.checkpoint.is_none() && state.read_since_ms.is_none() && !*self.has_passed.borrow();
             let replay_to_end = R::HAS_OUTSIDE_EFFECTS || (self.mode == ConsumeMode::Forever && !is_new);
@@ -157,8 +162,8 @@ impl Monitor {
             // committed. Any backup that contains the checkpoint therefore contains the effects of those records too.
             let consumed = group.committed(&service.consumer.topics).await?.offsets;
             // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past
-            // trailing transaction markers. Without this adjustment, the next check would report those markers as
-            // missed records after retention has deleted them.
+            // trailing transaction markers. If retention deleted those markers and the checkpoint stayed below them,
+            // the next check would report them as missed records.
             let consumed = consumed.zip(&group.starts(&service.consumer.topics).await?, i64::max);
             let published = group.ends(service.output()).await?;
             let checkpoint = consumed.iter().chain(published.iter()).collect();

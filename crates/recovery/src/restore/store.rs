@@ -37,8 +37,8 @@ impl Fence {
     /// Begins a transaction, provided that the database has passed the restore check since its last restart or restore.
     ///
     /// # Errors
-    /// Returns a retryable error that [`is_fenced`] recognises if the check has not passed. Also returns an error if a
-    /// query fails.
+    /// If the restore check has not passed, returns a retryable error. [`is_fenced`] recognises that error. Also
+    /// returns an error if a query fails.
     pub async fn begin(self, db: &DatabaseConnection) -> Result<DatabaseTransaction, DbErr> {
         let tx = db.begin().await?;
         self.check(&tx).await?;
@@ -82,8 +82,9 @@ pub(super) async fn load(db: &DatabaseConnection, consumer: &str) -> Result<Stat
                (select count(*) from restore_findings where acknowledged_at is null) as open_findings,
                exists (select from seaql_migrations where version like 'recovery%') as migrated
           from restore_check";
-    // A database from an older release has no checkpoint, so its first check starts reading the topics one hour before
-    // the last inbox entry. The hour allows for consumer lag and clock skew.
+    // A database from an older release has no checkpoint (the stored offsets at which a check starts reading). Its
+    // first check therefore starts at a timestamp: one hour before the last inbox entry was written. The hour allows
+    // for consumer lag and clock skew.
     let create = "
         insert into restore_check (read_since)
         select max(processed_at) - interval '1 hour' from processed_outbox_ids where consumer = $1
@@ -149,8 +150,8 @@ pub(super) async fn data_lost(tx: &DatabaseTransaction) -> Result<bool, DbErr> {
     Ok(!query(tx, "select 1 from restore_check where data_lost", []).await?.is_empty())
 }
 
-/// Returns the id of each event in `events` that was published from this outbox but no longer has an outbox row. Events
-/// that an earlier check has already restored are left out.
+/// Finds the `events` that were published from this outbox but no longer have an outbox row, and returns their ids.
+/// Events that an earlier check has already restored are left out.
 pub(super) async fn missing_from_outbox(
     tx: &DatabaseTransaction,
     events: &[Delivery],
@@ -174,8 +175,8 @@ pub(super) async fn record_adopted(
     tx: &DatabaseTransaction,
     Delivery { envelope, place, .. }: &Delivery,
 ) -> Result<(), DbErr> {
-    // Add a margin of 10,000, so that `setval` does not move the sequence backwards if writers take ids between the
-    // `last_value` comparison and the `setval` call.
+    // Writers can take ids between the `last_value` comparison and the `setval` call. The margin of 10,000 keeps
+    // `setval` from moving the sequence backwards in that case.
     let sql = "
         with recorded as (
             insert into recovered_events (outbox_id, event_id, source, aggregate_id, topic, event_type)
