@@ -16,7 +16,8 @@ pub async fn can_store_offsets(db: &impl ConnectionTrait) -> Result<bool, DbErr>
 }
 
 /// Checks and advances the stored offsets. Each entry of `steps` describes one partition: the position that its stored
-/// offset should already have reached, and the next offset to store. `steps` must be sorted.
+/// offset should already have reached, and the next offset to store. `steps` must be sorted by topic, and then by
+/// partition.
 ///
 /// Returns the stored positions that are lower than expected. If there are any, the caller must roll back.
 ///

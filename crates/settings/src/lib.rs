@@ -19,7 +19,7 @@ pub const ENV_PREFIX: &str = "BREW";
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The compiled-in defaults or the file cannot be read as TOML.
+    /// The `config` crate failed to read or merge the defaults, the settings file and the environment variables.
     #[error("settings cannot be read: {0}")]
     Unreadable(#[from] config::ConfigError),
     /// The compiled-in defaults are not valid TOML, which indicates a bug.
@@ -210,7 +210,7 @@ mod tests {
 
     /// Here the user-named table is `sources.orders`, and its template is `sources._`.
     #[test]
-    fn user_named_table_inherits_defaults_from_its_template() {
+    fn named_toml_section_inherits_defaults_from_the_underscore_section() {
         let loaded = load_value(&[("BREW__SOURCES__ORDERS__URL", "here")]).unwrap();
         let sources: BTreeMap<String, Value> = serde_json::from_value(loaded["sources"].clone()).unwrap();
         assert_eq!(sources.keys().collect::<Vec<_>>(), ["orders"]);

@@ -73,7 +73,7 @@ pub struct Bridge {
     schema: String,
     /// The trigger function's name, which needs no quotes. The bridge's other functions have this name plus a suffix.
     name: String,
-    /// The script that installs or upgrades the outbox, and may pause it.
+    /// The SQL that installs or upgrades the outbox. During a handover from Debezium, it also pauses the outbox.
     prepare_outbox: String,
 }
 

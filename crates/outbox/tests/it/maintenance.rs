@@ -223,7 +223,7 @@ async fn partition_is_not_pruned_if_it_receives_a_row_just_before_it_is_locked()
 }
 
 #[tokio::test]
-async fn maintenance_postpones_moving_rows_if_an_open_claim_causes_a_lock_timeout() {
+async fn maintenance_postpones_moving_rows_between_partitions_while_a_publisher_holds_a_lock() {
     let (database, mut client) = outbox().await;
     write(&client, "0", None, 10).await;
     let mut session = Session::connect(&session_options(&database.url)).await.unwrap();

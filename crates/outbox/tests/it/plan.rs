@@ -113,8 +113,7 @@ async fn relay_queries_stay_within_their_page_limits_in_an_outbox_of_a_million_r
     check_page_limits(&client, "20,000 rows are held").await;
 }
 
-/// Asserts that marking touches only a few pages per row, whatever the table's size. Those pages are the row's heap
-/// page, the pages of two indexes and the page of the new row version.
+/// Asserts that marking touches only a few pages per row, whatever the table's size.
 async fn check_mark_pages(client: &Client) {
     client.batch_execute(&format!("begin; {SETTINGS}")).await.unwrap();
     let prepare = format!("prepare mark (bigint[], timestamptz, timestamptz, timestamptz[]) as {MARK}");

@@ -75,8 +75,8 @@ pub trait Rebuild: Send + Sync {
         data_lost: bool,
     ) -> impl Future<Output = Result<(), DbErr>> + Send;
 
-    /// Applies events that the restore check has read again from the input topics. It receives only the events whose
-    /// ids were not in the inbox.
+    /// Applies events that the restore check has read again from the input topics. `events` has only the events
+    /// whose ids were not in the inbox.
     fn replay(
         &self,
         tx: &DatabaseTransaction,

@@ -52,7 +52,7 @@ async fn bridge_parks_rows_that_it_cannot_convert() {
 
 /// Also checks that reinstalling the bridge loses no event.
 #[tokio::test]
-async fn doctor_reports_a_broken_bridge() {
+async fn doctor_reports_changes_that_break_the_bridge_trigger() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(BRIDGE_POLLED).await.unwrap();
     // Use one session for all inserts, as a connection pool would. The session's cached query plans must not go stale
