@@ -86,7 +86,8 @@ pub fn load<T: DeserializeOwned>(
 }
 
 /// Returns the `BREW__` variables of `env`. A variable of the form `NAME__FILE` holds the path of a file. It is
-/// returned as `NAME`, and its value is the file's contents without trailing line breaks.
+/// returned as `NAME`, and its value is the file's contents without trailing line breaks. For Kafka's SASL password,
+/// the path is also returned as `NAME_FILE`, so that Kafka clients follow changes of the file.
 ///
 /// # Errors
 /// Returns an error if a file cannot be read, or if both `NAME` and `NAME__FILE` are set.
@@ -95,12 +96,15 @@ pub fn variables(env: impl IntoIterator<Item = (String, String)>) -> Result<BTre
     let (files, mut values): (BTreeMap<_, _>, _) = ours.partition(|(name, _)| name.ends_with("__FILE"));
     for (name, path) in files {
         let invalid = |problem| Error::Invalid(vec![format!("{name}: {problem}")]);
-        let text = std::fs::read_to_string(path)
+        let text = std::fs::read_to_string(&path)
             .map_err(|error| invalid(format!("cannot read the file: {error}")))?;
         let plain = name.trim_end_matches("__FILE");
         let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
         if values.insert(plain.to_owned(), text.to_owned()).is_some() {
             return Err(invalid(format!("{plain} is set too; remove one of them")));
+        }
+        if plain == "BREW__KAFKA__CLIENT__SASL_PASSWORD" {
+            values.entry(format!("{plain}_FILE")).or_insert(path);
         }
     }
     Ok(values)

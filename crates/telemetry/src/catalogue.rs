@@ -216,6 +216,18 @@ pub const PIPELINE_STALL: Metric = gauge(
     "Time since events last passed through all services. Order timeouts are suspended meanwhile.",
     &[],
 );
+/// Whether a password, a token or a certificate cannot be refreshed.
+pub const CREDENTIAL_FAILING: Metric = gauge(
+    "brew_credential_refresh_failing",
+    "1 while a password, token or certificate cannot be refreshed. The previous one stays in use.",
+    &["credential"],
+);
+/// When the gRPC server's certificate expires.
+pub const CERTIFICATE_EXPIRY: Metric = gauge(
+    "brew_tls_certificate_expiry_timestamp_seconds",
+    "Unix time at which the certificate that this process serves expires.",
+    &[],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -227,6 +239,8 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         RESTORE_FINDINGS,
         PIPELINE_STALL,
         EXPORT_FAILURES,
+        CREDENTIAL_FAILING,
+        CERTIFICATE_EXPIRY,
     ])
 }
 

@@ -6,7 +6,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 
 /// Each crate, and the workspace crates that it may depend on. A crate that is not listed may depend on none.
 const ALLOWED: &[(&str, &str)] = &[
-    ("auth", "settings telemetry"),
+    ("auth", "credentials settings telemetry"),
     ("brew-console", "auth brew-outbox database events messaging operations outbox proto telemetry"),
     ("brew-outbox", "database events inbox messaging outbox relay runtime telemetry"),
     (
@@ -14,10 +14,11 @@ const ALLOWED: &[(&str, &str)] = &[
         "auth brew-console cli-common database events lab messaging operations outbox proto runtime settings telemetry",
     ),
     ("cli-common", "events messaging operations settings"),
-    ("database", "telemetry"),
+    ("credentials", "telemetry"),
+    ("database", "credentials telemetry"),
     ("inbox", "database events telemetry"),
     ("lab", "cli-common database events inbox messaging operations order-service outbox proto telemetry"),
-    ("messaging", "events telemetry"),
+    ("messaging", "credentials events telemetry"),
     ("operations", "database events inbox messaging outbox proto telemetry"),
     ("outbox", "database events telemetry"),
     ("recovery", "database events inbox messaging outbox telemetry"),
