@@ -2,6 +2,7 @@
 
 pub mod audit;
 mod compat;
+mod connect_options;
 mod connection_string;
 mod decider;
 mod failure;
@@ -15,7 +16,7 @@ use std::{collections::BTreeMap, pin::Pin, time::Duration};
 
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
 use sea_orm::{
-    ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr,
+    ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr, RuntimeErr,
     sqlx::{self, ConnectOptions as _, Connection, PgConnection, postgres::PgConnectOptions},
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -84,7 +85,7 @@ const SERVER_TIMEOUTS: [(&str, &str); 2] = [("lock_timeout", "5s"), ("statement_
 /// `target_session_attrs` to `any` or `read-only`.
 ///
 /// # Errors
-/// Returns an error if the URL is malformed.
+/// Returns an error if the URL is malformed, or if its `password_file` or `password_command` fails.
 pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
     open(options, SERVER_TIMEOUTS.into()).await
 }
@@ -97,7 +98,7 @@ pub async fn connect(options: &Options) -> Result<DatabaseConnection, Error> {
 /// each such scan revisits the dead entries of a partial index until vacuum removes them.
 ///
 /// # Errors
-/// Returns an error if the URL is malformed.
+/// Returns the same errors as [`connect`].
 pub async fn connect_for_lookups(options: &Options) -> Result<DatabaseConnection, Error> {
     const PLANS: [(&str, &str); 5] = [
         ("plan_cache_mode", "force_generic_plan"),
@@ -120,6 +121,10 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     let servers = urls.iter().map(|url| url.parse().map(adjust).map_err(|_| Error::Url));
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
+    if let Some(mut password) = parsed.rotating_password() {
+        let unreadable = |error: credentials::Error| RuntimeErr::Internal(error.to_string());
+        password.secret().await.map_err(unreadable).map_err(DbErr::Conn)?;
+    }
     let timeout = CONNECT_TIMEOUT.max(Duration::from_millis(options.acquire_timeout_ms));
     // Apply the settings only on direct connections, because behind a pooler other clients would inherit them. On a
     // direct connection, `application_name` comes from the start-up packet, so `pg_settings` shows its `source` as
@@ -143,9 +148,7 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
         })
         .sqlx_logging(false);
     let db = Database::connect(connect).await?;
-    if servers.len() > 1 {
-        primary::follow(db.get_postgres_connection_pool().clone(), servers).await;
-    }
+    connect_options::follow(db.get_postgres_connection_pool().clone(), servers, &parsed).await;
     register_pool_gauge(&db);
     Ok(db)
 }

@@ -89,7 +89,7 @@ pub async fn connect_to(
     url: &str,
     set: impl FnOnce(&mut Config),
 ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
-    let (mut config, tls) = tls::parse_url(url)?;
+    let (mut config, tls) = tls::parse_url(url).await?;
     set(&mut config);
     let (client, mut connection) = config.connect(tls::connector(&tls).await?).await?;
     let settings = database::session::session_sql();

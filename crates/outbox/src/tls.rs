@@ -6,6 +6,7 @@ use std::{path::PathBuf, pin::Pin};
 use database::{ConnectionString, ConnectionStringError};
 use pgwire_replication::{SslMode, TlsConfig};
 use postgres_native_tls::{MakeTlsConnector, TlsConnector, TlsStream};
+use secrecy::ExposeSecret;
 use tokio::sync::OnceCell;
 use tokio_postgres::{
     Config, Socket, config,
@@ -15,8 +16,8 @@ use tokio_postgres::{
 use crate::Error;
 
 /// Parses `url`. The TLS settings are returned separately, because the tokio-postgres configuration has no CA file and
-/// no verification mode.
-pub(crate) fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
+/// no verification mode. The configuration has the current password, so use it for one connection only.
+pub(crate) async fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
     let refused = |error| match error {
         ConnectionStringError::SslMode(mode) => Error::SslMode(mode),
         ConnectionStringError::ClientCertificate => Error::ClientCertificate,
@@ -25,6 +26,12 @@ pub(crate) fn parse_url(url: &str) -> Result<(Config, TlsConfig), Error> {
     };
     let parsed: ConnectionString = url.parse().map_err(refused)?;
     let mut config = parsed.tokio_postgres().map_err(refused)?;
+    if let Some(mut password) = parsed.rotating_password() {
+        // The cause of a failure has already been logged.
+        let field = "the database URL's password_file or password_command";
+        let unreadable = |_| Error::Invalid { field, rule: "supply a password" };
+        config.password(password.secret().await.map_err(unreadable)?.expose_secret());
+    }
     let tls = TlsConfig {
         mode: match parsed.get("sslmode") {
             Some("disable") => SslMode::Disable,

@@ -8,6 +8,7 @@ mod syntax;
 
 use std::{collections::BTreeMap, str::FromStr};
 
+use credentials::{Credential, Source};
 use sea_orm::sqlx::{ConnectOptions, postgres::PgConnectOptions};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -34,7 +35,8 @@ const TOKIO_POSTGRES_ONLY: [&str; 10] = [
     "tcp_user_timeout",
 ];
 const SQLX_ONLY: [&str; 1] = ["statement-cache-capacity"];
-const INTERPRETED: [&str; 4] = ["gssencmode", "pgbouncer", "schema", "ssl"];
+const INTERPRETED: [&str; 6] =
+    ["gssencmode", "password_command", "password_file", "pgbouncer", "schema", "ssl"];
 
 /// The environment variable that supplies each parameter if the connection string does not set it.
 const VARIABLES: [(&str, &str); 9] = [
@@ -93,6 +95,7 @@ impl FromStr for ConnectionString {
             parsed.add("sslmode", if verifies { "verify-full" } else { "require" }.to_owned())?;
         }
         parsed.resolve_tls()?;
+        parsed.password_source()?;
         parsed.config_from_parameters()?;
         Ok(parsed)
     }
@@ -196,6 +199,13 @@ impl ConnectionString {
         Ok(config)
     }
 
+    /// Returns the password that `password_file` or `password_command` supplies, if one of them is set. It takes
+    /// precedence over any other password.
+    #[must_use]
+    pub fn rotating_password(&self) -> Option<Credential> {
+        Some(Credential::of(&self.password_source().ok()??))
+    }
+
     /// Deserializes and validates a connection string. Use it with `#[serde(deserialize_with)]`, so that an error names
     /// the setting. An empty string is accepted and means "not set".
     ///
@@ -286,6 +296,16 @@ impl ConnectionString {
         };
         self.0.insert("sslmode".to_owned(), mode.to_owned());
         Ok(())
+    }
+
+    fn password_source(&self) -> Result<Option<Source>, ConnectionStringError> {
+        match (self.get("password_file"), self.get("password_command")) {
+            (Some(_), Some(_)) => Err(Malformed("not have both password_file and password_command")),
+            (None, Some(line)) => {
+                Source::command(line).map(Some).ok_or(Malformed("have balanced quotes in password_command"))
+            }
+            (path, None) => Ok(path.map(|path| Source::File(path.into()))),
+        }
     }
 
     fn config_from_parameters(&self) -> Result<tokio_postgres::Config, ConnectionStringError> {

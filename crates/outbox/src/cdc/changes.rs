@@ -81,7 +81,7 @@ impl Changes {
     pub(super) async fn open(options: &SessionOptions, slot: &str, from: u64) -> Result<Self, Error> {
         let mut server = 0;
         let client = loop {
-            let (config, has_next_server) = replication_config(options, slot, from, server)?;
+            let (config, has_next_server) = replication_config(options, slot, from, server).await?;
             let connect = async {
                 let mut client = ReplicationClient::connect(config).await?;
                 client.wait_started().await?;
@@ -235,13 +235,13 @@ impl Changes {
 }
 
 /// Returns the configuration for the URL's host at index `server`, and whether the URL has another host after it.
-fn replication_config(
+async fn replication_config(
     options: &SessionOptions,
     slot: &str,
     from: u64,
     server: usize,
 ) -> Result<(ReplicationConfig, bool), Error> {
-    let (url, tls) = tls::parse_url(&options.url)?;
+    let (url, tls) = tls::parse_url(&options.url).await?;
     let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
     let user = text(url.get_user());
     let password = String::from_utf8_lossy(url.get_password().unwrap_or_default()).into_owned();

@@ -9,6 +9,7 @@ mod connection_strings;
 mod large_rows;
 mod maintenance;
 mod marks;
+mod passwords;
 mod plan;
 mod primary;
 mod progress;
