@@ -8,12 +8,18 @@ use std::{
 
 use rdkafka::{
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
-    consumer::{BaseConsumer, Consumer as _},
+    consumer::Consumer as _,
     error::{KafkaError, RDKafkaErrorCode},
     metadata::Metadata,
 };
 
-use crate::{Error, KafkaOptions, client_log::LogContext, dead_letter::EXTRA_BYTES};
+use crate::{
+    Error, KafkaOptions,
+    client_log::LogContext,
+    dead_letter::EXTRA_BYTES,
+    login::Login,
+    plain_client::{self, Plain},
+};
 
 /// The wait before a request to a leaderless partition is retried.
 const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -162,7 +168,7 @@ async fn request_topics(
     new: &[NewTopic<'_>],
     timeout: Duration,
 ) -> Result<(), Error> {
-    let admin = admin_client(options)?;
+    let admin = admin_client(options).await?;
     let results = admin
         .create_topics(new, &AdminOptions::new().operation_timeout(Some(timeout)))
         .await
@@ -204,7 +210,7 @@ async fn wait_until_listed(options: &KafkaOptions, topic: &str, timeout: Duratio
 /// # Errors
 /// Returns an error if the broker is unreachable or refuses the request.
 pub async fn delete(options: &KafkaOptions, names: &[&str], timeout: Duration) -> Result<(), Error> {
-    let admin = admin_client(options)?;
+    let admin = admin_client(options).await?;
     let results = admin
         .delete_topics(names, &AdminOptions::new().operation_timeout(Some(timeout)))
         .await
@@ -263,7 +269,7 @@ pub async fn delete_records(
     partition: i32,
     offset: i64,
 ) -> Result<(), Error> {
-    let (admin, mut ends) = (admin_client(options)?, rdkafka::TopicPartitionList::new());
+    let (admin, mut ends) = (admin_client(options).await?, rdkafka::TopicPartitionList::new());
     let delete = async {
         ends.add_partition_offset(topic, partition, rdkafka::Offset::Offset(offset))?;
         admin.delete_records(&ends, &AdminOptions::new()).await.map(drop)
@@ -288,6 +294,7 @@ async fn metadata(
     topic: Option<String>,
     timeout: Duration,
 ) -> Result<Metadata, Error> {
+    Login::loaded(options).await?;
     let options = options.clone();
     tokio::task::spawn_blocking(move || {
         let client = metadata_client(&options)?;
@@ -379,17 +386,18 @@ fn has_no_leader_yet(error: &KafkaError) -> bool {
     )
 }
 
-pub(crate) fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogContext>, Error> {
-    options
-        .client("brew-admin")
-        .create_with_context(LogContext)
-        .map_err(Error::kafka("failed to create an admin client"))
+pub(crate) async fn admin_client(options: &KafkaOptions) -> Result<AdminClient<LogContext>, Error> {
+    Login::loaded(options).await?;
+    let created = options.client("brew-admin").create_with_context(LogContext);
+    let admin: AdminClient<_> = created.map_err(Error::kafka("failed to create an admin client"))?;
+    Login::of(options).apply(admin.inner());
+    Ok(admin)
 }
 
-fn metadata_client(options: &KafkaOptions) -> Result<BaseConsumer<LogContext>, Error> {
+fn metadata_client(options: &KafkaOptions) -> Result<Plain, Error> {
     let mut config = options.client("brew-admin");
     // End offsets must include open transactions. With `read_committed`, they would stop at the oldest open
     // transaction.
     config.set("isolation.level", "read_uncommitted");
-    config.create_with_context(LogContext).map_err(Error::kafka("failed to create a metadata client"))
+    Ok(plain_client::create(options, &config)?.0)
 }

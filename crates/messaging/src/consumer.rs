@@ -9,10 +9,18 @@ mod context;
 mod source;
 pub(crate) mod tracking;
 
-use std::{fmt::Display, future::Future, num::NonZeroUsize, ops::Add, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    fmt::Display,
+    future::{Future, pending},
+    num::NonZeroUsize,
+    ops::Add,
+    sync::Arc,
+    time::Duration,
+};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use futures::{TryFutureExt, future::join_all};
+use futures::{FutureExt, TryFutureExt, future::join_all};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
@@ -202,33 +210,45 @@ impl Consumer {
     {
         let on_dead_letter = self.aggregates_wait.then_some(&on_dead_letter);
         let (mode, shutdown) = (self.mode, shutdown.child_token());
-        let run = async |Member { mut source, mut writer }: Member| {
+        let consume = async |Member { source, writer }: &mut Member, stop: &CancellationToken| {
+            let mut total = Consumption::default();
+            while let Collected::Records(records) = source.collect(mode, stop).await? {
+                let io = BatchIo { source, writer, shutdown: stop };
+                match apply::batch(&records, &decode, &apply, on_dead_letter, io).await {
+                    Ok(Applied::All { dead_letters }) => {
+                        total = total + Consumption { records: records.len() as u64, dead_letters };
+                        source.settle(&records);
+                    }
+                    Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
+                    Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
+                    // Both results mean that `stop` is cancelled: a failed dead-letter write is retried until then, and
+                    // returns its error only then. The batch's offsets stay uncommitted.
+                    Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(total)
+        };
+        let run = async |mut member: Member| {
             // Stop all members when one stops. Otherwise the stopped member's partitions would go unread until the
             // group rebalanced.
             let _stop_all_members = shutdown.clone().drop_guard();
             let mut total = Consumption::default();
             loop {
-                let records = match source.collect(mode, &shutdown).await? {
-                    Collected::Records(records) => records,
-                    Collected::End => break,
+                // A member whose certificates have changed stops as it would at shutdown, and is then replaced.
+                let stop = shutdown.child_token();
+                let outdated = member.source.until_outdated().map(|()| stop.cancel());
+                total = tokio::select! {
+                    consumed = consume(&mut member, &stop) => total + consumed?,
+                    never = outdated.then(|()| pending::<Infallible>()) => match never {},
                 };
-                let io = BatchIo { source: &mut source, writer: &mut writer, shutdown: &shutdown };
-                match apply::batch(&records, &decode, &apply, on_dead_letter, io).await {
-                    Ok(Applied::All { dead_letters }) => {
-                        total.records += records.len() as u64;
-                        total.dead_letters += dead_letters;
-                        source.settle(&records);
-                    }
-                    Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
-                    Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
-                    // Both results mean that shutdown has begun. A failed dead-letter write is retried until shutdown,
-                    // so `Error::DeadLetter` cannot occur earlier. The batch's offsets stay uncommitted.
-                    Ok(Applied::Stopped) | Err(Error::DeadLetter(_)) => break,
-                    Err(error) => return Err(error),
+                if !stop.is_cancelled() {
+                    member.source.leave().await;
+                    return Ok::<_, Error>(total);
                 }
+                let Some(source) = member.source.replace(&shutdown).await else { return Ok(total) };
+                member.source = source;
             }
-            source.leave().await;
-            Ok::<_, Error>(total)
         };
         let results = join_all(self.members.into_iter().map(run)).await;
         results.into_iter().try_fold(Consumption::default(), |sum, result| Ok(sum + result?))

@@ -2,17 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rdkafka::{
-    Offset, TopicPartitionList,
-    consumer::{BaseConsumer, Consumer as _},
-};
+use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _};
 
-use crate::{Error, KafkaOptions, admin, client_log::LogContext};
+use crate::{Error, KafkaOptions, admin, plain_client::LongLived};
 
 /// A client that polls one topic's end offsets. It reuses its connection and covers all partitions with one request, so
 /// frequent polling puts little load on the broker.
 pub struct Ends {
-    consumer: Arc<BaseConsumer<LogContext>>,
+    consumer: Arc<LongLived>,
     topic: String,
     partitions: i32,
     timeout: Duration,
@@ -26,12 +23,8 @@ impl Ends {
     pub async fn of(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<Self, Error> {
         let found = admin::topics(options, timeout).await?.get(topic).copied();
         let partitions = found.ok_or_else(|| Error::NoTopic(topic.to_owned()))?;
-        let consumer = options
-            .client("brew-ends")
-            .create_with_context(LogContext)
-            .map_err(Error::kafka("failed to create a metadata client"))?;
         Ok(Self {
-            consumer: Arc::new(consumer),
+            consumer: Arc::new(LongLived::new(options, options.client("brew-ends"))?),
             topic: topic.to_owned(),
             partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
             timeout,
@@ -54,7 +47,7 @@ impl Ends {
     }
 
     async fn fetch_sum(&self) -> Result<i64, Error> {
-        let (consumer, timeout) = (Arc::clone(&self.consumer), self.timeout);
+        let timeout = self.timeout;
         let mut request = TopicPartitionList::new();
         for partition in 0..self.partitions {
             // `offsets_for_times` treats the offset in the request as a timestamp to look up. The special value
@@ -64,7 +57,7 @@ impl Ends {
                 .map_err(Error::kafka("failed to add a partition to the offset request"))?;
         }
         let response =
-            tokio::task::spawn_blocking(move || consumer.offsets_for_times(request, timeout)).await?;
+            self.consumer.run(move |client| Ok(client.offsets_for_times(request, timeout))).await?;
         let mut sum = 0;
         for partition in response.map_err(Error::kafka("failed to fetch end offsets"))?.elements() {
             partition.error().map_err(Error::kafka("failed to fetch a partition's end offset"))?;

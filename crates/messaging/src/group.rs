@@ -4,12 +4,16 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use rdkafka::{
     Offset, TopicPartitionList,
-    consumer::{BaseConsumer, CommitMode, Consumer as _},
+    consumer::{CommitMode, Consumer as _},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, KafkaOptions, client_log::LogContext, consumer::tracking};
+use crate::{
+    Error, KafkaOptions,
+    consumer::tracking,
+    plain_client::{LongLived, Plain},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -91,7 +95,7 @@ pub struct Committed {
 
 /// A client for one group's offsets. Topics that do not exist are left out of every result.
 pub struct Group {
-    client: Arc<BaseConsumer<LogContext>>,
+    client: Arc<LongLived>,
     /// Dropping this sender makes a background task close the client on a blocking thread. The task must hold the last
     /// reference to the client. This field must therefore come last, so that the `client` field is dropped before it.
     _alive: tokio::sync::oneshot::Sender<()>,
@@ -111,9 +115,7 @@ impl Group {
             .set("session.timeout.ms", TIMEOUT.as_millis().to_string())
             // Make the end offsets include the records of open transactions.
             .set("isolation.level", "read_uncommitted");
-        let client = Arc::new(
-            config.create_with_context(LogContext).map_err(Error::kafka("create an offsets client"))?,
-        );
+        let client = Arc::new(LongLived::new(options, config)?);
         let (alive, dropped) = tokio::sync::oneshot::channel();
         let last_owner = Arc::clone(&client);
         tokio::spawn(async move {
@@ -179,15 +181,14 @@ impl Group {
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn is_stable(&self, name: &str) -> Result<bool, Error> {
-        let (client, name) = (Arc::clone(&self.client), name.to_owned());
-        let describe = move || {
-            Ok(client
-                .fetch_group_list(Some(&name), TIMEOUT)?
-                .groups()
-                .iter()
-                .any(|group| group.state() == "Stable"))
+        let name = name.to_owned();
+        let describe = move |client: &Plain| {
+            let found = client
+                .fetch_group_list(Some(&name), TIMEOUT)
+                .map_err(Error::kafka("describe a consumer group"))?;
+            Ok(found.groups().iter().any(|group| group.state() == "Stable"))
         };
-        tokio::task::spawn_blocking(describe).await?.map_err(Error::kafka("describe a consumer group"))
+        self.client.run(describe).await
     }
 
     /// Commits `offsets` with `metadata`. The group must have no members.
@@ -219,23 +220,23 @@ impl Group {
         &self,
         context: &'static str,
         topics: &[String],
-        request: impl FnOnce(&BaseConsumer<LogContext>, TopicPartitionList) -> KafkaResult<T> + Send + 'static,
+        request: impl FnOnce(&Plain, TopicPartitionList) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let (client, topics) = (Arc::clone(&self.client), topics.to_owned());
-        tokio::task::spawn_blocking(move || {
+        let topics = topics.to_owned();
+        let run = move |client: &Plain| {
             // Drain the client's event queue, in which connection errors would otherwise pile up.
             while client.poll(Duration::from_millis(1)).is_some() {}
-            let partitions = partitions(&client, &topics)?;
+            let partitions = partitions(client, &topics)?;
             if partitions.count() == 0 {
                 return Ok(T::default());
             }
-            request(&client, partitions).map_err(Error::kafka(context))
-        })
-        .await?
+            request(client, partitions).map_err(Error::kafka(context))
+        };
+        self.client.run(run).await
     }
 }
 
-fn partitions(client: &BaseConsumer<LogContext>, topics: &[String]) -> Result<TopicPartitionList, Error> {
+fn partitions(client: &Plain, topics: &[String]) -> Result<TopicPartitionList, Error> {
     let mut list = TopicPartitionList::new();
     for name in topics {
         // Request each topic by name, because a request for all topics silently omits a topic if an ACL denies access

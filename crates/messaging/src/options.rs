@@ -6,7 +6,10 @@ use rdkafka::ClientConfig;
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-use crate::Partitioner;
+use crate::{
+    Partitioner,
+    login::{Login, SECRET_PROPERTIES, secret_source},
+};
 
 /// The connection settings that producers, consumers and admin clients share.
 #[derive(Debug, Clone, Deserialize)]
@@ -22,6 +25,9 @@ pub struct KafkaOptions {
     pub partitions: usize,
     /// Additional librdkafka properties, such as `security_protocol`, `sasl_username` or `compression_type`. Their
     /// names are written with `_` in place of `.`. A property cannot be set here if Brew's guarantees depend on it.
+    ///
+    /// Brew adds `sasl_password_file` and `sasl_password_command` for a password that changes, and `sasl_token_file`
+    /// and `sasl_token_command` for an OAUTHBEARER token.
     #[serde(deserialize_with = "checked_properties")]
     pub client: BTreeMap<String, SecretString>,
 }
@@ -73,12 +79,20 @@ fn checked_properties<'de, D: Deserializer<'de>>(
     settings: D,
 ) -> Result<BTreeMap<String, SecretString>, D::Error> {
     let settings = BTreeMap::<String, SecretString>::deserialize(settings)?;
+    let mut secret_key = None;
     for (key, value) in &settings {
         let refuse = |problem| D::Error::custom(format!("`{key}` {problem}"));
         let name =
             property(key).ok_or_else(|| refuse("cannot be changed, because Brew's guarantees rest on it"))?;
         if name == PARTITIONER && Partitioner::from_property(value.expose_secret()).is_none() {
             return Err(refuse("must be murmur2_random or consistent_random"));
+        }
+        if SECRET_PROPERTIES.contains(&name.as_str()) {
+            secret_source(&name, value.expose_secret()).ok_or_else(|| refuse("must have balanced quotes"))?;
+            if let Some(other) = secret_key.replace(key) {
+                return Err(D::Error::custom(format!("`{key}` and `{other}` cannot both be set")));
+            }
+            continue;
         }
         let accepted = ClientConfig::new().set(name, value.expose_secret()).create_native_config();
         accepted.map_err(|_| refuse("is not a librdkafka property, or has an invalid value"))?;
@@ -147,7 +161,7 @@ impl KafkaOptions {
         self.client.iter().filter_map(|(key, value)| Some((property(key)?, value.expose_secret())))
     }
 
-    fn value_of(&self, wanted: &str) -> Option<&str> {
+    pub(crate) fn value_of(&self, wanted: &str) -> Option<&str> {
         self.properties().find(|(name, _)| name == wanted).map(|(_, value)| value)
     }
 
@@ -169,8 +183,12 @@ impl KafkaOptions {
 
     /// Applies the user's librdkafka properties from the `kafka.client` setting on top of Brew's defaults in `config`.
     pub(crate) fn with_overrides(&self, mut config: ClientConfig) -> ClientConfig {
-        let passed = self.properties().filter(|(name, _)| name != PARTITIONER && name != CREATE_TOPICS);
+        let is_brews =
+            |name: &str| [PARTITIONER, CREATE_TOPICS].contains(&name) || SECRET_PROPERTIES.contains(&name);
+        let passed = self.properties().filter(|(name, _)| !is_brews(name));
         config.extend(passed.map(|(name, value)| (name, value.to_owned())));
+        config
+            .extend(Login::of(self).first_password().map(|password| ("sasl.password".to_owned(), password)));
         config
     }
 
@@ -236,6 +254,7 @@ mod tests {
         {
             assert!(checked(key, "1").unwrap_err().to_string().contains(key));
         }
+        assert!(checked("sasl_token_command", "'open").unwrap_err().to_string().contains("balanced quotes"));
         assert!(checked("partitioner", "random").unwrap_err().to_string().contains("must be murmur2_random"));
     }
 }

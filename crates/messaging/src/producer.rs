@@ -23,6 +23,7 @@ mod transaction;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -33,7 +34,7 @@ use rdkafka::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::Instant};
 
-use crate::{Error, Headers, KafkaOptions, Partitioner};
+use crate::{Error, Headers, KafkaOptions, Partitioner, login::Login};
 
 pub use acks::Ack;
 use acks::Acks;
@@ -115,6 +116,7 @@ impl Producer {
     /// # Errors
     /// Returns an error if the settings are invalid, or if the broker is unreachable or refuses the connection.
     pub async fn connect(options: &KafkaOptions, client_id: &str, timeout: Duration) -> Result<Self, Error> {
+        Login::loaded(options).await?;
         let mut producer = Self::create(options, &options.producer(client_id))?;
         let ready = producer.refresh_topics(timeout).await;
         producer.retire_on_error(ready).await
@@ -125,9 +127,20 @@ impl Producer {
         let acks = Acks::default();
         let client = BaseProducer::from_config_and_context(config, acks.clone());
         let client = Arc::new(client.map_err(Error::kafka("failed to create a producer"))?);
+        let mut login = Login::of(options);
+        login.apply(client.client());
+        // Discard librdkafka's request for a token, which `poll_events` would take for the end of the queue.
+        client.poll(Duration::ZERO);
         let (alive, dropped) = oneshot::channel();
+        let (followed, kafka) = (Arc::clone(&client), options.clone());
+        let keep_up_to_date = async move {
+            tokio::select! {
+                never = login.clone().follow(followed.client()) => never,
+                never = login.check_new_certificates(&kafka) => never,
+            }
+        };
         Ok(Self {
-            close_task: tokio::spawn(close_when_dropped(client.clone(), dropped)),
+            close_task: tokio::spawn(close_when_dropped(client.clone(), dropped, keep_up_to_date)),
             client,
             _alive: alive,
             acks,
@@ -376,11 +389,18 @@ impl Producer {
     }
 }
 
-/// Closes the client when its producer is retired or dropped, even in the middle of a batch. The close is a blocking
-/// call, so it runs on a blocking thread.
-async fn close_when_dropped(client: Arc<BaseProducer<Acks>>, dropped: oneshot::Receiver<()>) {
-    // No value is ever sent. The wait ends when the sender is dropped.
-    let _dropped = dropped.await;
+/// Runs `meanwhile` until the `Producer` is retired or dropped, and then closes the client, even in the middle of a
+/// batch. The close is a blocking call, so it runs on a blocking thread.
+async fn close_when_dropped(
+    client: Arc<BaseProducer<Acks>>,
+    dropped: oneshot::Receiver<()>,
+    meanwhile: impl Future<Output = Infallible>,
+) {
+    tokio::select! {
+        // No value is ever sent. The wait ends when the sender is dropped.
+        _dropped = dropped => {}
+        never = meanwhile => match never {},
+    }
     let closing = tokio::task::spawn_blocking(move || {
         client.purge(PurgeConfig::default().queue().inflight());
         drop(client);

@@ -6,15 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rdkafka::{
-    Message as _, Offset, TopicPartitionList,
-    consumer::{BaseConsumer, Consumer as _},
-    error::KafkaError,
-};
+use rdkafka::{Message as _, Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaError};
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Offsets, Received, admin, client_log::LogContext};
+use crate::{
+    Error, KafkaOptions, Offsets, Received, admin,
+    login::Login,
+    plain_client::{self, Plain},
+};
 
 /// The longest wait for a record in one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
@@ -176,9 +176,10 @@ pub async fn follow(
     shutdown: CancellationToken,
 ) -> Result<JoinHandle<Result<(), Error>>, Error> {
     let ends = admin::offsets(options, topic, timeout).await?;
-    let consumer = assigned_consumer(options, topic, ends.iter().map(|range| Some(range.end)))?;
+    let (consumer, mut login) = assigned_consumer(options, topic, ends.iter().map(|range| Some(range.end)))?;
     Ok(tokio::task::spawn_blocking(move || {
         while !shutdown.is_cancelled() {
+            login.update(consumer.client());
             match consumer.poll(POLL_TIMEOUT) {
                 Some(Ok(message)) => visit(Received::from_message(&message)),
                 Some(Err(error)) => fail_if_fatal(error)?,
@@ -195,7 +196,7 @@ fn assigned_consumer(
     options: &KafkaOptions,
     topic: &str,
     starts: impl Iterator<Item = Option<i64>>,
-) -> Result<BaseConsumer<LogContext>, Error> {
+) -> Result<(Plain, Login), Error> {
     let mut config = options.client("brew-reader");
     config.set("group.id", "brew-reader").set("enable.auto.commit", "false");
     config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
@@ -208,8 +209,7 @@ fn assigned_consumer(
         .set("queued.max.messages.kbytes", "2048")
         .set("fetch.message.max.bytes", "131072")
         .set("fetch.queue.backoff.ms", "5");
-    let consumer: BaseConsumer<LogContext> =
-        config.create_with_context(LogContext).map_err(Error::kafka("failed to create a topic reader"))?;
+    let (consumer, login) = plain_client::create(options, &config)?;
     let mut list = TopicPartitionList::new();
     for (partition, first_offset) in (0_i32..).zip(starts) {
         let Some(first_offset) = first_offset else { continue };
@@ -217,7 +217,7 @@ fn assigned_consumer(
             .map_err(Error::kafka("failed to assign a partition"))?;
     }
     consumer.assign(&list).map_err(Error::kafka("failed to assign partitions"))?;
-    Ok(consumer)
+    Ok((consumer, login))
 }
 
 /// Calls `visit` for each record in `ranges`, which has one offset range per partition. All partitions are read
@@ -233,7 +233,7 @@ fn read_ranges(
         return Ok(());
     }
     let first_offset_of = |range: &Range<i64>| (!range.is_empty()).then_some(range.start);
-    let consumer = assigned_consumer(options, topic, ranges.iter().map(first_offset_of))?;
+    let (consumer, mut login) = assigned_consumer(options, topic, ranges.iter().map(first_offset_of))?;
     let partitions = (0_i32..).zip(ranges).filter(|(_, range)| !range.is_empty());
     let mut unfinished: BTreeSet<i32> = partitions.map(|(partition, _)| partition).collect();
     let end = |partition: i32| {
@@ -242,6 +242,7 @@ fn read_ranges(
     let mut deadline = Instant::now() + timeout;
     let mut last_error = None;
     while !unfinished.is_empty() {
+        login.update(consumer.client());
         match consumer.poll(POLL_TIMEOUT) {
             Some(Ok(message)) => {
                 last_error = None;

@@ -44,7 +44,7 @@ async fn describe<T>(
     let resources: Vec<ResourceSpecifier<'_>> =
         topics.iter().map(|topic| ResourceSpecifier::Topic(topic)).collect();
     let admin_options = AdminOptions::new().request_timeout(Some(timeout));
-    let admin = admin_client(options)?;
+    let admin = admin_client(options).await?;
     let found = admin.describe_configs(&resources, &admin_options).await;
     // Drop the client on a blocking thread, because closing it blocks.
     tokio::task::spawn_blocking(move || drop(admin)).await?;

@@ -33,7 +33,7 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 
 /// Updates the lag gauge and the stalled partitions from librdkafka's statistics, which arrive every five seconds.
 pub(super) struct MemberContext {
-    group: String,
+    pub(super) group: String,
     member: usize,
     unfetched: Mutex<Unfetched>,
     expected: Mutex<ExpectedOffsets>,

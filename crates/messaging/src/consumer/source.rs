@@ -15,10 +15,10 @@ use rdkafka::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Offsets, Received};
+use crate::{Error, KafkaOptions, Offsets, Received, login::Login};
 
 use super::{
-    ConsumeMode, ConsumerOptions, Step,
+    ConsumeMode, ConsumerOptions, Step, backoff,
     context::MemberContext,
     tracking::{ExpectedOffsets, METADATA},
 };
@@ -43,6 +43,8 @@ pub(super) enum Collected {
 
 pub(super) struct Source {
     inner: Arc<StreamConsumer<MemberContext>>,
+    kafka: KafkaOptions,
+    login: Login,
     options: ConsumerOptions,
     /// Records that arrived during a retry delay. They start the next batch.
     buffered: VecDeque<Received>,
@@ -55,7 +57,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(kafka: &KafkaOptions, options: &ConsumerOptions, name: &str) -> Result<Self, Error> {
-        let mut config = kafka.client(name);
+        let (mut login, mut config) = (Login::of(kafka), kafka.client(name));
         config
             .set("group.id", &options.group)
             // Store an offset only after its record is applied or dead-lettered, and let librdkafka commit the stored
@@ -87,16 +89,47 @@ impl Source {
             .set("statistics.interval.ms", "5000");
         let inner = kafka.with_overrides(config).create_with_context(MemberContext::new(name));
         let inner: StreamConsumer<_> = inner.map_err(Error::kafka("failed to create a consumer"))?;
+        login.apply(inner.client());
         let topics: Vec<&str> = options.topics.iter().map(String::as_str).collect();
         inner.subscribe(&topics).map_err(Error::kafka("failed to subscribe"))?;
         Ok(Self {
             inner: Arc::new(inner),
+            kafka: kafka.clone(),
+            login,
             options: options.clone(),
             buffered: VecDeque::new(),
             recent_batch_size: None,
             is_tracked: false,
             next_offset_check: Instant::now(),
         })
+    }
+
+    /// Keeps the client's password or token up to date. Completes when the member must be replaced, because its
+    /// certificates have changed.
+    pub(super) fn until_outdated(&self) -> impl Future<Output = ()> + use<> {
+        let (inner, kafka, login) = (Arc::clone(&self.inner), self.kafka.clone(), self.login.clone());
+        async move {
+            let mut certificates = login.clone();
+            tokio::select! {
+                () = certificates.until_new_certificates(&kafka) => {}
+                never = login.follow(inner.client()) => match never {},
+            }
+        }
+    }
+
+    /// Leaves the group, and joins it again with a new client. Returns `None` if `shutdown` comes first.
+    pub(super) async fn replace(self, shutdown: &CancellationToken) -> Option<Self> {
+        let (kafka, options, is_tracked) = (self.kafka.clone(), self.options.clone(), self.is_tracked);
+        let name = self.inner.context().group.clone();
+        self.leave().await;
+        for delay in backoff().take_while(|_| !shutdown.is_cancelled()) {
+            match Self::new(&kafka, &options, &name) {
+                Ok(source) => return Some(Self { is_tracked, ..source }),
+                Err(error) => tracing::warn!(error = telemetry::chain(&error), "failed to rejoin; retrying"),
+            }
+            shutdown.run_until_cancelled(tokio::time::sleep(delay)).await;
+        }
+        None
     }
 
     /// Waits for the next batch. Returns an empty batch to signal that the offsets in the database are due to be

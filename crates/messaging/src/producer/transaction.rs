@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rdkafka::producer::{BaseProducer, Producer as _};
 
-use crate::{Error, KafkaOptions};
+use crate::{Error, KafkaOptions, login::Login};
 
 use super::{ACK_POLL_INTERVAL, Acks, Producer};
 
@@ -24,6 +24,7 @@ impl Producer {
         transactional_id: &str,
         (timeout, transaction_timeout): (Duration, Duration),
     ) -> Result<Self, Error> {
+        Login::loaded(options).await?;
         let mut config = options.producer(client_id);
         let transaction_ms = transaction_timeout.as_millis().to_string();
         config

@@ -31,6 +31,17 @@ async fn kafka_client_connects_to_a_sasl_listener_only_with_valid_credentials() 
         assert!(error.to_string().contains("SASL authentication failed"), "{error}");
     }
     assert!(!format!("{:?}", login("lovelace")).contains("lovelace"));
+
+    // A client that is already running follows its password file.
+    let (folder, mut rotating) = (tempfile::tempdir().unwrap(), login("outdated"));
+    let file = folder.path().join("password");
+    std::fs::write(&file, "byron").unwrap();
+    rotating.client.insert("sasl_password_file".to_owned(), file.to_str().unwrap().into());
+    let (group, topics) = (messaging::Group::new(&rotating, "readers").unwrap(), ["missing".to_owned()]);
+    assert!(group.ends(&topics).await.is_err());
+    std::fs::write(&file, "lovelace").unwrap();
+    testkit::until("the new password to be used", async || group.ends(&topics).await.ok()).await;
+
     let client = [("sasl_pasword".to_owned(), "lovelace".into())].into();
     let misspelt = admin::topics(&KafkaOptions { client, ..anonymous }, Duration::from_secs(2)).await;
     let message = telemetry::chain(&misspelt.unwrap_err());
