@@ -1,19 +1,17 @@
-//! Caches the token issuer's public keys. When the keys are out of date, the next request reloads them, so a key
-//! rotation needs no restart.
+//! Caches the token issuer's public keys. A background task reloads them, so a key rotation needs no restart, and a
+//! request with a known key never waits for the issuer.
 
-use std::{
-    collections::HashMap,
-    path::PathBuf,
-    sync::{PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use jsonwebtoken::{
     DecodingKey,
     jwk::{JwkSet, PublicKeyUse},
 };
 use reqwest::Url;
-use tokio::{sync::Mutex, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout},
+};
 
 use crate::Denied;
 
@@ -21,7 +19,7 @@ use crate::Denied;
 /// until the next successful reload.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// A token that is signed with an unknown key triggers a reload of the keys, but only if the last reload was at least
-/// this long ago.
+/// this long ago. A failed reload is repeated after this time too.
 const MIN_AGE: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_BYTES: usize = 1 << 20;
@@ -43,59 +41,77 @@ enum Source {
     Url(reqwest::Client, Url),
 }
 
-struct Attempt {
-    at: Instant,
-    succeeded: bool,
+/// The latest keys that could be loaded, and the result of the latest attempt.
+struct Loaded {
+    by_id: HashMap<String, DecodingKey>,
+    attempted_at: Instant,
+    has_failed: bool,
 }
 
 pub(crate) struct Keys {
-    source: Source,
-    by_id: RwLock<HashMap<String, DecodingKey>>,
-    /// The most recent attempt to load the keys. The mutex is held during a reload, so only one runs at a time.
-    last: Mutex<Attempt>,
+    loaded: watch::Receiver<Loaded>,
+    reload_wanted: Arc<Notify>,
 }
 
 impl Keys {
     /// Loads the keys from `location`, which is a file path or a URL. A file that cannot be loaded is an error. A
     /// failed download is only logged, so that the service can start while the issuer is down.
     pub(crate) async fn new(location: &str) -> Result<Self, LoadError> {
-        let last = Mutex::new(Attempt { at: Instant::now(), succeeded: false });
-        let keys = Self { source: Source::new(location)?, by_id: RwLock::default(), last };
-        let loaded = keys.reload(&mut *keys.last.lock().await).await;
-        if matches!(keys.source, Source::File(_)) {
-            loaded?;
+        let (source, reload_wanted) = (Source::new(location)?, Arc::new(Notify::new()));
+        let empty = Loaded { by_id: HashMap::new(), attempted_at: Instant::now(), has_failed: true };
+        let (sender, loaded) = watch::channel(empty);
+        let first = reload(&source, &sender).await;
+        if matches!(source, Source::File(_)) {
+            first?;
         }
-        Ok(keys)
+        tokio::spawn(keep_reloading(source, sender, Arc::clone(&reload_wanted)));
+        Ok(Self { loaded, reload_wanted })
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        !self.loaded.borrow().by_id.is_empty()
     }
 
     pub(crate) async fn find(&self, id: &str) -> Result<DecodingKey, Denied> {
-        let cached = || self.by_id.read().unwrap_or_else(PoisonError::into_inner).get(id).cloned();
-        let (mut last, max_age) = match cached() {
-            None => (self.last.lock().await, MIN_AGE),
-            Some(key) => match self.last.try_lock() {
-                Ok(last) => (last, MAX_AGE),
-                // Another request is reloading the keys. Use the cached key instead of waiting for the reload.
-                Err(_) => return Ok(key),
-            },
+        let mut loaded = self.loaded.clone();
+        let needs_reload = {
+            let latest = loaded.borrow_and_update();
+            !latest.by_id.contains_key(id) && latest.attempted_at.elapsed() >= MIN_AGE
         };
-        if last.at.elapsed() >= max_age {
-            let _logged = self.reload(&mut last).await;
+        if needs_reload {
+            self.reload_wanted.notify_one();
+            loaded.changed().await.map_err(|_| Denied::KeysUnavailable)?;
         }
-        cached().ok_or(if last.succeeded {
-            Denied::BadToken("is signed with an unknown key")
-        } else {
-            Denied::KeysUnavailable
+        let latest = loaded.borrow();
+        latest.by_id.get(id).cloned().ok_or(match latest.has_failed {
+            true => Denied::KeysUnavailable,
+            false => Denied::BadToken("is signed with an unknown key"),
         })
     }
+}
 
-    /// Loads the keys again and records the attempt in `last`. If loading fails, the previous keys stay in use.
-    async fn reload(&self, last: &mut Attempt) -> Result<(), LoadError> {
-        let loaded = self.source.load().await;
-        *last = Attempt { at: Instant::now(), succeeded: loaded.is_ok() };
-        let keys = loaded.inspect_err(|error| tracing::warn!(?error, "failed to load `auth.jwks`"))?;
-        *self.by_id.write().unwrap_or_else(PoisonError::into_inner) = keys;
-        Ok(())
+/// Reloads the keys until the [`Keys`] are dropped.
+async fn keep_reloading(source: Source, loaded: watch::Sender<Loaded>, wanted: Arc<Notify>) {
+    while !loaded.is_closed() {
+        sleep(MIN_AGE).await;
+        if !loaded.borrow().has_failed {
+            let _wanted_or_due = timeout(MAX_AGE - MIN_AGE, wanted.notified()).await;
+        }
+        let _logged = reload(&source, &loaded).await;
     }
+}
+
+/// Loads the keys and records the attempt. If loading fails, the previous keys stay in use.
+async fn reload(source: &Source, loaded: &watch::Sender<Loaded>) -> Result<(), LoadError> {
+    let mut result = source.load().await;
+    credentials::report_failing("auth.jwks", result.is_err());
+    loaded.send_modify(|loaded| {
+        (loaded.attempted_at, loaded.has_failed) = (Instant::now(), result.is_err());
+        if let Ok(keys) = &mut result {
+            loaded.by_id = std::mem::take(keys);
+        }
+    });
+    result.map(drop).inspect_err(|error| tracing::warn!(?error, "failed to load `auth.jwks`"))
 }
 
 impl Source {

@@ -3,10 +3,13 @@
 mod caller;
 mod keys;
 mod options;
+mod quota;
+mod tls;
 mod verifier;
 
 use std::{net::SocketAddr, sync::Arc};
 
+use rustls::ServerConfig;
 use tonic::{
     metadata::MetadataMap,
     transport::{Identity, Server, ServerTlsConfig},
@@ -14,6 +17,8 @@ use tonic::{
 
 pub use caller::{Caller, Denied};
 pub use options::{Options, load};
+pub use quota::{Quota, Share};
+pub use verifier::MAX_TOKEN_BYTES;
 use verifier::Verifier;
 
 /// An `[auth]` or `[tls]` setting is invalid, or names a file that cannot be used.
@@ -45,26 +50,19 @@ pub struct Certificate {
 pub struct Guard {
     verifier: Option<Arc<Verifier>>,
     certificate: Option<Certificate>,
+    tls: Option<Arc<ServerConfig>>,
 }
 
 impl Guard {
     /// Creates a guard. Validates the settings, and loads the configured signing keys and TLS certificate.
     pub async fn new(options: &Options) -> Result<Self, Error> {
         let mut guard =
-            Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), certificate: None };
+            Self { verifier: Verifier::new(&options.auth).await?.map(Arc::new), ..Self::default() };
         if options.tls.is_set() {
             // rustls cannot choose a default crypto provider by itself, because two are linked in. Install aws-lc-rs.
             let _already_installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
-            let read =
-                async |setting, path| tokio::fs::read(path).await.map_err(|error| Error::new(setting, error));
-            guard.certificate = Some(Certificate {
-                chain: read("tls.cert_file", &options.tls.cert_file).await?,
-                key: read("tls.key_file", &options.tls.key_file).await?,
-            });
-            let mismatch = |_| {
-                Error::new("tls.key_file", "it must be the PEM key of the certificate in `tls.cert_file`")
-            };
-            guard.secure(Server::builder()).map_err(mismatch)?;
+            let (certificate, config) = tls::load(&options.tls).await?;
+            (guard.certificate, guard.tls) = (Some(certificate), Some(config));
         }
         Ok(guard)
     }
@@ -88,12 +86,23 @@ impl Guard {
         self.verifier.is_some()
     }
 
-    /// Returns the listener's certificate, or `None` if TLS is off.
+    /// Whether requests can be served. That is not so while the token issuer's keys have never been loaded.
+    pub fn is_ready(&self) -> bool {
+        self.verifier.as_ref().is_none_or(|verifier| verifier.has_keys())
+    }
+
+    /// Returns a TLS configuration that always serves the latest valid certificate, or `None` if TLS is off.
+    pub fn tls(&self) -> Option<Arc<ServerConfig>> {
+        self.tls.clone()
+    }
+
+    /// Returns the listener's certificate as it was when the guard was created, or `None` if TLS is off.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.certificate.as_ref()
     }
 
-    /// Adds TLS to a gRPC server, if TLS is on.
+    /// Adds TLS to a gRPC server, if TLS is on. That server keeps its first certificate, unlike one that uses
+    /// [`Self::tls`].
     pub fn secure(&self, server: Server) -> Result<Server, tonic::transport::Error> {
         let Some(Certificate { chain, key }) = &self.certificate else { return Ok(server) };
         let handshake = std::time::Duration::from_secs(10);

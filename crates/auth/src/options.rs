@@ -18,8 +18,17 @@ pub(crate) struct Tokens {
     pub(crate) jwks: String,
     pub(crate) issuer: String,
     pub(crate) audience: String,
+    #[serde(default = "standard_audience_claim")]
+    pub(crate) audience_claim: String,
     pub(crate) algorithms: Vec<Algorithm>,
+    #[serde(default)]
+    pub(crate) operator_claim: String,
     pub(crate) operator_scope: String,
+}
+
+/// Programs that were written for version 1.0.0 pass their own defaults, which lack this key.
+fn standard_audience_claim() -> String {
+    "aud".to_owned()
 }
 
 impl Tokens {

@@ -1,13 +1,18 @@
 //! The access rules: valid tokens and allowed host names. `middleware` applies them to each request.
 
 use auth::{Caller, Denied, Guard};
-use axum::http::{HeaderMap, HeaderValue, uri::Authority};
+use axum::{
+    http::{HeaderMap, HeaderValue, uri::Authority},
+    response::AppendHeaders,
+};
 use secrecy::{ExposeSecret, SecretString};
 use subtle::ConstantTimeEq;
 
 use crate::error::Error;
 
-pub(crate) const COOKIE: &str = "brew_console";
+const COOKIE: &str = "brew_console";
+/// A longer token is split over several cookies, because browsers discard a cookie of more than 4,096 bytes.
+const COOKIE_BYTES: usize = 4000;
 
 /// The rules that decide who may use the console, and what they may do.
 pub struct Access {
@@ -82,12 +87,33 @@ impl Access {
     }
 }
 
-/// Reads the request's token from the `Authorization` header, or else from the cookie that the sign-in page sets.
-pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
-    let mut cookies =
-        headers.get_all("cookie").iter().flat_map(HeaderValue::to_str).flat_map(|line| line.split(';'));
-    let in_cookie = || cookies.find_map(|cookie| cookie.trim().strip_prefix(COOKIE)?.strip_prefix('='));
-    header(headers, "authorization").and_then(auth::bearer).or_else(in_cookie)
+/// Reads the request's token from the `Authorization` header, or else from the cookies that the sign-in page sets.
+pub(crate) fn token(headers: &HeaderMap) -> Option<String> {
+    let cookie = |name: String| {
+        let lines = headers.get_all("cookie").iter().flat_map(HeaderValue::to_str);
+        lines
+            .flat_map(|line| line.split(';'))
+            .find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))
+    };
+    let in_cookies =
+        || Some(cookie_names().map_while(cookie).collect()).filter(|token: &String| !token.is_empty());
+    header(headers, "authorization").and_then(auth::bearer).map(str::to_owned).or_else(in_cookies)
+}
+
+/// Returns the `Set-Cookie` headers that store `token`, which must be ASCII. They remove any previous token.
+pub(crate) fn set_cookies(token: &str, is_https: bool) -> AppendHeaders<Vec<(&'static str, String)>> {
+    let (mut parts, secure) = (token.as_bytes().chunks(COOKIE_BYTES), if is_https { "; Secure" } else { "" });
+    let cookie = |name| match parts.next().map(String::from_utf8_lossy) {
+        Some(part) => ("set-cookie", format!("{name}={part}; Path=/; HttpOnly; SameSite=Strict{secure}")),
+        None => ("set-cookie", format!("{name}=; Path=/; Max-Age=0")),
+    };
+    AppendHeaders(cookie_names().map(cookie).collect())
+}
+
+fn cookie_names() -> impl Iterator<Item = String> {
+    let further =
+        (1..auth::MAX_TOKEN_BYTES.div_ceil(COOKIE_BYTES)).map(|number| format!("{COOKIE}_{number}"));
+    std::iter::once(COOKIE.to_owned()).chain(further)
 }
 
 pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

@@ -22,6 +22,7 @@ mod state;
 
 use std::{sync::Arc, time::Duration};
 
+use auth::Quota;
 use axum_server::{Handle, tls_rustls::RustlsConfig};
 use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +35,8 @@ pub use routes::route_names;
 /// The maximum number of concurrent requests. It is low because most requests open database connections.
 const MAX_REQUESTS: usize = 16;
 const MAX_STREAMS: usize = 64;
+/// The limit for a request's headers. HTTP/2's default of 16 KiB is too small for the largest token.
+const MAX_HEADER_BYTES: u32 = 32 * 1024;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves the console on `listener` until `shutdown` is cancelled.
@@ -43,15 +46,13 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     options.access.validate()?;
-    let tls = match options.access.guard.certificate().cloned() {
-        Some(certificate) => Some(RustlsConfig::from_pem(certificate.chain, certificate.key).await?),
-        None => None,
-    };
+    let tls = options.access.guard.tls().map(RustlsConfig::from_config);
     let console = state::Console {
         monitor: monitor::Monitor::default(),
         options,
         action: Default::default(),
         requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+        request_quota: Quota::within(MAX_REQUESTS),
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         shutdown: shutdown.clone(),
     };
@@ -59,7 +60,11 @@ pub async fn serve(
         (routes::router(Arc::new(console)).into_make_service(), Handle::new(), listener.into_std()?);
     let serve = async {
         match tls {
-            Some(tls) => axum_server::from_tcp_rustls(listener, tls)?.handle(handle.clone()).serve(app).await,
+            Some(tls) => {
+                let mut server = axum_server::from_tcp_rustls(listener, tls)?;
+                server.http_builder().http2().max_header_list_size(MAX_HEADER_BYTES);
+                server.handle(handle.clone()).serve(app).await
+            }
             None => axum_server::from_tcp(listener)?.handle(handle.clone()).serve(app).await,
         }
     };

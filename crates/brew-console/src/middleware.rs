@@ -19,6 +19,8 @@ use crate::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_BODY_BYTES: usize = 64 * 1024;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -57,21 +59,26 @@ pub(crate) async fn admit(
         return Err(forbidden("another site cannot send changes to the console"));
     }
 
-    let mut permit = None;
+    let mut share = None;
     if audience != Audience::Anyone {
-        let visitor = access.identify(access::token(headers)).await?;
+        let visitor = access.identify(access::token(headers).as_deref()).await?;
         if audience == Audience::Operators {
             visitor.caller.require_operator()?;
         }
         if is_write && access.read_only {
             return Err(forbidden("the console is read-only"));
         }
+        share = Some(console.request_quota.take(&visitor.caller).ok_or_else(Problem::busy)?);
         request.extensions_mut().insert(visitor);
+    }
+    // Receive the body before taking a permit, so that slow uploads cannot hold all permits.
+    let (request, mut permit) = (receive_body(request).await?, None);
+    if audience != Audience::Anyone {
         let acquire = tokio::time::timeout(QUEUE_TIMEOUT, console.requests.clone().acquire_owned());
         permit = Some(acquire.await.map_err(|_| Problem::busy())?);
     }
     let handle = async move {
-        let _held = permit;
+        let _held = (permit, share);
         tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await
     };
     // Spawn a separate task for a write request, because this future is dropped if the user closes the browser tab. The
@@ -81,6 +88,17 @@ pub(crate) async fn admit(
     response.map_err(|_| {
         Problem::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out, and may be partly done")
     })
+}
+
+async fn receive_body(request: Request) -> Result<Request, Problem> {
+    let (head, body) = request.into_parts();
+    let body = tokio::time::timeout(UPLOAD_TIMEOUT, axum::body::to_bytes(body, MAX_BODY_BYTES))
+        .await
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "the request's body did not arrive in time"))?
+        .map_err(|_| {
+            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "the request's body is larger than 64 KiB")
+        })?;
+    Ok(Request::from_parts(head, body.into()))
 }
 
 /// Detects cross-site request forgery from the `Sec-Fetch-Site` and `Origin` headers. A browser sends at least one of

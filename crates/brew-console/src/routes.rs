@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use auth::Denied;
 use axum::{
     Router,
-    extract::DefaultBodyLimit,
     handler::Handler,
     middleware::from_fn_with_state,
     routing::{self, MethodRouter},
@@ -19,10 +19,8 @@ use crate::{
     pages::{self, actions, audit, failures, find, login, pipeline},
     problem::Problem,
     shop,
-    state::Console,
+    state::{App, Console},
 };
-
-const MAX_BODY_BYTES: usize = 64 * 1024;
 
 fn routes() -> Vec<Route> {
     vec![
@@ -52,8 +50,12 @@ fn routes() -> Vec<Route> {
         post("/login", Anyone, login::sign_in),
         post("/logout", Anyone, login::sign_out),
         get("/assets/{name}", Anyone, pages::asset),
-        get("/readyz", Anyone, || async { "ready" }),
+        get("/readyz", Anyone, readiness),
     ]
+}
+
+async fn readiness(console: App) -> Result<&'static str, Problem> {
+    if console.options.access.guard.is_ready() { Ok("ready") } else { Err(Denied::KeysUnavailable.into()) }
 }
 
 struct Route {
@@ -85,7 +87,6 @@ pub(crate) fn router(console: Arc<Console>) -> Router {
     }
     router
         .fallback(|| async { Problem::not_found("there is no such page") })
-        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(from_fn_with_state(console.clone(), middleware::render_errors))
         .layer(axum::middleware::map_response(middleware::add_security_headers))
         .with_state(console)

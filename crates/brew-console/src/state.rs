@@ -15,6 +15,8 @@ pub(crate) struct Console {
     pub(crate) action: Mutex<()>,
     /// Limits the concurrent requests.
     pub(crate) requests: Arc<Semaphore>,
+    /// Limits the concurrent requests of each customer.
+    pub(crate) request_quota: auth::Quota,
     /// Limits the open server-sent event streams.
     pub(crate) streams: Arc<Semaphore>,
     pub(crate) shutdown: CancellationToken,

@@ -15,6 +15,8 @@ pub use crate::compat::ending;
 /// The maximum size of a gRPC request. Larger requests are rejected before they are read, because a decoded request
 /// takes many times its size in memory. The largest valid request, an order, is half this size.
 pub const MAX_REQUEST_BYTES: usize = 64 * 1024;
+/// The maximum size of a request's metadata. The default of 16 KiB is too small for the largest bearer token.
+const MAX_METADATA_BYTES: u32 = 32 * 1024;
 /// The maximum number of concurrent HTTP/2 streams per connection. tonic sets no limit of its own.
 const MAX_STREAMS: u32 = 256;
 /// The interval between HTTP/2 keepalive pings. Without pings, a graceful shutdown would wait for clients that have
@@ -27,6 +29,7 @@ pub fn server(timeout: Duration) -> Server {
     Server::builder()
         .timeout(timeout)
         .max_concurrent_streams(MAX_STREAMS)
+        .http2_max_header_list_size(MAX_METADATA_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE))
 }
 

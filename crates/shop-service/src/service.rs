@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use auth::Guard;
 use outbox::{Wake, WakeOptions};
 use runtime::{AdminOptions, Health, Supervisor, serve_admin};
 use sea_orm::DatabaseConnection;
@@ -44,6 +45,15 @@ impl Service {
             tasks.spawn("notify", outbox::notify(db.clone(), new_events.clone(), stop.clone()));
         }
         Ok(Self { db, tasks, new_events, stop, health })
+    }
+
+    /// Keeps the service unready until `guard` can verify tokens.
+    pub fn require_signing_keys(&mut self, guard: &Guard) {
+        let guard = guard.clone();
+        let check = move || std::future::ready(guard.is_ready().then_some(()).ok_or(()));
+        let (part, health) = ("signing keys (auth.jwks)", self.health.clone());
+        health.not_ready(part, "not checked yet");
+        self.tasks.spawn("signing keys", runtime::poll_readiness(part, health, self.stop.clone(), check));
     }
 
     /// Marks start-up as complete, waits until all tasks have ended, and then closes the connection pool.

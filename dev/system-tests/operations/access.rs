@@ -186,13 +186,13 @@ async fn audit_trail_has_one_entry_for_each_operator_action() {
     assert_eq!(trail, [["restock", "1 x latte", "on-call"], ["cancel", &orders[2], "on-call"]]);
 }
 
-async fn connect(address: &str, ca: &[u8]) -> Channel {
+pub(crate) async fn connect(address: &str, ca: &[u8]) -> Channel {
     let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
     let endpoint = Channel::from_shared(format!("https://{address}")).unwrap().tls_config(tls).unwrap();
     until(address, async || endpoint.connect().await.ok()).await
 }
 
-async fn call(channel: &Channel, method: &str, order: &str, token: Option<&str>) -> Code {
+pub(crate) async fn call(channel: &Channel, method: &str, order: &str, token: Option<&str>) -> Code {
     let bearer = |mut request: Request<()>| {
         if let Some(token) = token {
             request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());

@@ -73,6 +73,7 @@ pub async fn serve_with(
     let inventory =
         Inventory { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &settings.database) };
     let api = InventoryServiceServer::new(inventory).max_decoding_message_size(MAX_REQUEST_BYTES);
+    service.require_signing_keys(&guard);
     service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
 
     service.run(settings.drain_grace_ms).await?;

@@ -2,7 +2,7 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use auth::{Caller, Guard};
+use auth::{Caller, Guard, Quota, Share};
 use database::{Gate, Permit, with_timeout};
 use events::{OrderId, Sku};
 use outbox::Wake;
@@ -48,8 +48,10 @@ pub(crate) struct Orders {
     pub(crate) wake: Wake,
     /// Limits concurrent gRPC calls to `grpc.max_calls`.
     pub(crate) call_permits: Semaphore,
+    pub(crate) call_quota: Quota,
     /// Limits open `WatchOrder` streams to `grpc.max_watches`.
     pub(crate) watch_permits: Arc<Semaphore>,
+    pub(crate) watch_quota: Quota,
     /// The restore check that `CancelOrder` waits for. It is `None` if `orders.background` is off.
     pub(crate) restore_check: Option<recovery::restore::Monitor>,
 }
@@ -57,8 +59,8 @@ pub(crate) struct Orders {
 impl Orders {
     /// Takes one of the `grpc.max_calls` permits, or returns `RESOURCE_EXHAUSTED` if none is free. Without this limit,
     /// an overload would make every gRPC call queue for a database connection until it times out.
-    fn admit(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.call_permits.try_acquire().map_err(|_| {
+    fn admit(&self, caller: &Caller) -> Result<(Share, SemaphorePermit<'_>), Status> {
+        self.call_quota.take(caller).zip(self.call_permits.try_acquire().ok()).ok_or_else(|| {
             overloaded("too many requests in progress", Duration::from_millis(fastrand::u64(50..250)))
         })
     }
@@ -72,8 +74,8 @@ impl Orders {
     }
 
     /// Takes one of the `grpc.max_calls` permits, and then waits for a database connection.
-    async fn enter(&self) -> Result<(SemaphorePermit<'_>, Permit), Status> {
-        Ok((self.admit()?, self.gate.enter().await.map_err(Error::from)?))
+    async fn enter(&self, caller: &Caller) -> Result<((Share, SemaphorePermit<'_>), Permit), Status> {
+        Ok((self.admit(caller)?, self.gate.enter().await.map_err(Error::from)?))
     }
 }
 
@@ -85,7 +87,7 @@ impl OrderService for Orders {
     ) -> Result<Response<PlaceOrderResponse>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
         self.admission.check()?;
-        let _admitted = self.admit()?;
+        let _admitted = self.admit(&caller)?;
         let body = request.into_inner();
         let lines = body
             .lines
@@ -110,7 +112,7 @@ impl OrderService for Orders {
         request: Request<GetOrderRequest>,
     ) -> Result<Response<GetOrderResponse>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        let _permit = self.enter().await?;
+        let _permit = self.enter(&caller).await?;
         let id = order_id(&request.into_inner().order_id)?;
         let order = self.own_order(&caller, id).await?;
         Ok(Response::new(GetOrderResponse { order: Some(message(order)) }))
@@ -121,7 +123,7 @@ impl OrderService for Orders {
         request: Request<ListOrdersRequest>,
     ) -> Result<Response<ListOrdersResponse>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        let _permit = self.enter().await?;
+        let _permit = self.enter(&caller).await?;
         let body = request.into_inner();
         let size = match body.page_size {
             0 => DEFAULT_PAGE,
@@ -158,7 +160,7 @@ impl OrderService for Orders {
                 .await
                 .map_err(|_| restore_check_pending())?;
         }
-        let _permit = self.enter().await?;
+        let _permit = self.enter(&caller).await?;
         let id = order_id(&request.into_inner().order_id)?;
         if caller.require_operator().is_err() {
             self.own_order(&caller, id).await?;
@@ -176,10 +178,11 @@ impl OrderService for Orders {
         request: Request<WatchOrderRequest>,
     ) -> Result<Response<Self::WatchOrderStream>, Status> {
         let caller = self.guard.caller(request.metadata()).await?;
-        let watch_permit = Arc::clone(&self.watch_permits).try_acquire_owned().map_err(|_| {
+        let watch_permit = Arc::clone(&self.watch_permits).try_acquire_owned().ok();
+        let watch_permit = watch_permit.zip(self.watch_quota.take(&caller)).ok_or_else(|| {
             Status::resource_exhausted("too many WatchOrder streams are open; poll with GetOrder instead")
         })?;
-        let _permit = self.enter().await?;
+        let _permit = self.enter(&caller).await?;
         let id = order_id(&request.into_inner().order_id)?;
         let first = self.own_order(&caller, id).await?;
         let (changes, stream) = mpsc::channel(1);

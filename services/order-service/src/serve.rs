@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use auth::Guard;
+use auth::{Guard, Quota};
 use database::Gate;
 use messaging::ConsumeMode;
 use proto::order::v1::order_service_server::OrderServiceServer;
@@ -87,9 +87,12 @@ pub async fn serve_with(
         shutdown: stop.clone(),
         wake: service.new_events.clone(),
         call_permits: Semaphore::new(settings.grpc.max_calls),
+        call_quota: Quota::within(settings.grpc.max_calls),
+        watch_quota: Quota::within(settings.grpc.max_watches),
         watch_permits: Arc::new(Semaphore::new(settings.grpc.max_watches)),
     };
     let api = OrderServiceServer::new(orders).max_decoding_message_size(MAX_REQUEST_BYTES);
+    service.require_signing_keys(&guard);
     service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
 
     Ok(service.run(settings.drain_grace_ms).await?)

@@ -74,6 +74,7 @@ pub async fn serve_with(settings: Settings, guard: Guard, shutdown: Cancellation
 
     let payments = Payments { guard: guard.clone(), db: db.clone(), gate: Gate::new(db, &settings.database) };
     let api = PaymentServiceServer::new(payments).max_decoding_message_size(MAX_REQUEST_BYTES);
+    service.require_signing_keys(&guard);
     service.tasks.spawn("grpc", serve_grpc::<_, Error>(api, guard, listener, settings.grpc.timeout_ms, stop));
 
     Ok(service.run(settings.drain_grace_ms).await?)

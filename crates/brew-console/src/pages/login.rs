@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::{Frame, Rendered, html};
 use crate::{
-    access::{COOKIE, header},
+    access::{header, set_cookies},
     problem::{Problem, Result},
     state::{App, Console},
 };
@@ -49,11 +49,9 @@ pub(crate) async fn sign_in(
     // Detect HTTPS from the `Origin` header. It contains the URL scheme that the browser used, even if a reverse proxy
     // terminates TLS.
     let is_https = header(&headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
-    let secure = if is_https { "; Secure" } else { "" };
-    let cookie = format!("{COOKIE}={token}; Path=/; HttpOnly; SameSite=Strict{secure}");
-    Ok(([("set-cookie", cookie)], Redirect::to("/")))
+    Ok((set_cookies(token, is_https), Redirect::to("/")))
 }
 
 pub(crate) async fn sign_out() -> impl IntoResponse {
-    ([("set-cookie", format!("{COOKIE}=; Path=/; Max-Age=0"))], Redirect::to("/login"))
+    (set_cookies("", false), Redirect::to("/login"))
 }
