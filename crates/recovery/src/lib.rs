@@ -8,7 +8,7 @@ pub mod progress;
 pub mod restore;
 
 use database::Migration;
-use messaging::{ApplyError, ConsumerOptions, KafkaOptions};
+use messaging::{ApplyError, ConsumerOptions, Group, KafkaOptions, Offsets, RangeReader};
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
 
 /// A shop service as this crate sees it: its database, its input topics, and the one output topic to which its outbox
@@ -43,6 +43,23 @@ impl Service {
 
     fn output(&self) -> &[String] {
         std::slice::from_ref(&self.output_topic)
+    }
+
+    /// Whether any committed input record lies between `from` and `to`. A gap between the offsets does not prove that
+    /// such a record exists. Transaction markers, aborted records and expired records also take up offsets, and a
+    /// consumer never commits those offsets.
+    async fn has_input_between(&self, group: &Group, from: &Offsets, to: &Offsets) -> Result<bool, Error> {
+        let from = group.starts(&self.consumer.topics).await?.zip(from, i64::max);
+        for topic in &self.consumer.topics {
+            if RangeReader::new(&self.kafka, topic, &from, to).next_batch().await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn dead_letter_topics(&self) -> Vec<String> {
+        self.consumer.topics.iter().map(|topic| events::topic::dead_letter(topic, self.name)).collect()
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use messaging::{Group, Offsets, RangeReader};
+use messaging::{Group, Offsets};
 use sea_orm::DbErr;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -25,8 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// and the service's own consumer.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A consumer that has processed every record can still have committed offsets below the end offsets. To detect that
-/// case, the wait for the consumer reads the gap between those offsets once every `READ_EVERY` polls. See
-/// [`Stages::has_records`].
+/// case, the wait for the consumer reads the gap between those offsets once every `READ_EVERY` polls.
 const READ_EVERY: u64 = 10;
 
 fn report_group(service: &Service, name: &str) -> Result<Group, Error> {
@@ -150,7 +149,8 @@ impl Stages {
         for poll in 0_u64.. {
             let position = self.group.committed(topics).await?.offsets.zip(&self.consumed, i64::max);
             if position.has_reached(&ends)
-                || (poll % READ_EVERY == 2 && !self.has_records(&position, &ends).await?)
+                || (poll % READ_EVERY == 2
+                    && !self.service.has_input_between(&self.group, &position, &ends).await?)
             {
                 break;
             }
@@ -158,20 +158,6 @@ impl Stages {
         }
         self.consumed.clone_from(&ends);
         Ok(ends)
-    }
-
-    /// Whether any committed record lies between `from` and `to`. A gap between the offsets does not prove that such a
-    /// record exists. Transaction markers, aborted records and expired records also take up offsets, and a consumer
-    /// never commits those offsets.
-    async fn has_records(&self, from: &Offsets, to: &Offsets) -> Result<bool, Error> {
-        let topics = &self.service.consumer.topics;
-        let from = self.group.starts(topics).await?.zip(from, i64::max);
-        for topic in topics {
-            if RangeReader::new(&self.service.kafka, topic, &from, to).next_batch().await?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Waits until all rows that are in the outbox now have been published or parked (set aside for an operator). After

@@ -6,7 +6,9 @@ mod console;
 mod find;
 mod http_proxy;
 mod journal;
+mod listeners;
 mod recovery_commands;
+mod restart;
 mod restore;
 #[path = "../shop/mod.rs"]
 mod shop;

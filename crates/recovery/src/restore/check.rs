@@ -10,6 +10,7 @@ use sea_orm::{DatabaseTransaction, TransactionTrait};
 
 use super::{
     Rebuild,
+    checkpoint::inherited_dead_letter_offsets,
     store::{self, State, record_finding},
 };
 use crate::{Error, Service};
@@ -45,13 +46,15 @@ impl<R: Rebuild> Check<'_, R> {
         let committed = committed.zip(&ends, i64::min).zip(&starts, i64::max);
         let to = if self.replay_to_end { &ends } else { &committed };
         for topic in &consumer.topics {
-            let dead_letters = self.dead_letters(topic).await?;
+            let dead_letters = self.dead_letters(topic, &from).await?;
             let mut input = RangeReader::new(kafka, topic, &from, to);
             while let Some(records) = input.next_batch().await? {
                 database::with_timeout(self.replay(records, &dead_letters, &committed)).await?;
             }
         }
-        let checkpoint = ends.iter().chain(committed.iter()).collect();
+        let dead_letters =
+            inherited_dead_letter_offsets(self.service, self.state.checkpoint.as_ref(), &committed);
+        let checkpoint = ends.iter().chain(committed.iter()).chain(dead_letters.iter()).collect();
         database::with_timeout(self.pass(&checkpoint)).await
     }
 
@@ -73,8 +76,7 @@ impl<R: Rebuild> Check<'_, R> {
             (None, Some(since)) => return Ok(self.group.at_time(topics, since).await?),
             (None, None) => return Ok(starts.clone()),
         };
-        // If a checkpoint offset is beyond the partition's end, the topic was deleted and created again. Start at 0.
-        let checkpoint = checkpoint.zip(ends, |offset, end| if offset > end { 0 } else { offset });
+        let checkpoint = within(checkpoint, ends);
         let expired: Vec<_> = starts
             .iter()
             .filter(|(topic, partition, start)| checkpoint.get(topic, *partition) < *start)
@@ -125,14 +127,18 @@ impl<R: Rebuild> Check<'_, R> {
         Ok(tx.commit().await?)
     }
 
-    /// The records of `topic` that this service has dead-lettered.
-    async fn dead_letters(&self, topic: &str) -> Result<BTreeSet<RecordId>, Error> {
+    /// The records of `topic` that this service has dead-lettered, from the offsets `from` on.
+    async fn dead_letters(&self, topic: &str, from: &Offsets) -> Result<BTreeSet<RecordId>, Error> {
         let topics = [events::topic::dead_letter(topic, self.service.name)];
         let (starts, ends) = (self.group.starts(&topics).await?, self.group.ends(&topics).await?);
+        let checkpoint = self.state.checkpoint.as_ref().map(|checkpoint| within(checkpoint, &ends));
+        let starts = starts.zip(&checkpoint.unwrap_or_default(), i64::max);
         let mut reader = RangeReader::new(&self.service.kafka, &topics[0], &starts, &ends);
         let mut found = BTreeSet::new();
         while let Some(records) = reader.next_batch().await? {
             let letters = records.into_iter().filter_map(DeadLetter::read);
+            let letters =
+                letters.filter(|letter| letter.origin.offset >= from.get(topic, letter.origin.partition));
             found.extend(letters.map(|letter| (letter.origin, letter.received.outbox_id())));
         }
         Ok(found)
@@ -251,4 +257,9 @@ impl<R: Rebuild> Check<'_, R> {
         }
         Ok(())
     }
+}
+
+/// Replaces each offset that is beyond its partition's end with 0, because that topic was deleted and created again.
+fn within(checkpoint: &Offsets, ends: &Offsets) -> Offsets {
+    checkpoint.zip(ends, |offset, end| if offset > end { 0 } else { offset })
 }

@@ -23,6 +23,7 @@
 //! Both passes are idempotent. A check can be interrupted, and several replicas can run it at once.
 
 mod check;
+mod checkpoint;
 mod store;
 
 use std::time::Duration;
@@ -36,6 +37,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Error, Service};
+use checkpoint::Checkpoints;
 pub use store::{Fence, is_fenced, record_finding};
 
 /// How often the monitor checks whether the database was restarted or restored. A failed restore check is retried at
@@ -113,10 +115,10 @@ impl Monitor {
     /// Returns an error if the Kafka client settings are invalid.
     pub async fn run(self, rebuild: impl Rebuild, shutdown: CancellationToken) -> Result<(), Error> {
         let group = Group::new(&self.service.kafka, &self.service.consumer.group)?;
-        let mut checkpoint_due = Instant::now();
+        let (mut checkpoints, mut checkpoint_due) = (Checkpoints::default(), Instant::now());
         let monitor = async {
             loop {
-                match self.poll(&group, &rebuild, &mut checkpoint_due).await {
+                match self.poll(&group, &rebuild, &mut checkpoints, &mut checkpoint_due).await {
                     Ok(()) | Err(Error::Superseded) => {}
                     Err(error) => tracing::warn!(
                         error = telemetry::chain(&error),
@@ -134,6 +136,7 @@ impl Monitor {
         &self,
         group: &Group,
         rebuild: &R,
+        checkpoints: &mut Checkpoints,
         checkpoint_due: &mut Instant,
     ) -> Result<(), Error> {
         let service = &self.service;
@@ -157,16 +160,7 @@ impl Monitor {
 
         if state.passed && Instant::now() >= *checkpoint_due {
             *checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
-            // Store the group's committed offsets as the checkpoint, where the next restore check starts reading. This
-            // is safe because the records below those offsets were applied in database transactions that have already
-            // committed. Any backup that contains the checkpoint therefore contains the effects of those records too.
-            let consumed = group.committed(&service.consumer.topics).await?.offsets;
-            // Raise each offset to at least the partition's oldest retained offset. Consumers do not commit past
-            // trailing transaction markers. If retention deleted those markers and the checkpoint stayed below them,
-            // the next check would report them as missed records.
-            let consumed = consumed.zip(&group.starts(&service.consumer.topics).await?, i64::max);
-            let published = group.ends(service.output()).await?;
-            let checkpoint = consumed.iter().chain(published.iter()).collect();
+            let checkpoint = checkpoints.next(service, group, state.checkpoint.as_ref()).await?;
             store::save_checkpoint(&service.db, &state.incarnation, &checkpoint).await?;
         }
         Ok(())

@@ -8,6 +8,8 @@
 //! provider call. Before the service sends a call for a flagged payment, it queries the provider for the payment's
 //! state.
 
+use std::collections::BTreeSet;
+
 use events::{Envelope, Event};
 use messaging::Delivery;
 use recovery::restore::Rebuild;
@@ -51,15 +53,21 @@ impl Rebuild for Rebuilder {
     }
 
     async fn replay(&self, tx: &DatabaseTransaction, events: &[(&Envelope, &Event)]) -> Result<(), Error> {
-        // Apply the events one at a time, so that a new payment gets the flag `ask_provider` before its cancellation is
-        // applied. The flag forces a lookup at the provider. Without the flag, the cancellation would delete the
-        // authorization call, although the provider may have executed it before the restore.
-        for &(envelope, event) in events {
-            apply(tx, &[(envelope, event)]).await?;
-            store::payments::force_lookup(tx, Some(vec![event.order_id().to_string()])).await?;
-            if let Event::OrderCreated(order) = event {
-                store::payments::fill_in_from_order(tx, order).await?;
-            }
+        // Apply one event per order at a time, so that a new payment gets the flag `ask_provider` before its
+        // cancellation is applied. The flag forces a lookup at the provider. Without it, the cancellation would delete
+        // an authorization call that the provider may have executed before the restore.
+        let mut remaining = events.to_vec();
+        while !remaining.is_empty() {
+            let mut orders = BTreeSet::new();
+            let round: Vec<_> =
+                remaining.extract_if(.., |(_, event)| orders.insert(event.order_id())).collect();
+            apply(tx, &round).await?;
+            store::payments::force_lookup(tx, Some(orders.iter().map(ToString::to_string).collect())).await?;
+            let created = round.iter().filter_map(|(_, event)| match event {
+                Event::OrderCreated(order) => Some(order),
+                _ => None,
+            });
+            store::payments::fill_in_from_orders(tx, &created.collect::<Vec<_>>()).await?;
         }
         Ok(())
     }

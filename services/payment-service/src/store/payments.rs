@@ -108,17 +108,24 @@ pub(crate) async fn force_lookup(tx: &DatabaseTransaction, orders: Option<Vec<St
     tx.execute_raw(statement(sql, [orders.into()])).await.map(drop)
 }
 
-/// Copies the amount, currency and token from `order` to a payment that was rebuilt from Kafka. The payment events that
-/// it was rebuilt from contain no token, and some contain no amount or currency.
-pub(crate) async fn fill_in_from_order(tx: &DatabaseTransaction, order: &OrderCreated) -> Result<(), DbErr> {
+/// Copies the amount, currency and token from `orders` to the payments that were rebuilt from Kafka. The payment events
+/// that they were rebuilt from contain no token, and some contain no amount or currency.
+pub(crate) async fn fill_in_from_orders(
+    tx: &DatabaseTransaction,
+    orders: &[&OrderCreated],
+) -> Result<(), DbErr> {
     let sql = "
-        update payments set amount_minor = $2, currency = $3, token = $4
-         where order_id = $1 and ask_provider and token = '' and amount_minor in (0, $2) and status <> 'cancelled'";
+        update payments p set amount_minor = o.amount_minor, currency = o.currency, token = o.token
+          from unnest($1::text[], $2::bigint[], $3::text[], $4::text[]) as o(order_id, amount_minor, currency, token)
+         where p.order_id = o.order_id and p.ask_provider and p.token = ''
+           and p.amount_minor in (0, o.amount_minor) and p.status <> 'cancelled'";
+    let texts =
+        |field: fn(&OrderCreated) -> String| orders.iter().map(|order| field(order)).collect::<Vec<_>>();
     let values = [
-        order.order_id.to_string().into(),
-        order.total_minor.into(),
-        order.currency.as_str().into(),
-        order.payment_token.as_str().into(),
+        texts(|order| order.order_id.to_string()).into(),
+        orders.iter().map(|order| order.total_minor).collect::<Vec<_>>().into(),
+        texts(|order| order.currency.as_str().to_owned()).into(),
+        texts(|order| order.payment_token.as_str().to_owned()).into(),
     ];
     tx.execute_raw(statement(sql, values)).await.map(drop)
 }

@@ -1,0 +1,50 @@
+//! Tests how much work the restore check does after a clean restart of Postgres, which loses nothing.
+
+use std::time::Duration;
+
+use messaging::{Headers, Producer, Record};
+
+use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
+
+/// This has the same effect on a service as a restart of its database.
+const REQUEST_CHECK: &str = "update restore_check set incarnation = null";
+
+#[tokio::test]
+async fn payment_service_replays_a_backlog_in_batches() {
+    let mut shop = Shop::open().await;
+    shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
+    shop.stop(PAYMENTS).await;
+    shop.customers.load(300, Duration::from_secs(1)).await;
+    shop.await_count(ORDERS, "outbox where published_at is null", 0).await;
+    let count_inserts = "
+        create table insert_statements ();
+        create function count_insert() returns trigger language plpgsql
+            as 'begin insert into insert_statements default values; return null; end';
+        create trigger count_insert after insert on payments for each statement execute function count_insert();";
+    shop.execute(PAYMENTS, &format!("{count_inserts} {REQUEST_CHECK}")).await;
+
+    shop.start(PAYMENTS, &[]).await;
+    shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
+    let statements = shop.count(PAYMENTS, "insert_statements").await;
+    assert_eq!(shop.count(PAYMENTS, "payments").await, 300);
+    assert!(statements < 100, "{statements} statements");
+    shop.assert_all_complete(300).await;
+}
+
+#[tokio::test]
+async fn checkpoint_moves_past_old_dead_letters_and_stays_there_after_a_check() {
+    let (shop, timeout) = (Shop::open().await, Duration::from_secs(30));
+    let unreadable =
+        Record { topic: "brew.orders.v1", key: b"k", payload: b"?", headers: Headers::default() };
+    let mut producer = Producer::connect(&testkit::kafka(), "test", timeout).await.unwrap();
+    assert_eq!(producer.send(vec![unreadable; 20], tokio::time::Instant::now() + timeout).await.why(), None);
+    let past_all = "restore_check
+        where restore_check_passed()
+          and (select sum(value::int) from jsonb_each_text(checkpoint -> 'brew.orders.v1.inventory-service.dlq')) = 20";
+    shop.await_count(INVENTORY, past_all, 1).await;
+
+    shop.execute(INVENTORY, REQUEST_CHECK).await;
+    shop.await_count(INVENTORY, "restore_check where restore_check_passed()", 1).await;
+    assert_eq!(shop.count(INVENTORY, past_all).await, 1);
+    assert_eq!(shop.count(INVENTORY, "restore_findings").await, 0);
+}
