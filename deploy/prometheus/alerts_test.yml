@@ -339,3 +339,33 @@ tests:
             exp_annotations:
               summary: 'Events are not passing through all services, so order timeouts are suspended'
               runbook: docs/operations/runbook.md#ordertimeoutsaresuspended
+  - name: CredentialRefreshFails ignores a single failure
+    interval: 1m
+    input_series:
+      - series: 'brew_credential_refresh_failing{credential="aws"}'
+        values: '0 1 0x3 1x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: CredentialRefreshFails, exp_alerts: []}
+      - eval_time: 12m
+        alertname: CredentialRefreshFails
+        exp_alerts:
+          - exp_labels: {severity: page, credential: aws}
+            exp_annotations:
+              summary: 'The credential aws cannot be refreshed, and the previous one may expire'
+              runbook: docs/operations/runbook.md#credentialrefreshfails
+  - name: CertificateExpiresSoon fires only in the last week
+    interval: 1m
+    input_series:
+      - series: 'brew_tls_certificate_expiry_timestamp_seconds{instance="old"}'
+        values: '500000x20'
+      - series: 'brew_tls_certificate_expiry_timestamp_seconds{instance="renewed"}'
+        values: '5000000x20'
+    alert_rule_test:
+      - {eval_time: 2m, alertname: CertificateExpiresSoon, exp_alerts: []}
+      - eval_time: 15m
+        alertname: CertificateExpiresSoon
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: old}
+            exp_annotations:
+              summary: 'The certificate of old expires in less than a week'
+              runbook: docs/operations/runbook.md#certificateexpiressoon

@@ -183,3 +183,22 @@ spec:
           annotations:
             summary: 'Events are not passing through all services, so order timeouts are suspended'
             runbook: docs/operations/runbook.md#ordertimeoutsaresuspended
+    - name: credentials
+      rules:
+        - alert: CredentialRefreshFails
+          # Two commands that run the same program share one series, which alternates if only one of them fails.
+          expr: max by (credential) (max_over_time(brew_credential_refresh_failing[1m])) > 0
+          for: 3m
+          labels:
+            severity: page
+          annotations:
+            summary: 'The credential {{ $labels.credential }} cannot be refreshed, and the previous one may expire'
+            runbook: docs/operations/runbook.md#credentialrefreshfails
+        - alert: CertificateExpiresSoon
+          expr: min by (instance) (brew_tls_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+          for: 10m
+          labels:
+            severity: ticket
+          annotations:
+            summary: 'The certificate of {{ $labels.instance }} expires in less than a week'
+            runbook: docs/operations/runbook.md#certificateexpiressoon
