@@ -47,8 +47,12 @@ class Replica:
         return self.get("/readyz") is not None
 
     def published_rows(self) -> float:
+        return self.metric("brew_relay_published_total")
+
+    def metric(self, name: str) -> float:
+        """Returns the sum over all labels."""
         lines = (self.get("/metrics") or "").splitlines()
-        return sum(float(line.split()[-1]) for line in lines if line.startswith("brew_relay_published_total"))
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
 
 
 @dataclass
@@ -59,6 +63,8 @@ class Shop:
     kafka: KafkaCluster
     programs: Path
     seeded_bug: str | None
+    # Whether the programs log in to Kafka with the files USER.token, instead of with passwords.
+    uses_tokens: bool = False
     services: list[Replica] = field(default_factory=list)
     publishers: list[Replica] = field(default_factory=list)
 
@@ -78,7 +84,8 @@ class Shop:
         self.supervisor.run("setup-cdc", setup_cdc)
 
     def start(self) -> None:
-        self.supervisor.run("topics", self.brew("topics", "--replication", "3", kafka_user="brew-topics"))
+        topics = self.brew("topics", f"--replication={len(self.kafka.brokers)}", kafka_user="brew-topics")
+        self.supervisor.run("topics", topics)
         self.services.append(self._start("payment-gateway", self._gateway_settings()))
         self.services.extend(self._start(service, self._service_settings(service)) for service in DATABASES)
         self.scale_publishers(2)
@@ -160,20 +167,26 @@ class Shop:
     def _publisher_settings(self) -> dict[str, str]:
         return {
             **self._kafka_login("outbox-publisher"),
-            "BREW__SOURCES__ORDERS__URL": self.postgres.url("outbox_publisher", "order_service"),
-            "BREW__SOURCES__INVENTORY__URL": self.postgres.url("outbox_publisher", "inventory_service"),
-            "BREW__SOURCES__PAYMENTS__URL": self.postgres.url("outbox_publisher", "payment_service"),
+            "BREW__SOURCES__ORDERS__URL": self.postgres.rotating_url("outbox_publisher", "order_service"),
+            "BREW__SOURCES__INVENTORY__URL": self.postgres.rotating_url("outbox_publisher", "inventory_service"),
+            "BREW__SOURCES__PAYMENTS__URL": self.postgres.rotating_url("outbox_publisher", "payment_service"),
         }
 
     def _database_login(self, role: str, database: str) -> dict[str, str]:
-        url_file = self.credentials.write(f"{role}.url", self.postgres.url(role, database))
+        url_file = self.credentials.write(f"{role}.url", self.postgres.rotating_url(role, database))
         return {"BREW__DATABASE__URL__FILE": url_file}
 
     def _kafka_login(self, user: str) -> dict[str, str]:
         login = self.kafka.login(user)
-        password_file = self.credentials.write(f"{user}.password", login.pop("sasl.password"))
+        del login["sasl.password"]
+        token_file = self.credentials.folder / f"{user}.token"
+        if not self.uses_tokens:
+            login["sasl.password__file"] = self.credentials.password_file(user)
+        elif user == "outbox-publisher":
+            login |= {"sasl.mechanism": "OAUTHBEARER", "sasl.token.command": f"cat {token_file}"}
+        else:
+            login |= {"sasl.mechanism": "OAUTHBEARER", "sasl.token.file": str(token_file)}
         return {
             "BREW__KAFKA__BROKERS": self.kafka.bootstrap,
-            "BREW__KAFKA__CLIENT__SASL_PASSWORD__FILE": password_file,
             **{f"BREW__KAFKA__CLIENT__{name.replace('.', '_').upper()}": login[name] for name in login},
         }

@@ -1,4 +1,4 @@
-"""A KRaft cluster whose clients connect through proxies, with TLS, SCRAM and ACLs."""
+"""A KRaft cluster whose clients connect through proxies, with TLS, SCRAM or OAUTHBEARER, and ACLs."""
 
 import secrets
 from dataclasses import dataclass, field
@@ -6,9 +6,15 @@ from pathlib import Path
 from typing import Any
 
 from confluent_kafka import KafkaException
-from confluent_kafka.admin import AdminClient
+from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package lacks __all__.
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    ResourceType,
+)
 
-from credentials import Credentials
+from credentials import AUDIENCE, Credentials
 from kafka_users import create_users, read_acls
 from network import HOST, Proxy, free_port
 from processes import Command, Process, Supervisor
@@ -47,7 +53,8 @@ class KafkaCluster:
         self.bootstrap = ",".join(f"{HOST}:{broker.proxy.port}" for broker in self.brokers)
 
     def start(self, jars: Path, folder: Path) -> None:
-        java = ["java", *JVM_FLAGS, "-cp", str(jars / "*")]
+        allow_keys = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://{self.credentials.jwks_file}"
+        java = ["java", *JVM_FLAGS, allow_keys, "-cp", str(jars / "*")]
         format_storage = [*java, "kafka.tools.StorageTool", "format", "-t", secrets.token_hex(11), "-c"]
         files = [folder / f"kafka-{broker.node_id}.properties" for broker in self.brokers]
         for broker, file in zip(self.brokers, files):
@@ -71,6 +78,14 @@ class KafkaCluster:
 
     def client_config(self, user: str) -> dict[str, Any]:
         return {"bootstrap.servers": self.bootstrap, "log_level": 0, **self.login(user)}
+
+    def reload_certificates(self) -> None:
+        setting, keystore = "listener.name.client.ssl.keystore.location", self.credentials.keystore_file
+        for broker in self.brokers:
+            change = ConfigEntry(setting, keystore, incremental_operation=AlterConfigOpType.SET)
+            resource = ConfigResource(ResourceType.BROKER, str(broker.node_id), incremental_configs=[change])
+            admin = broker.admin()
+            admin.incremental_alter_configs([resource])[resource].result()
 
     def wait_until_in_sync(self) -> None:
         self.supervisor.wait_for(
@@ -106,7 +121,15 @@ class KafkaCluster:
 
             ssl.keystore.type=PEM
             ssl.keystore.location={self.credentials.keystore_file}
-            sasl.enabled.mechanisms=SCRAM-SHA-512
+            sasl.enabled.mechanisms=SCRAM-SHA-512,OAUTHBEARER
+            listener.name.client.oauthbearer.connections.max.reauth.ms=20000
+            listener.name.client.oauthbearer.sasl.jaas.config=\
+                org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;
+            listener.name.client.oauthbearer.sasl.server.callback.handler.class=\
+                org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler
+            sasl.oauthbearer.jwks.endpoint.url=file://{self.credentials.jwks_file}
+            sasl.oauthbearer.expected.audience={AUDIENCE}
+            sasl.oauthbearer.clock.skew.seconds=0
             listener.name.client.scram-sha-512.sasl.jaas.config=\
                 org.apache.kafka.common.security.scram.ScramLoginModule required;
             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer

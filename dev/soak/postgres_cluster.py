@@ -70,6 +70,16 @@ class PostgresCluster:
         tls = f"sslmode=verify-full&sslrootcert={quote(self.credentials.ca_file)}"
         return f"postgres://{role}:{self.credentials.passwords[role]}@{address}/{database}?{tls}"
 
+    def rotating_url(self, role: str, database: str) -> str:
+        """Like `url`, but names a file that contains the password."""
+        url = self.url(role, database).replace(f":{self.credentials.passwords[role]}@", "@")
+        return f"{url}&password_file={quote(self.credentials.password_file(role))}"
+
+    def reload_certificates(self) -> None:
+        for server in (self.primary, self.standby):
+            self._copy_certificates(server.data)
+            server.process.child.send_signal(signal.SIGHUP)
+
     def query(self, sql: str, *parameters: object, database: str = "postgres") -> list[TupleRow]:
         """Runs one statement on the primary, as the superuser."""
         with self._connect(self.primary, database) as connection:
@@ -129,9 +139,13 @@ class PostgresCluster:
         self.supervisor.run("initdb", Command([self.binaries / "initdb", *options, data], user=self.user))
         (data / "postgresql.conf").write_text(SETTINGS)
         (data / "pg_hba.conf").write_text(CLIENT_AUTHENTICATION)
+        self._copy_certificates(data)
+        return data
+
+    def _copy_certificates(self, data: Path) -> None:
+        """An existing file keeps its owner."""
         for file in (self.credentials.ca_file, self.credentials.cert_file, self.credentials.key_file):
             shutil.copy(file, data)
-        return data
 
     def _create_standby_slot(self) -> None:
         self.query("select pg_create_physical_replication_slot('standby', immediately_reserve => true)")
