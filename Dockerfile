@@ -15,6 +15,8 @@
 
 # The stage that supplies the binaries: build or prebuilt.
 ARG BINARIES=build
+# This image has glibc, OpenSSL, CA certificates and time zones, but no shell or package manager.
+ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13:nonroot
 
 FROM rust:1.95-bookworm AS build
 # librdkafka needs cmake. The Debian release determines the package versions.
@@ -46,8 +48,8 @@ COPY --from=binaries --chmod=755 order-service inventory-service payment-service
 # hadolint ignore=DL3006
 FROM ${BINARIES} AS built
 
-# This image has glibc, OpenSSL, CA certificates and time zones, but no shell or package manager.
-FROM gcr.io/distroless/cc-debian12:nonroot AS runtime
+# hadolint ignore=DL3006
+FROM ${RUNTIME_IMAGE} AS runtime
 ARG VERSION=dev
 ARG REVISION=unknown
 LABEL org.opencontainers.image.vendor="Brew" \

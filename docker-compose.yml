@@ -45,7 +45,10 @@ x-ours: &ours
 
 x-build: &build
   context: .
-  args: { VERSION: "${BREW_VERSION:-dev}", PROFILE: "${BREW_PROFILE:-quick}" }
+  args:
+    VERSION: ${BREW_VERSION:-dev}
+    PROFILE: ${BREW_PROFILE:-quick}
+    RUNTIME_IMAGE: ${BREW_RUNTIME_IMAGE:-gcr.io/distroless/cc-debian13:nonroot}
 
 x-service: &service
   <<: [*server, *ours]

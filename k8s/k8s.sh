@@ -49,6 +49,7 @@ Environment variables:
   K8S_TIMEOUT     Timeout of each wait, in seconds [default: 600]
   K8S_RATE        Orders per second during `scale` and `roll` [default: 50]
   K8S_DURATION    Minimum duration of the load during `scale` and `roll`, in seconds [default: 120]
+  K8S_TOKEN       An operator's bearer token for the load, if order-service requires one
   K8S_KILLS       Pods to kill per service during `scale` [default: 20]
 
 To deploy and scale manually, once the images are in the cluster:
@@ -276,7 +277,7 @@ finish_load() {
 load() {
     local number=0 seconds=$DURATION
     while :; do
-        brew load --rate "$RATE" --duration "${seconds}s" --no-verify --json >"$WORK/load.$number" 2>"$WORK/load.$number.errors" ||
+        brew load ${K8S_TOKEN:+"--auth-token=$K8S_TOKEN"} --rate "$RATE" --duration "${seconds}s" --no-verify --json >"$WORK/load.$number" 2>"$WORK/load.$number.errors" ||
             touch "$WORK/load-failed"
         [ ! -e "$WORK/enough" ] || return 0
         sleep 1

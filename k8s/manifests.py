@@ -10,6 +10,7 @@ from typing import Any
 import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
+CHART = ROOT / "deploy" / "helm" / "outbox-publisher"
 WORKLOADS = ("Deployment", "StatefulSet", "Job")
 
 Yaml = dict[str, Any]

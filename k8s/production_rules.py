@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ SERVICES = ("order-service", "inventory-service", "payment-service")
 KAFKA_USERS = {name: name for name in (*SERVICES, "outbox-publisher")} | {"topics": "brew-topics", "brew-tools": "brew-operator"}
 # The first Strimzi release that supports each Kafka version.
 STRIMZI_FOR_KAFKA = {"4.3.1": "1.2"}
+RUNTIME_IMAGE = "gcr.io/distroless/cc-debian13:nonroot"
 COMPONENTS = ROOT / "k8s" / "components"
 EXAMPLE_SECRETS = {
     one["metadata"]["name"]: one for one in yaml.safe_load_all((COMPONENTS / "cloudnative-pg" / "secrets.example.yaml").read_text())
@@ -70,7 +72,7 @@ def grpc_services(objects: list[Yaml]) -> Iterator[str]:
     for one in containers(objects):
         if one.workload not in SERVICES:
             continue
-        for setting in ("BREW__AUTH__JWKS", "BREW__AUTH__ISSUER", "BREW__AUTH__AUDIENCE"):
+        for setting in ("BREW__AUTH__JWKS", "BREW__AUTH__ISSUER", "BREW__AUTH__AUDIENCE", "BREW__AUTH__OPERATOR_CLAIM"):
             if not one.variables.get(setting):
                 yield f"{one.workload}: {setting} is not set"
         if not (one.file_in("BREW__TLS__CERT_FILE") and one.file_in("BREW__TLS__KEY_FILE")):
@@ -140,6 +142,8 @@ def postgres_cluster(objects: list[Yaml]) -> Iterator[str]:
         for setting in ("hot_standby_feedback", "sync_replication_slots"):
             if postgres["parameters"].get(setting) != "on":
                 yield f"Postgres: slot synchronization needs {setting}"
+        if one["spec"].get("primaryUpdateMethod") != "switchover" or one["spec"].get("smartShutdownTimeout", 180) > 10:
+            yield "Postgres: an update needs primaryUpdateMethod: switchover, and a smartShutdownTimeout of at most 10"
         *allowed, last = postgres.get("pg_hba", [""])
         if last != "host all all all reject" or any(not line.startswith("hostssl ") or "all" in line.split()[1:3] for line in allowed):
             yield "Postgres: pg_hba must allow only named roles and databases over TLS, and reject the rest"
@@ -182,6 +186,8 @@ def postgres_url(one: Container, text: str) -> Iterator[str]:
     database, options = url.path[1:], dict(parse_qsl(url.query))
     if options.get("sslmode") != "verify-full" or options.get("sslrootcert") not in one.secret_files:
         yield f"{one.workload}: the URL of {database} needs sslmode=verify-full and a mounted sslrootcert"
+    if url.password or not one.secret_files.get(options.get("password_file", ""), "").endswith("/password"):
+        yield f"{one.workload}: the URL of {database} needs a mounted password_file instead of a password"
     role = one.workload.replace("-", "_")
     if one.workload == "migrations":
         role = f"{database}_owner"
@@ -199,13 +205,45 @@ def monitoring(objects: list[Yaml]) -> Iterator[str]:
             yield f"{name_of(one)}: kube-prometheus-stack needs the label `release`"
 
 
-RULES: list[Rule] = [grpc_services, tools, kafka_cluster, kafka_logins, postgres_cluster, postgres_roles, postgres_logins, monitoring]
+def jobs(objects: list[Yaml]) -> Iterator[str]:
+    for one in of_kind(objects, "Job"):
+        if "activeDeadlineSeconds" in one["spec"] or one["spec"].get("backoffLimit", 6) < 1000:
+            yield f"{name_of(one)}: must keep retrying while the operators create Postgres and Kafka"
+
+
+def marks() -> Iterator[str]:
+    """Checks that each name of another namespace, and each example address, closely follows a YOURS comment."""
+    foreign = re.compile(r"metadata\.name: (?!kube-system)|\.svc\b|example\.com")
+    for file in [*COMPONENTS.rglob("*.yaml"), *(ROOT / "k8s/overlays/production").glob("*.yaml")]:
+        lines = file.read_text().splitlines()
+        for number, line in enumerate(lines):
+            if foreign.search(line) and "newName" not in line and "YOURS" not in "".join(lines[max(0, number - 4) : number]):
+                yield f"{file.relative_to(ROOT)}:{number + 1}: needs a YOURS comment"
+
+
+def checklist() -> Iterator[str]:
+    """Checks that the manual installs Strimzi in a way that works, and names versions that are still supported."""
+    manual = (ROOT / "docs/operations/kubernetes.md").read_text()
+    for text in ("--namespace strimzi", "watchNamespaces={brew}", "CloudNativePG 1.30"):
+        if text not in manual:
+            yield f"docs/operations/kubernetes.md: lacks `{text}`"
+    for name in ("Dockerfile", "docker-compose.yml"):
+        if RUNTIME_IMAGE not in (ROOT / name).read_text():
+            yield f"{name}: the default base image must be {RUNTIME_IMAGE}"
+
+
+RULES: list[Rule] = [grpc_services, tools, kafka_cluster, kafka_logins, postgres_cluster, postgres_roles, postgres_logins, monitoring, jobs]
 
 POD = ("spec", "template", "spec")
 # The rules must find each of these in the production overlay.
 FAULTS: list[Fault] = [
     ("ConfigMap grpc-security", ("data", "BREW__AUTH__JWKS"), ""),
     ("ConfigMap grpc-security", ("data", "BREW__TLS__KEY_FILE"), "/etc/tls.key"),
+    ("ConfigMap grpc-security", ("data", "BREW__AUTH__OPERATOR_CLAIM"), ""),
+    ("Cluster brew-postgres", ("spec", "primaryUpdateMethod"), None),
+    ("Cluster brew-postgres", ("spec", "smartShutdownTimeout"), None),
+    ("Job migrate-orders", ("spec", "activeDeadlineSeconds"), 600),
+    ("Job migrate-orders", (*POD, "volumes", 0, "projected", "sources", 1, "secret", "items", -1), None),
     ("NetworkPolicy to-jwks", ("spec", "egress"), None),
     ("Deployment brew-tools", (*POD, "containers", 0, "envFrom"), None),
     ("Deployment brew-tools", (*POD, "containers", 0, "volumeMounts", -1), None),

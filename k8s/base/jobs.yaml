@@ -3,6 +3,9 @@
 #
 # Each Job's name ends with the release name (release.yaml), because a Job's pod template is immutable. A finished Job
 # is kept for a day, for inspection.
+#
+# A Job retries for about a month, because the operators can take any time to create Postgres and Kafka. Applying the
+# manifests again would not restart a Job that has given up.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -27,8 +30,7 @@ metadata:
     app.kubernetes.io/name: migrations
     app.kubernetes.io/component: job
 spec:
-  backoffLimit: 6
-  activeDeadlineSeconds: 600
+  backoffLimit: 10000
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -39,7 +41,7 @@ spec:
       serviceAccountName: migrations
       automountServiceAccountToken: false
       enableServiceLinks: false
-      restartPolicy: Never
+      restartPolicy: OnFailure
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -82,8 +84,7 @@ metadata:
     app.kubernetes.io/name: migrations
     app.kubernetes.io/component: job
 spec:
-  backoffLimit: 6
-  activeDeadlineSeconds: 600
+  backoffLimit: 10000
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -94,7 +95,7 @@ spec:
       serviceAccountName: migrations
       automountServiceAccountToken: false
       enableServiceLinks: false
-      restartPolicy: Never
+      restartPolicy: OnFailure
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -136,8 +137,7 @@ metadata:
     app.kubernetes.io/name: migrations
     app.kubernetes.io/component: job
 spec:
-  backoffLimit: 6
-  activeDeadlineSeconds: 600
+  backoffLimit: 10000
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -148,7 +148,7 @@ spec:
       serviceAccountName: migrations
       automountServiceAccountToken: false
       enableServiceLinks: false
-      restartPolicy: Never
+      restartPolicy: OnFailure
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -190,8 +190,7 @@ metadata:
     app.kubernetes.io/name: topics
     app.kubernetes.io/component: job
 spec:
-  backoffLimit: 6
-  activeDeadlineSeconds: 600
+  backoffLimit: 10000
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -202,7 +201,7 @@ spec:
       serviceAccountName: topics
       automountServiceAccountToken: false
       enableServiceLinks: false
-      restartPolicy: Never
+      restartPolicy: OnFailure
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

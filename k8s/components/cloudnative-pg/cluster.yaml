@@ -7,7 +7,12 @@ metadata:
 # YOURS: add a backup to your own storage (spec.plugins and a ScheduledBackup), and set the sizes.
 spec:
   instances: 3
-  imageName: ghcr.io/cloudnative-pg/postgresql:17.6
+  # YOURS: pin a minor version.
+  imageName: ghcr.io/cloudnative-pg/postgresql:17-standard-trixie
+  # An update promotes a standby that has already been updated. By default, it would restart the primary.
+  primaryUpdateMethod: switchover
+  # A smart shutdown refuses new connections and waits for the open ones, by default for 180 s. Brew's never end.
+  smartShutdownTimeout: 5
   inheritedMetadata:
     labels:
       app.kubernetes.io/part-of: brew

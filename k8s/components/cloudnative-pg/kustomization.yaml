@@ -1,4 +1,4 @@
-# Postgres from the CloudNativePG operator (1.28 or later): three instances, synchronous replication, and a database with
+# Postgres from the CloudNativePG operator (1.30 or later): three instances, synchronous replication, and a database with
 # least-privilege roles for each service. Create the Secrets that secrets.example.yaml shows.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -18,6 +18,7 @@ spec:
         - podSelector:
             matchLabels:
               cnpg.io/cluster: brew-postgres
+        # YOURS: the namespace of the CloudNativePG operator.
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: cnpg-system

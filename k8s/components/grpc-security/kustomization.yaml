@@ -9,9 +9,12 @@ configMapGenerator:
   - name: grpc-security
     literals:
       # YOURS: the identity provider. An empty JWKS setting turns authentication off.
+      # If a private CA has signed its certificate, also set SSL_CERT_FILE to a mounted copy of the CA certificate.
       - BREW__AUTH__JWKS=https://login.example.com/.well-known/jwks.json
       - BREW__AUTH__ISSUER=https://login.example.com/
       - BREW__AUTH__AUDIENCE=brew
+      # YOURS: a claim that only administrators can fill. Some providers grant any scope that a customer asks for.
+      - BREW__AUTH__OPERATOR_CLAIM=roles
       - BREW__TLS__CERT_FILE=/etc/brew/tls/tls.crt
       - BREW__TLS__KEY_FILE=/etc/brew/tls/tls.key
 patches:

@@ -27,6 +27,7 @@ spec:
       # The replica count is the metric divided by the threshold, so a row that has waited 20 s gives 4 publishers.
       metricType: AverageValue
       metadata:
+        # YOURS: the address of Prometheus.
         serverAddress: http://prometheus-operated.monitoring.svc:9090
         # A row counts until it is marked, even while it is being sent, so KEDA does not scale down during a drain.
         # Every replica reports the same value for an outbox.

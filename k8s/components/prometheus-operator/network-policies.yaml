@@ -15,6 +15,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
+        # YOURS: the namespace of Prometheus.
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: monitoring
@@ -35,6 +36,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
+        # YOURS: the namespace of Prometheus.
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: monitoring

@@ -30,8 +30,7 @@ metadata:
     app.kubernetes.io/name: migrations
     app.kubernetes.io/component: job
 spec:
-  backoffLimit: 6
-  activeDeadlineSeconds: 600
+  backoffLimit: 10000
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -42,7 +41,7 @@ spec:
       serviceAccountName: migrations
       automountServiceAccountToken: false
       enableServiceLinks: false
-      restartPolicy: Never
+      restartPolicy: OnFailure
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

@@ -75,7 +75,7 @@ spec:
   policyTypes: [Egress]
   egress:
     - to:
-        # YOURS
+        # YOURS: the namespace of the trace collector.
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: observability

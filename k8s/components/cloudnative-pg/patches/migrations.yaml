@@ -20,7 +20,7 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
-              - secret: { name: order-service-owner, items: [{ key: uri, path: uri }] }
+              - secret: { name: order-service-owner, items: [{ key: uri, path: uri }, { key: password, path: password }] }
 ---
 apiVersion: batch/v1
 kind: Job
@@ -42,7 +42,7 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
-              - secret: { name: inventory-service-owner, items: [{ key: uri, path: uri }] }
+              - secret: { name: inventory-service-owner, items: [{ key: uri, path: uri }, { key: password, path: password }] }
 ---
 apiVersion: batch/v1
 kind: Job
@@ -64,4 +64,4 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
-              - secret: { name: payment-service-owner, items: [{ key: uri, path: uri }] }
+              - secret: { name: payment-service-owner, items: [{ key: uri, path: uri }, { key: password, path: password }] }

@@ -1,4 +1,4 @@
-# Each service reads its database URL and the server's CA certificate from files.
+# Each service reads its database URL, its password and the server's CA certificate from files.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -25,7 +25,7 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
-              - secret: { name: order-service-database, items: [{ key: uri, path: uri }] }
+              - secret: { name: order-service-database, items: [{ key: uri, path: uri }, { key: password, path: password }] }
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -53,7 +53,7 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
-              - secret: { name: inventory-service-database, items: [{ key: uri, path: uri }] }
+              - secret: { name: inventory-service-database, items: [{ key: uri, path: uri }, { key: password, path: password }] }
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -81,7 +81,7 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
-              - secret: { name: payment-service-database, items: [{ key: uri, path: uri }] }
+              - secret: { name: payment-service-database, items: [{ key: uri, path: uri }, { key: password, path: password }] }
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -123,3 +123,4 @@ spec:
                     - { key: orders-uri, path: orders-uri }
                     - { key: inventory-uri, path: inventory-uri }
                     - { key: payments-uri, path: payments-uri }
+                    - { key: password, path: password }

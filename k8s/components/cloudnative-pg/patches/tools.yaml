@@ -14,3 +14,4 @@ spec:
           projected:
             sources:
               - secret: { name: brew-postgres-ca, items: [{ key: ca.crt, path: ca.crt }] }
+              - secret: { name: brew-tools-database, items: [{ key: password, path: password }] }
