@@ -2,7 +2,10 @@
 
 use std::{num::NonZeroUsize, time::Duration};
 
-use brew_outbox::{CancellationToken, Consumer, Failure, Message, Relay, consumer::each};
+use brew_outbox::{
+    CancellationToken, Consumer, Failure, Message, Relay,
+    consumer::{Batch, BatchHandler, Envelope, Outcome, Received, each},
+};
 use sea_orm::{ConnectionTrait, DatabaseTransaction};
 use testkit::{TestDatabase, until};
 
@@ -59,8 +62,15 @@ impl Fixture {
     /// Replaces the tables' content in one transaction, as `pg_restore --single-transaction` does.
     async fn restore(&self) {
         let copies = TABLES.map(|table| format!("insert into {table} table {table}_backup;")).concat();
-        let restore = format!("truncate inbox_offsets, processed_outbox_ids, seen; {copies}");
+        let restore = format!("truncate processed_outbox_ids, inbox_offsets, seen; {copies}");
         self.database.execute(&restore).await;
+    }
+
+    /// Commits the topic's end offsets without metadata, as an operator or an older version does.
+    async fn reset_group_to_end(&self) {
+        let group = messaging::Group::new(&testkit::kafka(), &self.topic).unwrap();
+        let ends = group.ends(std::slice::from_ref(&self.topic)).await.unwrap();
+        group.commit(ends, String::new()).await.unwrap();
     }
 
     async fn assert_applied_once_in_order(&self, count: i64) {
@@ -138,13 +148,62 @@ async fn consumer_rereads_only_the_lost_events_when_it_starts_on_a_restored_data
 
     // If an operator moves the group's offsets past some records, the consumer skips those records.
     fixture.publish(&fixture.append_sql(51, 60)).await;
-    let group = messaging::Group::new(&testkit::kafka(), &fixture.topic).unwrap();
-    group
-        .commit(group.ends(std::slice::from_ref(&fixture.topic)).await.unwrap(), String::new())
-        .await
-        .unwrap();
+    fixture.reset_group_to_end().await;
     fixture.publish(&fixture.append_sql(61, 70)).await;
     assert_eq!(drain().await.records, 10);
+}
+
+#[tokio::test]
+async fn restore_is_noticed_on_a_partition_that_was_idle_since_an_upgrade() {
+    let fixture = Fixture::new().await;
+    let drain = async || fixture.consumer.clone().drain(each(record)).await.unwrap();
+    fixture.back_up().await;
+    fixture.publish(&fixture.append_sql(1, 10)).await;
+    drain().await;
+    fixture.reset_group_to_end().await;
+    assert_eq!(drain().await.records, 0);
+
+    fixture.restore().await;
+    drain().await;
+    fixture.assert_applied_once_in_order(10).await;
+}
+
+/// Panics after a transaction has committed, before the consumer writes that transaction's dead letters.
+struct CrashAfterCommit;
+
+impl BatchHandler for CrashAfterCommit {
+    type Event = ();
+    type Output = ();
+
+    fn decode(&self, _: &Envelope, _: &Received) -> Result<Option<()>, String> {
+        Ok(Some(()))
+    }
+
+    async fn apply(&self, _: &DatabaseTransaction, _: Batch<'_, ()>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn committed(&self, _: Option<()>, _: &[Outcome<'_>]) {
+        panic!("simulated crash");
+    }
+}
+
+#[tokio::test]
+async fn blocked_record_gets_its_dead_letter_after_a_crash_during_a_replay() {
+    let mut fixture = Fixture::new().await;
+    fixture.consumer.options.dead_letter_aggregates_wait = true;
+    let drain = async || fixture.consumer.clone().drain(each(record)).await.unwrap();
+    fixture.publish(&format!("select outbox_append('0', '{}', '\"text\"')", fixture.topic)).await;
+    drain().await;
+    fixture.back_up().await;
+    fixture.publish(&fixture.append_sql(10, 10)).await;
+    assert_eq!(drain().await.dead_letters, 1);
+
+    fixture.restore().await;
+    let crashed = tokio::spawn(fixture.consumer.clone().drain(CrashAfterCommit)).await;
+    assert!(crashed.unwrap_err().is_panic());
+    assert_eq!(drain().await.dead_letters, 1);
+    assert_eq!(drain().await.records, 0);
 }
 
 #[tokio::test]

@@ -101,7 +101,9 @@ where
         match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect(), steps.clone()).await {
             Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
             Ok(Progress::Applied(held)) => {
-                io.source.stepped(&steps);
+                if held.is_empty() {
+                    io.source.stepped(&steps);
+                }
                 delays = backoff();
                 dead_letters += io.write_blocked(part, held).await?;
             }
@@ -144,10 +146,15 @@ where
         }
         match apply(Vec::new(), steps.clone()).await {
             Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
-            Ok(Progress::Applied(_)) => {
-                io.source.stepped(&steps);
-                break;
-            }
+            Ok(Progress::Applied(_)) => match io.source.commit_untracked(&steps).await {
+                Ok(()) => {
+                    io.source.stepped(&steps);
+                    break;
+                }
+                Err(error) => {
+                    tracing::warn!(error = telemetry::chain(&error), ?delay, "failed to commit; retrying");
+                }
+            },
             Err(error) => tracing::warn!(%error, ?delay, "failed to check the database's offsets; retrying"),
         }
         if io.source.wait(delay, io.shutdown).await? {

@@ -270,6 +270,28 @@ impl Source {
         Ok(())
     }
 
+    /// Commits the offsets in `steps` with [`METADATA`], for the partitions whose committed offset lacks it. The
+    /// database must already hold these offsets. librdkafka commits a stored offset only if it has changed, so an idle
+    /// partition would otherwise never be checked after a restart.
+    pub(super) async fn commit_untracked(&self, steps: &[Step]) -> Result<(), Error> {
+        let is_untracked = |step: &&Step| self.expected().is_untracked(&step.topic, step.partition);
+        let untracked: Vec<Step> = steps.iter().filter(is_untracked).cloned().collect();
+        if untracked.is_empty() {
+            return Ok(());
+        }
+        let inner = Arc::clone(&self.inner);
+        let commit = move || {
+            let mut list = TopicPartitionList::new();
+            for step in &untracked {
+                let mut element = list.add_partition(&step.topic, step.partition);
+                element.set_metadata(METADATA);
+                element.set_offset(Offset::Offset(step.to))?;
+            }
+            inner.commit(&list, CommitMode::Sync)
+        };
+        tokio::task::spawn_blocking(commit).await?.map_err(Error::kafka("failed to commit offsets"))
+    }
+
     /// Updates the expected offsets after the database has committed the offset changes in `steps`.
     pub(super) fn stepped(&self, steps: &[Step]) {
         steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));

@@ -8,7 +8,7 @@
 //!
 //! A tracked consumer's offset commits carry [`METADATA`]. A committed offset without that metadata was set by an
 //! operator or by an older version of Brew. The consumer accepts such an offset without comparing it with the
-//! database's offset.
+//! database's offset. It stores that offset in the database, and then commits it again with the metadata.
 
 use std::collections::BTreeMap;
 
@@ -33,11 +33,20 @@ pub struct Step {
     pub to: i64,
 }
 
+impl Step {
+    /// Returns a step that verifies the same offset and changes nothing.
+    #[must_use]
+    pub fn check(&self) -> Self {
+        Self { to: self.from, ..self.clone() }
+    }
+}
+
 /// The result of a transaction of a tracked consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Progress {
-    /// The transaction has committed. It has applied all records except the listed ones.
+    /// The transaction has committed. It has applied all records except the listed ones. If it lists any, the
+    /// transaction must only have [checked](Step::check) the offsets. They are stored after the dead letters are written.
     Applied(Vec<HeldBack>),
     /// The transaction was rolled back, because the database's offset is below [`Step::from`] in some partitions. The
     /// value holds the database's offsets for those partitions.
@@ -96,6 +105,11 @@ impl ExpectedOffsets {
             Some(Expected::AtLeast(offset)) => Some(*offset),
             _ => None,
         }
+    }
+
+    /// Whether the partition's committed offset lacks [`METADATA`].
+    pub(super) fn is_untracked(&self, topic: &str, partition: i32) -> bool {
+        matches!(self.0.get(&(topic.to_owned(), partition)), Some(Expected::Any(_)))
     }
 
     /// Changes a partition's expected offset, unless the partition has been revoked meanwhile.
