@@ -221,14 +221,10 @@ impl Consumer {
             records.iter().map(|one| Arrival::new(&one.envelope, &one.first_place, waits)).collect();
 
         let tx = handler.begin(&self.db).await?;
-        let accepted = inbox::accept(&tx, self.name, &arrivals).await?;
-        // A blocked record gets its dead letter only after this transaction, so its offset must not be stored yet.
-        let is_blocked = accepted.iter().any(|one| one.blocked_reason().is_some());
-        let steps: Vec<_> =
-            steps.iter().map(|step| if is_blocked { step.check() } else { step.clone() }).collect();
-        if let Some(offsets) = self.take_steps(&tx, &steps).await? {
+        if let Some(offsets) = self.take_steps(&tx, steps).await? {
             return Ok(Transacted::Behind(offsets));
         }
+        let accepted = inbox::accept(&tx, self.name, &arrivals).await?;
         let events: Vec<_> = (0..records.len())
             .filter(|at| accepted[*at] == Accepted::New)
             .map(|at| (&envelopes[at], &records[at].event))

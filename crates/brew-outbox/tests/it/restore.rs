@@ -62,7 +62,7 @@ impl Fixture {
     /// Replaces the tables' content in one transaction, as `pg_restore --single-transaction` does.
     async fn restore(&self) {
         let copies = TABLES.map(|table| format!("insert into {table} table {table}_backup;")).concat();
-        let restore = format!("truncate processed_outbox_ids, inbox_offsets, seen; {copies}");
+        let restore = format!("truncate inbox_offsets, processed_outbox_ids, seen; {copies}");
         self.database.execute(&restore).await;
     }
 

@@ -101,9 +101,7 @@ where
         match apply(part.iter().map(|(item, _)| Arc::clone(item)).collect(), steps.clone()).await {
             Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
             Ok(Progress::Applied(held)) => {
-                if held.is_empty() {
-                    io.source.stepped(&steps);
-                }
+                io.source.stepped(&steps);
                 delays = backoff();
                 dead_letters += io.write_blocked(part, held).await?;
             }
@@ -146,15 +144,14 @@ where
         }
         match apply(Vec::new(), steps.clone()).await {
             Ok(Progress::Behind(offsets)) => return Ok(Applied::Behind(offsets)),
-            Ok(Progress::Applied(_)) => match io.source.commit_untracked(&steps).await {
-                Ok(()) => {
+            Ok(Progress::Applied(_)) => {
+                if records.is_empty() {
+                    io.source.track_checked(&steps).await;
+                } else {
                     io.source.stepped(&steps);
-                    break;
                 }
-                Err(error) => {
-                    tracing::warn!(error = telemetry::chain(&error), ?delay, "failed to commit; retrying");
-                }
-            },
+                break;
+            }
             Err(error) => tracing::warn!(%error, ?delay, "failed to check the database's offsets; retrying"),
         }
         if io.source.wait(delay, io.shutdown).await? {

@@ -270,31 +270,65 @@ impl Source {
         Ok(())
     }
 
-    /// Commits the offsets in `steps` with [`METADATA`], for the partitions whose committed offset lacks it. The
-    /// database must already hold these offsets. librdkafka commits a stored offset only if it has changed, so an idle
-    /// partition would otherwise never be checked after a restart.
-    pub(super) async fn commit_untracked(&self, steps: &[Step]) -> Result<(), Error> {
-        let is_untracked = |step: &&Step| self.expected().is_untracked(&step.topic, step.partition);
-        let untracked: Vec<Step> = steps.iter().filter(is_untracked).cloned().collect();
-        if untracked.is_empty() {
+    /// Updates the expected offsets after the database has committed the offset changes in `steps`.
+    pub(super) fn stepped(&self, steps: &[Step]) {
+        steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
+    }
+
+    /// Starts to track the partitions whose committed offsets an offset check has just copied to the database.
+    ///
+    /// Those offsets lack [`METADATA`], so this commits them again. librdkafka commits only offsets that have changed. On
+    /// an idle partition the metadata would stay missing, and the next member would not notice a restore.
+    pub(super) async fn track_checked(&self, steps: &[Step]) {
+        let untracked = steps.iter().filter(|step| self.expected().is_untracked(&step.topic, step.partition));
+        let offsets = untracked.map(|step| (step.topic.as_str(), step.partition, step.to)).collect();
+        match self.commit(offsets).await {
+            Ok(()) => self.stepped(steps),
+            Err(error) => {
+                tracing::warn!(error = telemetry::chain(&error), "the next offset check will commit again")
+            }
+        }
+    }
+
+    /// Commits the offsets to which [`Self::rewind`] has rewound, and retries until it succeeds. Returns true if shutdown
+    /// interrupted the retries.
+    ///
+    /// Without this commit, a member that starts after a crash would rewind again, to the database's new offset. That
+    /// offset can lie past a blocked record whose dead letter was not written yet.
+    pub(super) async fn commit_rewind(
+        &mut self,
+        offsets: &Offsets,
+        shutdown: &CancellationToken,
+    ) -> Result<bool, Error> {
+        for delay in backoff() {
+            let still_assigned = offsets
+                .iter()
+                .filter(|(topic, partition, _)| self.expected().get(topic, *partition).is_some());
+            let Err(error) = self.commit(still_assigned.collect()).await else { break };
+            tracing::warn!(error = telemetry::chain(&error), ?delay, "failed to commit a rewind; retrying");
+            if self.wait(delay, shutdown).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Commits `offsets` with [`METADATA`], and waits for the result.
+    async fn commit(&self, offsets: Offsets) -> Result<(), Error> {
+        if offsets == Offsets::default() {
             return Ok(());
         }
         let inner = Arc::clone(&self.inner);
         let commit = move || {
             let mut list = TopicPartitionList::new();
-            for step in &untracked {
-                let mut element = list.add_partition(&step.topic, step.partition);
+            for (topic, partition, offset) in offsets.iter() {
+                let mut element = list.add_partition(topic, partition);
                 element.set_metadata(METADATA);
-                element.set_offset(Offset::Offset(step.to))?;
+                element.set_offset(Offset::Offset(offset))?;
             }
             inner.commit(&list, CommitMode::Sync)
         };
         tokio::task::spawn_blocking(commit).await?.map_err(Error::kafka("failed to commit offsets"))
-    }
-
-    /// Updates the expected offsets after the database has committed the offset changes in `steps`.
-    pub(super) fn stepped(&self, steps: &[Step]) {
-        steps.iter().for_each(|step| self.expected().set(&step.topic, step.partition, step.to));
     }
 
     /// Rewinds each partition in `offsets` to the given offset. The caller has read these offsets from the database.

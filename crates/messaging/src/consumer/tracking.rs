@@ -4,7 +4,7 @@
 //! records. The consumer commits that offset to Kafka afterwards. The database's offset is therefore never lower than
 //! Kafka's, unless the database has lost transactions. The consumer compares the two offsets in an **offset check**,
 //! which runs every five seconds and after partitions are assigned. If the database's offset is lower, the consumer
-//! reads the partition again from the database's offset.
+//! commits it to Kafka, and reads the partition again from there.
 //!
 //! A tracked consumer's offset commits carry [`METADATA`]. A committed offset without that metadata was set by an
 //! operator or by an older version of Brew. The consumer accepts such an offset without comparing it with the
@@ -33,20 +33,11 @@ pub struct Step {
     pub to: i64,
 }
 
-impl Step {
-    /// Returns a step that verifies the same offset and changes nothing.
-    #[must_use]
-    pub fn check(&self) -> Self {
-        Self { to: self.from, ..self.clone() }
-    }
-}
-
 /// The result of a transaction of a tracked consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Progress {
-    /// The transaction has committed. It has applied all records except the listed ones. If it lists any, the
-    /// transaction must only have [checked](Step::check) the offsets. They are stored after the dead letters are written.
+    /// The transaction has committed. It has applied all records except the listed ones.
     Applied(Vec<HeldBack>),
     /// The transaction was rolled back, because the database's offset is below [`Step::from`] in some partitions. The
     /// value holds the database's offsets for those partitions.
