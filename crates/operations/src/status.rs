@@ -12,7 +12,7 @@ pub struct OutboxStatus {
     pub gauges: outbox::Gauges,
     /// The exact number of rows in each state, if the caller requested a count.
     pub counted: Option<outbox::Status>,
-    /// The running publisher replicas that poll this outbox.
+    /// The running publisher replicas of this outbox.
     pub replicas: Vec<outbox::Replica>,
 }
 

@@ -1,11 +1,17 @@
-//! Tracks which polling replicas are alive, in the table `outbox_replicas`.
+//! Tracks which publisher replicas are alive, in the table `outbox_replicas`.
 
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
 use crate::{Error, Session};
 
-/// A publisher replica that has updated its row in `outbox_replicas` in the last ten seconds.
+const ANNOUNCE: &str = include_str!("../sql/announce_replica.sql");
+/// A replica counts as alive for this long after it has updated its row.
+const ALIVE_SECONDS: f64 = 10.0;
+/// A replica with hundreds of outboxes updates its row in an idle outbox only once a minute.
+const IDLE_ALIVE_SECONDS: f64 = 75.0;
+
+/// A publisher replica that has recently updated its row in `outbox_replicas`.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Replica {
@@ -40,7 +46,33 @@ pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
     if !is_available(client).await? {
         return Ok(Vec::new());
     }
-    let rows = client.query_typed(include_str!("../sql/replicas.sql"), &[]).await?;
+    seen_within(client, ALIVE_SECONDS).await
+}
+
+/// Lists the live replicas for a monitor. Unlike [`replicas`], it needs only the `SELECT` privilege. Returns `None` if
+/// this role cannot read the table.
+///
+/// A publisher with many outboxes seldom updates its row in an idle one. Older rows therefore count too, as long as some
+/// publisher is connected to the database.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn observe_replicas(client: &Client) -> Result<Option<Vec<Replica>>, Error> {
+    let sql = "
+        select has_table_privilege(to_regclass('outbox_replicas'), 'select') is true as is_readable,
+               exists (select from pg_stat_activity
+                        where datname = current_database() and application_name = 'brew-relay') as is_connected";
+    let row = client.query_typed_one(sql, &[]).await?;
+    if !row.try_get::<_, bool>("is_readable")? {
+        return Ok(None);
+    }
+    let live = seen_within(client, ALIVE_SECONDS).await?;
+    let may_be_idle = live.is_empty() && row.try_get("is_connected")?;
+    Ok(Some(if may_be_idle { seen_within(client, IDLE_ALIVE_SECONDS).await? } else { live }))
+}
+
+async fn seen_within(client: &Client, seconds: f64) -> Result<Vec<Replica>, Error> {
+    let rows = client.query_typed(include_str!("../sql/replicas.sql"), &[(&seconds, Type::FLOAT8)]).await?;
     rows.iter()
         .map(|row| {
             Ok(Replica {
@@ -62,11 +94,10 @@ impl Session {
     /// Returns an error if a query fails. The session must then be dropped.
     pub async fn announce(&mut self, id: Uuid, name: &str, rows: i64) -> Result<Vec<Replica>, Error> {
         self.roll_back_claim().await?;
-        let sql = include_str!("../sql/announce_replica.sql");
         if is_available(&self.client).await? {
             self.in_transaction(
                 self.client
-                    .execute_typed(sql, &[(&id, Type::UUID), (&name, Type::TEXT), (&rows, Type::INT8)]),
+                    .execute_typed(ANNOUNCE, &[(&id, Type::UUID), (&name, Type::TEXT), (&rows, Type::INT8)]),
             )
             .await?;
         }
@@ -79,13 +110,32 @@ impl Session {
     /// Returns an error if a query fails.
     pub async fn withdraw(&mut self, id: Uuid) -> Result<(), Error> {
         self.roll_back_claim().await?;
-        if is_available(&self.client).await? {
-            self.client
-                .execute_typed("delete from outbox_replicas where id = $1", &[(&id, Type::UUID)])
-                .await?;
-        }
-        Ok(())
+        withdraw_replica(&self.client, id).await
     }
+}
+
+/// Does the same as [`Session::announce`], on a plain connection.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn announce_replica(client: &mut Client, id: Uuid, name: &str, rows: i64) -> Result<(), Error> {
+    if is_available(client).await? {
+        let tx = database::session::begin(client).await?;
+        tx.execute_typed(ANNOUNCE, &[(&id, Type::UUID), (&name, Type::TEXT), (&rows, Type::INT8)]).await?;
+        tx.commit().await?;
+    }
+    Ok(())
+}
+
+/// Removes the replica `id` from `outbox_replicas`.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn withdraw_replica(client: &Client, id: Uuid) -> Result<(), Error> {
+    if is_available(client).await? {
+        client.execute_typed("delete from outbox_replicas where id = $1", &[(&id, Type::UUID)]).await?;
+    }
+    Ok(())
 }
 
 /// Whether `outbox_replicas` exists and this role may use it. The table is optional, because publishing must also work

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Delivery, Error, Mode, Report, RunSetup, TurnError, cdc, exactly_once, gauges, maintenance, metrics,
-    polling, seeded_bugs, tracker::Tracker,
+    polling, presence::registered, seeded_bugs, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -113,8 +113,12 @@ async fn run_mode(
                 Ok(Box::pin(seeded_bugs::run(setup, &stop)).await)
             }
             (PublishMode::Polling, Delivery::AtLeastOnce) => polling::run(setup, &stop).await,
-            (PublishMode::Polling, Delivery::ExactlyOnce) => exactly_once::run(setup, &stop).await,
-            (PublishMode::Cdc, Delivery::AtLeastOnce) => Ok(Box::pin(cdc::run(setup, &stop)).await),
+            (PublishMode::Polling, Delivery::ExactlyOnce) => {
+                Box::pin(registered(setup, exactly_once::run(setup, &stop))).await
+            }
+            (PublishMode::Cdc, Delivery::AtLeastOnce) => {
+                Ok(Box::pin(registered(setup, Box::pin(cdc::run(setup, &stop)))).await)
+            }
             (PublishMode::Cdc, Delivery::ExactlyOnce) => {
                 let why = "exactly-once delivery requires polling, but the outbox is in CDC mode: run `brewctl \
                      outbox mode polling`";

@@ -15,6 +15,7 @@ mod metrics;
 mod notify_listener;
 mod options;
 mod polling;
+mod presence;
 mod publish;
 mod records;
 mod seeded_bugs;

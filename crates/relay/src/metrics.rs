@@ -1,7 +1,10 @@
 //! Records the relay's metrics. Also creates a span for each Kafka record whose trace is sampled.
 
 use std::{
-    sync::LazyLock,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -37,6 +40,7 @@ pub(crate) struct BatchMetrics {
     source: KeyValue,
     sender: spans::Sender,
     published: BoundCounter<u64>,
+    unannounced_rows: Arc<AtomicI64>,
     moved: BoundCounter<u64>,
     batches: BoundHistogram<f64>,
     waits: BoundHistogram<f64>,
@@ -53,6 +57,7 @@ impl BatchMetrics {
         Self {
             sender: spans::Sender::new(&setup.client_id(), setup.target.kafka.first_broker()),
             published: PUBLISHED.bind(label),
+            unannounced_rows: Arc::clone(&setup.unannounced_rows),
             moved: TURNS.bind(&[source.clone(), KeyValue::new("outcome", MOVED)]),
             batches: BATCHES.bind(histogram_label),
             waits: WAITS.bind(histogram_label),
@@ -133,6 +138,7 @@ impl BatchMetrics {
     /// Counts acknowledged rows.
     pub(crate) fn published(&self, rows: usize) {
         self.published.add(rows as u64);
+        self.unannounced_rows.fetch_add(rows as i64, Relaxed);
     }
 }
 

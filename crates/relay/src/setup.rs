@@ -1,6 +1,9 @@
 //! The input and the result of a relay run.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicI64},
+    time::Duration,
+};
 
 use outbox::Wake;
 use runtime::Health;
@@ -75,6 +78,8 @@ pub(crate) struct RunSetup {
     /// This outbox's position, from 0 to 1, in the slow round. The slow round is the cycle in which each outbox of a
     /// database does its periodic work.
     pub(crate) moment: f64,
+    /// The number of rows published since this replica last updated `outbox_replicas`.
+    pub(crate) unannounced_rows: Arc<AtomicI64>,
 }
 
 impl RunSetup {
@@ -84,6 +89,7 @@ impl RunSetup {
             schema: schema_of(&source.url),
             configured_name: source.name.clone(),
             moment: fastrand::f64(),
+            unannounced_rows: Arc::default(),
             format: shared.format,
             upkeep: shared.upkeep.clone(),
             source,
@@ -99,7 +105,13 @@ impl RunSetup {
 
     /// Derives the setup of one tenant. A tenant is an outbox whose schema matches this setup's schema pattern.
     pub(crate) fn for_tenant(&self, source: Source) -> Self {
-        Self { schema: schema_of(&source.url), moment: fastrand::f64(), source, ..self.clone() }
+        Self {
+            schema: schema_of(&source.url),
+            moment: fastrand::f64(),
+            unannounced_rows: Arc::default(),
+            source,
+            ..self.clone()
+        }
     }
 
     /// Adds this outbox to its database's count of outboxes, and reports the outbox as not ready until its relay has

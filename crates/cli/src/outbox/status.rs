@@ -123,7 +123,7 @@ fn show(all: &[OutboxStatus], count: bool) {
 
 fn show_replicas(all: &[OutboxStatus]) {
     let mut table = table();
-    table.set_header(["outbox", "polling replica", "share of recent rows"]);
+    table.set_header(["outbox", "replica", "share of recent rows"]);
     for OutboxStatus { service, replicas, .. } in all {
         for replica in replicas {
             table.add_row(

@@ -7,7 +7,11 @@ mod sequences;
 use tokio_postgres::Client;
 
 use crate::{Error, SessionOptions, connection::configure_session};
-pub use crate::{cdc::is_polling, session::ScanState};
+pub use crate::{
+    cdc::is_polling,
+    replicas::{announce_replica, observe_replicas, withdraw_replica},
+    session::ScanState,
+};
 pub use schemas::{Schemas, matching_schemas};
 pub use sequences::{Sequence, moved_sequences};
 

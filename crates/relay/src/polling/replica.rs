@@ -7,7 +7,7 @@
 use std::{
     ops::Range,
     sync::{
-        Mutex, Once, PoisonError,
+        Arc, Mutex, Once, PoisonError,
         atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
 };
@@ -16,6 +16,8 @@ use opentelemetry::KeyValue;
 use outbox::{SHARDS, Session};
 use telemetry::{catalogue, metrics};
 use uuid::Uuid;
+
+use crate::presence::replica_name;
 
 const ALL_SHARDS: Range<usize> = 0..SHARDS as usize;
 
@@ -28,27 +30,25 @@ pub(super) struct Replica {
     warned: Once,
     shards: Mutex<Range<usize>>,
     /// The number of rows published since the last call to [`Self::announce`].
-    published: AtomicI64,
+    published: Arc<AtomicI64>,
 }
 
 impl Replica {
-    pub(super) fn new(source: &str, workers: usize) -> Self {
+    pub(super) fn new(source: &str, workers: usize, published: Arc<AtomicI64>) -> Self {
         Self {
             id: Uuid::new_v4(),
             source: source.to_owned(),
             failing: (0..workers).map(|_| AtomicBool::new(false)).collect(),
             warned: Once::new(),
             shards: Mutex::new(ALL_SHARDS),
-            published: AtomicI64::new(0),
+            published,
         }
     }
 
     /// Records in `outbox_replicas` that this replica is alive, and recomputes its range of the shards from the list of
     /// live replicas.
     pub(super) async fn announce(&self, session: &mut Session) -> Result<(), outbox::Error> {
-        let name =
-            format!("{}/{}", std::env::var("HOSTNAME").as_deref().unwrap_or("publisher"), std::process::id());
-        let live = session.announce(self.id, &name, self.published.swap(0, Relaxed)).await?;
+        let live = session.announce(self.id, &replica_name(), self.published.swap(0, Relaxed)).await?;
         let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(rank) = live.iter().position(|replica| replica.id == self.id) else {
             self.warned.call_once(|| {
@@ -84,10 +84,6 @@ impl Replica {
     pub(super) fn set_failing(&self, worker: usize, failing: bool) {
         self.failing[worker].store(failing, Relaxed);
     }
-
-    pub(super) fn count_published(&self, rows: usize) {
-        self.published.fetch_add(rows as i64, Relaxed);
-    }
 }
 
 /// Divides `whole` into `count` nearly equal parts, and returns the part at `index`. With more parts than shards, parts
@@ -103,7 +99,7 @@ mod tests {
 
     #[test]
     fn shards_of_a_failing_worker_are_reassigned_to_the_other_worker() {
-        let replica = Replica::new("shop", 2);
+        let replica = Replica::new("shop", 2, Arc::default());
         assert_eq!(replica.slice(0), (0..32).collect::<Vec<_>>());
         replica.set_failing(1, true);
         assert_eq!(replica.slice(0), (0..64).collect::<Vec<_>>());

@@ -1,0 +1,48 @@
+//! Registers a CDC or exactly-once replica in `outbox_replicas`, where operators see which replicas run and how much each
+//! one publishes. A polling worker does this itself, because it also divides the shards by that list.
+
+use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use outbox::shared::{announce_replica, withdraw_replica};
+use uuid::Uuid;
+
+use crate::RunSetup;
+
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// This process's name in `outbox_replicas`.
+pub(crate) fn replica_name() -> String {
+    format!("{}/{}", std::env::var("HOSTNAME").as_deref().unwrap_or("publisher"), std::process::id())
+}
+
+/// Registers this replica until `work` has finished. A failure to update the list does not affect `work`.
+pub(crate) async fn registered<T>(setup: &RunSetup, work: impl Future<Output = T>) -> T {
+    let id = Uuid::new_v4();
+    let result = tokio::select! {
+        result = work => result,
+        never = announce(setup, id) => match never {},
+    };
+    let withdraw = async {
+        let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
+        withdraw_replica(&borrowed.client, id).await.map(|()| borrowed.give_back())
+    };
+    // A row that is left behind stops counting as alive after ten seconds.
+    let _best_effort = tokio::time::timeout(WITHDRAW_TIMEOUT, withdraw).await;
+    result
+}
+
+async fn announce(setup: &RunSetup, id: Uuid) -> Infallible {
+    let (session, name) = (setup.options.direct_session(&setup.source), replica_name());
+    loop {
+        let announced = async {
+            let mut borrowed = setup.database.checks.client(&session).await?;
+            let rows = setup.unannounced_rows.swap(0, Relaxed);
+            announce_replica(&mut borrowed.client, id, &name, rows).await.map(|()| borrowed.give_back())
+        };
+        if let Err(error) = announced.await {
+            tracing::debug!(error = telemetry::chain(&error), "failed to update the list of replicas");
+        }
+        tokio::time::sleep(setup.round_wait(ANNOUNCE_INTERVAL)).await;
+    }
+}
