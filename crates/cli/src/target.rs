@@ -12,7 +12,7 @@ use operations::{
     Database, Databases,
     shop::{DATABASES, SERVICES},
 };
-use outbox::shared::{Schemas, matching_schemas};
+use outbox::shared::outbox_outside_search_path;
 use secrecy::SecretString;
 use serde::Deserialize;
 
@@ -66,7 +66,7 @@ pub(crate) async fn own_databases(
 /// of the database has an outbox. The check always passes if the shop's databases are on the same server.
 async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Result<()> {
     let has_shop = "select exists (select from pg_database where datname = 'order_service')";
-    if let [schema, ..] = matching_schemas(client, "*", Schemas::WithOutbox).await?.as_slice()
+    if let Some(schema) = outbox_outside_search_path(client).await?
         && !client.query_typed_one(has_shop, &[]).await?.try_get::<_, bool>(0)?
     {
         anyhow::bail!("there is no outbox in the search path; add ?schema={schema} to DATABASE_URL");

@@ -12,7 +12,7 @@ pub use crate::{
     replicas::{announce_replica, observe_replicas, withdraw_replica},
     session::ScanState,
 };
-pub use schemas::{Schemas, matching_schemas};
+pub use schemas::{Schemas, matching_schemas, outbox_outside_search_path};
 pub use sequences::{Sequence, moved_sequences};
 
 /// How long a shared connection waits for a lock. Without a limit, a few locked outboxes could occupy all connections.

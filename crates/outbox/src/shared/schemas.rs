@@ -24,3 +24,14 @@ pub async fn matching_schemas(client: &Client, pattern: &str, which: Schemas) ->
         client.query_typed(sql, &[(&like, Type::TEXT), (&(which == Schemas::All), Type::BOOL)]).await?;
     Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }
+
+/// Finds a schema that has an outbox and is not on the search path. It suggests that the URL lacks `?schema=`.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn outbox_outside_search_path(client: &Client) -> Result<Option<String>, Error> {
+    let row = client.query_typed_one("select current_schemas(false)::text[]", &[]).await?;
+    let search_path: Vec<String> = row.try_get(0)?;
+    let all = matching_schemas(client, "*", Schemas::WithOutbox).await?;
+    Ok(all.into_iter().find(|schema| !search_path.contains(schema)))
+}

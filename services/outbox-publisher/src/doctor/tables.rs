@@ -1,9 +1,6 @@
 //! The checks that `doctor` runs on an outbox's tables, and on the database login's access to those tables.
 
-use outbox::{
-    Error,
-    shared::{Schemas, matching_schemas},
-};
+use outbox::{Error, shared::outbox_outside_search_path};
 use tokio_postgres::Client;
 
 use super::{query::texts, report::Report};
@@ -108,9 +105,7 @@ pub(super) async fn sees_every_row(client: &Client, report: &mut Report) -> Resu
 /// Returns the fix for a search path that has no outbox. If another schema has an outbox, the fix names that schema,
 /// because running `migrate` would install a second outbox.
 async fn no_outbox_fix(client: &Client) -> Result<String, Error> {
-    let own = texts(client, "select unnest(current_schemas(false))::text").await?;
-    let all = matching_schemas(client, "*", Schemas::WithOutbox).await?;
-    Ok(match all.iter().find(|schema| !own.contains(schema)) {
+    Ok(match outbox_outside_search_path(client).await? {
         Some(schema) => format!("put ?schema={schema} in the URL, or for another outbox, run {MIGRATE}"),
         None => MIGRATE.to_owned(),
     })
