@@ -153,6 +153,12 @@ k8s-roll: ## Restart every service under load, and fail if a client call fails
 k8s-netpol: $(VENV)/ready ## Test the network policies in the cluster (docs/operations/kubernetes.md)
 	@$(VENV)/python k8s/netpol_test.py
 
+k8s-helm: $(VENV)/ready ## Install, upgrade and roll back the Helm chart under load, from the brew/*:dev images
+	@$(VENV)/python -B k8s/helm_test.py
+
+k8s-production: $(VENV)/ready ## Run the production overlay between stand-ins, from the brew/*:dev images
+	@PYTHONPATH=dev/soak $(VENV)/python -B k8s/production_test.py
+
 k8s-down: ## Delete the namespace and everything in it
 	@bash k8s/k8s.sh down
 
@@ -249,6 +255,11 @@ test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/com
 	@$(VENV)/python -B dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
 
+test-rotation: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop while its passwords, certificates, keys and tokens are replaced
+	@$(CARGO) build $(TESTED) --bins
+	@BREW_BIN=$(TARGET)/debug POSTGRES_BIN=$(<D)/bin KAFKA_JARS=$(KAFKA_JARS) ROTATION_LOGS=$(TARGET)/rotation \
+	    $(VENV)/python -B dev/soak/test_rotation.py $(ROTATION)
+
 test-stack: ## Test the Compose stack with killed containers and a Kafka outage, then delete it
 	@bash deploy/stack_test.sh
 
@@ -256,7 +267,7 @@ ALERTS := deploy/prometheus
 test-alerts: ## Check and test the Prometheus alert rules (needs promtool)
 	@promtool check rules $(ALERTS)/alerts.yml && promtool test rules $(ALERTS)/alerts_test.yml
 
-# Brew has no unsafe code, so these run without a sanitizer, on stable Rust.
+# The parsers have no unsafe code, so these run without a sanitizer, on stable Rust.
 FUZZ_SECONDS ?= 600
 test-fuzz: fuzz-connection_string fuzz-envelope fuzz-pgoutput ## Fuzz each parser for FUZZ_SECONDS (needs cargo-fuzz)
 dev/fuzz/Cargo.lock: Cargo.lock
@@ -288,16 +299,16 @@ deny: ## Check licences and sources of the dependencies
 	@$(CARGO) deny check licenses bans sources
 
 links: $(VENV)/ready ## Check the links and anchors in the Markdown files
-	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev
+	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev deploy
 
-DEPLOY_CHECKS := deploy/check_compose.py k8s/check.py k8s/manifests.py k8s/production_rules.py
+DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh
 	@$(VENV)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/soak
-	@$(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
+	@MYPYPATH=dev/soak $(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(VENV)/ruff check --no-cache dev/compat && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat
 	@$(VENV)/ruff check --no-cache $(EXAMPLES) docs/outbox/orms services/outbox-publisher/tests/debezium
 	@$(VENV)/mypy --strict --ignore-missing-imports --allow-subclassing-any --exclude 'tests\.py$$' --cache-dir $(TARGET)/mypy docs/outbox/orms/django
@@ -306,7 +317,7 @@ lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 lint-workflows: ## Check the GitHub workflows (needs actionlint)
 	@actionlint
 
-manifests: $(VENV)/ready ## Validate the Dockerfile, docker-compose.yml and every Kubernetes overlay
+manifests: $(VENV)/ready ## Validate the Dockerfile, docker-compose.yml, every Kubernetes overlay and the Helm chart
 	@$(VENV)/hadolint Dockerfile
 	@$(VENV)/yamllint -c k8s/yamllint.yaml docker-compose.yml k8s deploy
 	@$(VENV)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml

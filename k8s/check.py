@@ -9,6 +9,7 @@ have no schema here: their API version is held to the list below, and production
 
 import copy
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 
@@ -16,6 +17,7 @@ import kubernetes_validate
 import production_rules
 import yaml
 from manifests import (
+    CHART,
     ROOT,
     Fault,
     Rule,
@@ -245,6 +247,32 @@ def alerts() -> Iterator[str]:
         yield "prometheus-rule.yaml is not alerts.yml; its head says how it is made"
 
 
+def chart() -> Iterator[str]:
+    """Renders the Helm chart with every option turned on, and then with values that it must refuse."""
+    required = ["image.registry=example.com/brew", "kafka.brokers=kafka:9092", "sources.ratings.secret=database"]
+    optional = ["serviceAccountName=cloud", "sources.ratings.migrationSecret=owner", "env.BREW__KAFKA__MAX_MESSAGE_BYTES=2000000"]
+    optional += [f"{part}.enabled=true" for part in ("autoscaling", "monitoring", "console")]
+    optional += ["autoscaling.prometheusUrl=http://prometheus", "console.tokenSecret=console"]
+
+    def helm_template(*values: str) -> subprocess.CompletedProcess[str]:
+        command = ["helm", "template", "test", str(CHART), f"--kube-version={SCHEMA}", *(f"--set={one}" for one in values)]
+        return subprocess.run(command, check=False, capture_output=True, text=True)
+
+    rendered = helm_template(*required, *optional)
+    if rendered.returncode:
+        yield rendered.stderr
+    objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    yield from (text for rule in (schema, restricted, services) for text in rule(objects))
+    if [name for name, _, spec in pods(objects) if "/etc/brew/owner" in str(spec)] != ["Job test-migration"]:
+        yield "only the migration Job may mount migrationSecret"
+    rules = [rule for one in of_kind(objects, "PrometheusRule") for rule in one["spec"]["groups"][0]["rules"]]
+    if not rules or any('pod=~"test-publisher-.*"' not in rule["expr"] or "}{" in rule["expr"] for rule in rules):
+        yield "every alert must have one selector, for the release's pods"
+    for mistake, named in [("kafka.brokers=", "brokers"), ("replica=3", "replica"), ("console.enabled=true", "tokenSecret")]:
+        if named not in helm_template(*required, mistake).stderr:
+            yield f"{mistake} is not refused with a message that names {named}"
+
+
 def main() -> int:
     complaints = [f"deploy/prometheus: {text}" for text in alerts()]
     # `network` does not apply to production, where the operators create the other ends of the connections.
@@ -258,6 +286,8 @@ def main() -> int:
         complaints += [f"{overlay}: {text}" for text in found]
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
+    complaints += [*production_rules.marks(), *production_rules.checklist()]
+    complaints += [f"Helm chart: {text}" for text in chart()]
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

@@ -1,5 +1,6 @@
 # The yamllint rules for `make manifests`.
 extends: default
+ignore: [deploy/helm/outbox-publisher/templates]
 rules:
   braces:
     max-spaces-inside: 1

@@ -1,0 +1,99 @@
+{{/* Each of these templates takes a list of the root context and a component: publisher, migration or console. */}}
+
+{{- define "brew.name" -}}
+{{ (first .).Release.Name | trunc 50 | trimSuffix "-" }}-{{ last . }}
+{{- end }}
+
+{{- define "brew.selector" -}}
+app.kubernetes.io/name: outbox-publisher
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "brew.metadata" -}}
+name: {{ include "brew.name" . }}
+labels:
+  {{- include "brew.selector" . | nindent 2 }}
+  app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end }}
+
+{{/* A pod template that ends inside its only container, so that the caller can add that container's other keys. */}}
+{{- define "brew.pod" -}}
+{{- $root := first . }}
+{{- $component := last . }}
+{{- $values := $root.Values }}
+{{- $secrets := $values.secrets }}
+{{- $env := dict "BREW__KAFKA__BROKERS" $values.kafka.brokers "BREW__ADMIN__ADDRESS" "0.0.0.0:9100" "MALLOC_ARENA_MAX" 2 }}
+{{- range $name, $source := $values.sources }}
+  {{- $secret := and (eq $component "migration") $source.migrationSecret | default $source.secret }}
+  {{- $secrets = append $secrets $secret }}
+  {{- $_ := set $env (printf "BREW__SOURCES__%s__URL__FILE" (upper $name)) (printf "/etc/brew/%s/url" $secret) }}
+{{- end }}
+{{- $secrets = uniq $secrets }}
+{{- $env = mergeOverwrite $env $values.env (ternary $values.console.env dict (eq $component "console")) -}}
+metadata:
+  labels:
+    {{- include "brew.selector" . | nindent 4 }}
+    {{- with $values.podLabels }}{{ toYaml . | nindent 4 }}{{ end }}
+  annotations: {{ toJson $values.podAnnotations }}
+spec:
+  restartPolicy: {{ ternary "Never" "Always" (eq $component "migration") }}
+  {{- with $values.serviceAccountName }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  imagePullSecrets: {{ toJson $values.image.pullSecrets }}
+  nodeSelector: {{ toJson $values.nodeSelector }}
+  tolerations: {{ toJson $values.tolerations }}
+  topologySpreadConstraints:
+    - topologyKey: kubernetes.io/hostname
+      maxSkew: 1
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels: {{- include "brew.selector" . | nindent 10 }}
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    seccompProfile: { type: RuntimeDefault }
+  volumes:
+    - { name: tmp, emptyDir: {} }
+    - { name: tokens, emptyDir: { medium: Memory, sizeLimit: 1Mi } }
+    {{- if eq $component "console" }}
+    - { name: settings, configMap: { name: {{ include "brew.name" . }} } }
+    {{- end }}
+    {{- range $index, $secret := $secrets }}
+    - { name: secret-{{ $index }}, secret: { secretName: {{ quote $secret }} } }
+    {{- end }}
+  {{- with $values.sidecars }}
+  initContainers:
+    {{- range . }}
+    - {{ merge (dict "restartPolicy" "Always") . | toJson }}
+    {{- end }}
+  {{- end }}
+  containers:
+    - name: {{ $component }}
+      {{- $program := ternary "brew" "outbox-publisher" (eq $component "console") }}
+      image: {{ printf "%s/%s:%s" $values.image.registry $program ($values.image.tag | default $root.Chart.AppVersion) | quote }}
+      imagePullPolicy: {{ $values.image.pullPolicy }}
+      resources: {{ toJson $values.resources }}
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: { drop: [ALL] }
+      volumeMounts:
+        - { name: tmp, mountPath: /tmp }
+        - { name: tokens, mountPath: /run/brew, readOnly: true }
+        {{- if eq $component "console" }}
+        - { name: settings, mountPath: /etc/brew-settings, readOnly: true }
+        {{- end }}
+        {{- range $index, $secret := $secrets }}
+        - { name: secret-{{ $index }}, mountPath: {{ printf "/etc/brew/%s" $secret | quote }}, readOnly: true }
+        {{- end }}
+      env:
+        {{- range $name, $value := $env }}
+        {{- /* `quote` alone would write a large number as 1e+06. */}}
+        - { name: {{ quote $name }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }} }
+        {{- end }}
+{{- end }}

@@ -1,0 +1,72 @@
+image:
+  # Required. `make push` builds the images and pushes them to your registry.
+  registry: ""
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+kafka:
+  # Required. A comma-separated list of host:port.
+  brokers: ""
+
+# Required. One entry for each outbox. The name may have lower-case letters, digits and single underscores.
+#   ratings:
+#     # A Secret whose key `url` has the database URL.
+#     secret: ratings-database
+#     # Optional. The same for a role that may create tables. Only the migration Job mounts it.
+#     migrationSecret: ratings-owner
+sources: {}
+
+# Further Secrets, such as Kafka's password and CA certificate. Every Secret is mounted at /etc/brew/NAME/KEY.
+secrets: []
+
+# Any other setting, as an environment variable (services/outbox-publisher/config/default.toml).
+#   BREW__KAFKA__CLIENT__SASL_PASSWORD_FILE: /etc/brew/kafka/password
+env: {}
+
+# Two replicas let one publish while the other is replaced.
+replicas: 2
+
+# A Job that runs `outbox-publisher migrate` before each installation and upgrade.
+migration:
+  enabled: true
+  args: []
+
+# Containers that start before every Brew container and keep running, for example to renew a token. They can mount the
+# in-memory volume `tokens`, which Brew sees at /run/brew.
+sidecars: []
+# An existing service account, for example one that is bound to a cloud identity.
+serviceAccountName: ""
+
+# There is no CPU limit, because a throttled publisher stalls while it holds row locks.
+resources:
+  requests: { cpu: 100m, memory: 64Mi }
+  limits: { memory: 256Mi }
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+
+# Adds replicas while the oldest pending row is old. It needs KEDA and `monitoring`. `replicas` is then the minimum.
+autoscaling:
+  enabled: false
+  maxReplicas: 6
+  prometheusUrl: ""
+
+# A PodMonitor and alert rules for the Prometheus operator.
+monitoring:
+  enabled: false
+  alerts: true
+  # kube-prometheus-stack ignores both unless they have the label `release: NAME`, with the name of its Helm release.
+  labels: {}
+
+# The web console. Its pod also runs `brewctl`.
+console:
+  enabled: false
+  # A Secret whose key `token` has at least 16 characters. Alternatively, set BREW__AUTH__ variables in console.env.
+  tokenSecret: ""
+  # The host names by which browsers reach the console. A port forward needs none.
+  allowedHosts: []
+  readOnly: false
+  env: {}
