@@ -12,7 +12,6 @@ mod lab_commands;
 mod outbox;
 mod shop;
 mod target;
-mod timestamp;
 mod topics;
 
 use std::process::ExitCode;

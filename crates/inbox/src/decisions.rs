@@ -90,9 +90,10 @@ pub async fn record_decision(
             tx.execute(discard, &[&event.outbox_id.0, &event.source, &event.event_id.0, &consumer]).await?;
         }
     }
+    // `now()` equals the `processed_at` of a discarded event's inbox row. Find matches the two rows by that time.
     let sql = "insert into dead_letter_decisions
-                   (action, topic, partition, record_offset, origin, by_whom, why)
-               values ($1, $2, $3, $4, $5, $6, $7)";
+                   (at, action, topic, partition, record_offset, origin, by_whom, why)
+               values (now(), $1, $2, $3, $4, $5, $6, $7)";
     let Place { topic, partition, offset } = dead_letter.place;
     let origin = dead_letter.origin.to_string();
     tx.execute(sql, &[&action.as_str(), topic, partition, offset, &origin, &decider.who, &decider.why])

@@ -48,7 +48,7 @@ pub use processing::Processing;
 pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReason, SendOutcome};
 pub use reader::{PartitionChunk, RangeReader, fold, follow, read_all, read_from};
 pub use received::Received;
-pub use redrive::{DeadLetter, dead_letters, redrive};
+pub use redrive::{DeadLetter, dead_letters, dead_letters_with_attempts, redrive};
 pub use retention::{RetentionFuture, is_compacted, retention_fetcher, retentions};
 pub use tally::Tally;
 

@@ -89,16 +89,36 @@ pub async fn dead_letters(
     settled: &BTreeSet<(Place, Place)>,
     timeout: Duration,
 ) -> Result<Vec<DeadLetter>, Error> {
-    let mut latest: BTreeMap<Place, DeadLetter> = BTreeMap::new();
+    let letters = dead_letters_with_attempts(options, topic, settled, timeout).await?;
+    Ok(letters.into_iter().map(|(letter, _)| letter).collect())
+}
+
+/// Returns the same as [`dead_letters`], and with each dead letter the number of times that its record has failed: once,
+/// and once more for each redrive.
+///
+/// # Errors
+/// Returns the errors of [`read_all`].
+pub async fn dead_letters_with_attempts(
+    options: &KafkaOptions,
+    topic: &str,
+    settled: &BTreeSet<(Place, Place)>,
+    timeout: Duration,
+) -> Result<Vec<(DeadLetter, usize)>, Error> {
+    let mut latest: BTreeMap<Place, (DeadLetter, usize)> = BTreeMap::new();
     for received in read_all(options, topic, timeout).await? {
         let place = received.place();
-        match DeadLetter::read(received) {
-            Some(letter) => drop(latest.insert(letter.first_place.clone(), letter)),
-            None => tracing::warn!(%place, "skipping a record that is not a Brew dead letter"),
-        }
+        let Some(letter) = DeadLetter::read(received) else {
+            tracing::warn!(%place, "skipping a record that is not a Brew dead letter");
+            continue;
+        };
+        // A dead letter with the same origin as the previous one is a duplicate, not another attempt.
+        let attempts = latest
+            .get(&letter.first_place)
+            .map_or(1, |(previous, attempts)| attempts + usize::from(previous.origin != letter.origin));
+        latest.insert(letter.first_place.clone(), (letter, attempts));
     }
     let is_open = |letter: &DeadLetter| !settled.contains(&(letter.received.place(), letter.origin.clone()));
-    Ok(latest.into_values().filter(is_open).collect())
+    Ok(latest.into_values().filter(|(letter, _)| is_open(letter)).collect())
 }
 
 /// Sends the failed records of `letters` to their original topics, and waits up to `timeout` for the acks.

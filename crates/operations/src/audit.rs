@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tokio_postgres::{error::SqlState, types::Type};
 
-use crate::{Database, Result};
+use crate::{Database, Pool, Result};
 
 const OUTBOX: &str = "
     select at, action, by_whom, why, concat_ws(', ', 'row ' || outbox_id, aggregate_id, detail) as subject
@@ -35,7 +35,12 @@ pub struct Entry {
 
 /// Reads the newest `limit` entries from each of the audit tables that exist in `database`.
 pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
-    let (client, mut entries) = (database.open().await?, Vec::new());
+    pooled_entries(&mut Pool::default(), database, limit).await
+}
+
+/// Does the same as [`entries`], on a connection from `pool`.
+pub async fn pooled_entries(pool: &mut Pool, database: &Database, limit: u16) -> Result<Vec<Entry>> {
+    let (client, mut entries) = (pool.take(database).await?, Vec::new());
     for sql in [OUTBOX, INBOX, API] {
         let rows = match client.query_typed(sql, &[(&i64::from(limit), Type::INT8)]).await {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => continue,
@@ -52,6 +57,7 @@ pub async fn entries(database: &Database, limit: u16) -> Result<Vec<Entry>> {
             });
         }
     }
+    pool.give_back(database, client);
     Ok(entries)
 }
 

@@ -2,7 +2,7 @@
 
 use database::ConnectionString;
 use outbox::shared::{Schemas, matching_schemas};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, Transaction};
 
 use crate::{Error, Result, error::Context, shop};
 
@@ -106,6 +106,18 @@ pub fn database_url(url: &str, database: &str) -> Result<String> {
         .into_iter()
         .find(|form| form.parse().as_ref() == Ok(&wanted))
         .ok_or_else(|| Error::Invalid("cannot change the database in the URL".to_owned()))
+}
+
+/// Begins a read-only transaction for a bounded search. The settings make Postgres use the indexes and one
+/// CPU core, and give up instead of waiting for a lock.
+pub(crate) async fn begin_search(client: &mut Client) -> Result<Transaction<'_>> {
+    let tx = database::session::begin(client).await?;
+    tx.batch_execute(
+        "set local transaction read only; set local statement_timeout = '15s'; set local lock_timeout = '1s';
+         set local enable_seqscan = off; set local jit = off; set local max_parallel_workers_per_gather = 0",
+    )
+    .await?;
+    Ok(tx)
 }
 
 /// Connects to Postgres, with a connect timeout of five seconds.

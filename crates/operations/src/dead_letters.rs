@@ -9,9 +9,9 @@ use events::{Envelope, EventId, Place, header, topic};
 use inbox::Action;
 use messaging::{DeadLetter, Group, KafkaOptions};
 use outbox::Decider;
-use tokio_postgres::{Client, error::SqlState};
+use tokio_postgres::Client;
 
-use crate::{Database, Databases, Error, Result, error::Context, shop};
+use crate::{Database, Databases, Error, Pool, Result, connection::begin_search, error::Context, shop};
 
 pub use inbox::is_blocked_reason;
 
@@ -76,11 +76,11 @@ pub async fn subscriptions(
     topics: &[String],
     filter: Filter<'_>,
 ) -> Result<Vec<Subscription>> {
-    let mut found = Vec::new();
+    let (mut found, mut pool) = (Vec::new(), Pool::default());
     for database in databases.all() {
         let consumers = match databases {
             Databases::Shop(_) => vec![database.name.clone()],
-            Databases::Own(all) => consumers(database, filter, all.len() == 1).await?,
+            Databases::Own(all) => consumers(&mut pool, database, filter, all.len() == 1).await?,
         };
         for consumer in consumers.iter().filter(|name| filter.consumer.is_none_or(|only| only == *name)) {
             for name in topics.iter().filter(|name| filter.topic.is_none_or(|only| only == *name)) {
@@ -104,9 +104,9 @@ pub async fn subscriptions(
 /// Returns a (database, consumer) pair for every consumer that has inbox rows in one of `databases`. Returns an empty
 /// list for the shop, whose consumers are fixed.
 pub async fn inbox_consumers(databases: &Databases) -> Result<Vec<(Database, String)>> {
-    let mut found = Vec::new();
+    let (mut found, mut pool) = (Vec::new(), Pool::default());
     for database in databases.all().iter().filter(|_| !databases.is_shop()) {
-        let names = consumers(database, Filter::default(), false).await?;
+        let names = consumers(&mut pool, database, Filter::default(), false).await?;
         found.extend(names.into_iter().map(|name| (database.clone(), name)));
     }
     Ok(found)
@@ -119,19 +119,46 @@ pub async fn consumed_topics(kafka: &KafkaOptions, name: &str, topics: &[String]
     Ok(consumed.collect::<BTreeSet<_>>().into_iter().collect())
 }
 
-/// Lists the consumers in a database's inbox. A consumer that has not applied any event yet has no inbox rows, so the
-/// query misses it. If this is the only database (`is_only`), every consumer must have its inbox here. In that case,
+/// Lists the consumers in a database's inbox. A consumer that has not applied any event yet may have no rows there, so
+/// the query misses it. If this is the only database (`is_only`), every consumer must have its inbox here. In that case,
 /// the consumer from `filter` is added to the list even if it has no rows.
-async fn consumers(database: &Database, filter: Filter<'_>, is_only: bool) -> Result<Vec<String>> {
-    let mut known: Vec<String> = match database.open().await?.query_typed_one(CONSUMERS, &[]).await {
-        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => return Ok(Vec::new()),
-        found => found.context(format!("cannot read the inbox in {}", database.name))?.try_get(0)?,
-    };
+async fn consumers(
+    pool: &mut Pool,
+    database: &Database,
+    filter: Filter<'_>,
+    is_only: bool,
+) -> Result<Vec<String>> {
+    let mut client = pool.take(database).await?;
+    let mut known =
+        consumer_names(&mut client).await.context(format!("cannot read the inbox in {}", database.name))?;
+    pool.give_back(database, client);
     let in_topic = || filter.topic?.strip_suffix(".dlq")?.rsplit('.').next().filter(|_| known.is_empty());
     let named = filter.consumer.or_else(in_topic).map(str::to_owned);
     let unlisted = named.filter(|named| is_only && !known.contains(named));
     known.extend(unlisted);
     Ok(known)
+}
+
+/// Returns an empty list if the database has no inbox.
+async fn consumer_names(client: &mut Client) -> Result<Vec<String>> {
+    let tables = "
+        select to_regclass('processed_outbox_ids') is not null and to_regclass('dead_letter_waits') is not null as has_inbox,
+               has_table_privilege(to_regclass('inbox_offsets'), 'select') is true as has_offsets";
+    let tables = client.query_typed_one(tables, &[]).await?;
+    if !tables.try_get::<_, bool>("has_inbox")? {
+        return Ok(Vec::new());
+    }
+    let tx = begin_search(client).await?;
+    let mut names: BTreeSet<String> =
+        tx.query_typed_one(CONSUMERS, &[]).await?.try_get::<_, Vec<_>>(0)?.into_iter().collect();
+    // A consumer that has rejected every event so far is known only by its stored offsets.
+    if tables.try_get("has_offsets")? {
+        let tracked =
+            tx.query_typed_one("select array(select distinct consumer from inbox_offsets)", &[]).await?;
+        names.extend(tracked.try_get::<_, Vec<String>>(0)?);
+    }
+    tx.commit().await?;
+    Ok(names.into_iter().collect())
 }
 
 /// The dead letters of one subscription that have not been redriven or discarded.
@@ -144,6 +171,8 @@ pub struct Queue {
     pub letters: Vec<DeadLetter>,
     /// The aggregates that are blocked by dead letters, each with its number of dead letters.
     pub waiting: BTreeMap<String, i64>,
+    /// How often each record has failed, by the position at which it was first published.
+    pub(crate) attempts: BTreeMap<Place, usize>,
     event_topic: String,
     kafka: KafkaOptions,
     client: Client,
@@ -156,8 +185,10 @@ impl Queue {
         let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
         let settled =
             inbox::decided_dead_letters(&client, &topic).await.context("failed to read decisions")?;
+        let letters = messaging::dead_letters_with_attempts(kafka, &topic, &settled, TIMEOUT).await?;
         Ok(Self {
-            letters: messaging::dead_letters(kafka, &topic, &settled, TIMEOUT).await?,
+            attempts: letters.iter().map(|(letter, count)| (letter.first_place.clone(), *count)).collect(),
+            letters: letters.into_iter().map(|(letter, _)| letter).collect(),
             waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
             kafka: kafka.clone(),
             event_topic,
@@ -245,7 +276,7 @@ impl Queue {
 
 /// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the
 /// event id is read from the `event-id` header, the CloudEvents id header or Debezium's `id` header.
-fn envelope(DeadLetter { received, .. }: &DeadLetter) -> Option<Envelope> {
+pub(crate) fn envelope(DeadLetter { received, .. }: &DeadLetter) -> Option<Envelope> {
     let by_header = |name| inbox::envelope_by_event_id(name, |name| received.header(name), None).ok();
     let foreign = || [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID].into_iter().find_map(by_header);
     Envelope::from_headers(received.header_pairs()).ok().or_else(foreign)

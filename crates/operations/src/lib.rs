@@ -3,18 +3,24 @@
 //!
 //! [`shop`] holds the parts that apply only to the coffee shop.
 
+pub mod actions;
 pub mod audit;
 mod compat;
 mod connection;
 pub mod dead_letters;
 mod error;
+pub mod failures;
 pub mod find;
+pub mod list;
+mod pool;
 pub mod shop;
 mod spool;
 pub mod status;
+pub mod timestamp;
 pub mod topics;
 pub mod verify;
 
 pub use connection::{Database, Databases, connect, database_url};
 pub use error::{Error, Result};
+pub use pool::Pool;
 pub use shop::{client, money, reconcile};

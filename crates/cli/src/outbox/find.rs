@@ -58,6 +58,6 @@ fn show(event: &Event) {
         verdict.reason.iter().for_each(|reason| field("", reason));
     }
     event.trace_id.iter().for_each(|id| field("trace", id));
-    field("payload", &event.payload);
+    field(if event.payload_kind == "json" { "payload" } else { event.payload_kind }, &event.payload);
     line("");
 }

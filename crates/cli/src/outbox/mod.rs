@@ -3,6 +3,7 @@
 mod control;
 mod explain;
 mod find;
+mod list;
 mod parked;
 mod republish;
 mod status;
@@ -21,7 +22,7 @@ use crate::target::{Target, own_databases};
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Show each outbox's number of pending rows, the age of its oldest pending row, its parked rows, and the share of
-    /// recent rows that each polling replica published.
+    /// recent rows that each replica published.
     Status {
         #[command(flatten)]
         selector: OutboxSelector,
@@ -33,6 +34,10 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// List recent events, newest first. One run reads at most 100,000 rows of each outbox.
+    List(list::Args),
+    /// Print new events until Ctrl-C. With --json, each line is one event.
+    Tail(list::Filter),
     /// List the rows that failed to publish: parked rows and rows waiting for a retry.
     Parked {
         #[command(flatten)]
@@ -208,6 +213,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     use ::outbox::Action;
     match command {
         Command::Status { selector, count, json } => status::run(&selector, count, json).await,
+        Command::List(args) => list::run(args).await,
+        Command::Tail(filter) => list::tail(filter).await,
         Command::Parked { selector, json } => parked::list(&selector, json).await,
         Command::Redrive(decision) => parked::decide(Action::Redrive, decision).await,
         Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision).await,

@@ -4,9 +4,10 @@ use std::{process::ExitCode, time::SystemTime};
 
 use clap::ArgGroup;
 use cli_common::output::line;
+use operations::timestamp;
 
 use super::OutboxSelector;
-use crate::{attribution::Attribution, timestamp};
+use crate::attribution::Attribution;
 
 #[derive(clap::Args)]
 #[command(group = ArgGroup::new("selection").required(true).multiple(true))]

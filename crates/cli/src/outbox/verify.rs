@@ -7,10 +7,12 @@ use std::{
 
 use cli_common::output::{line, note, printable};
 use humantime::format_rfc3339_micros;
-use operations::verify::outbox::{Report, Window, verify};
+use operations::{
+    timestamp,
+    verify::outbox::{Report, Window, verify},
+};
 
 use super::OutboxSelector;
-use crate::timestamp;
 
 /// The text output lists at most this many missing rows, and at most this many out-of-order rows.
 const LISTED: usize = 20;

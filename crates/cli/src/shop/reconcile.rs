@@ -9,9 +9,12 @@ use cli_common::{
     output::{line, note},
     profile::{Profile, shop_servers},
 };
-use operations::shop::reconcile::{self, Item, Report};
+use operations::{
+    shop::reconcile::{self, Item, Report},
+    timestamp,
+};
 
-use crate::{attribution::Attribution, timestamp};
+use crate::attribution::Attribution;
 
 #[derive(clap::Args)]
 #[command(after_help = "Exits with 1 if a database still lacks something that another one has.")]

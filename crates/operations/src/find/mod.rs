@@ -9,12 +9,11 @@ mod verdicts;
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use messaging::KafkaOptions;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::{Databases, Error, Result};
+use crate::{Database, Databases, Error, Pool, Result};
 
 /// How many of each outbox's newest rows are searched by default.
 pub const DEFAULT_DEPTH: u32 = 100_000;
@@ -49,8 +48,16 @@ pub struct Event {
     pub event_type: String,
     /// The creation time, in RFC 3339 and UTC.
     pub created_at: String,
-    /// The row's state: `pending`, `retrying`, `published`, `parked` or `discarded`.
+    /// The row's state: `pending`, `retrying`, `blocked`, `published`, `parked` or `discarded`.
     pub state: &'static str,
+    /// In the state `blocked`, the earlier row of the same aggregate that must be published first.
+    pub blocked_by: Option<i64>,
+    /// The number of attempts that Kafka or the publisher has refused.
+    pub attempts: i32,
+    /// Why the last of those attempts failed.
+    pub last_error: Option<String>,
+    /// `json`, `binary` or `tombstone`. A binary payload is stored as a JSON string in Base64.
+    pub payload_kind: &'static str,
     /// Why the row is not published yet.
     pub waits_because: Option<String>,
     /// The payload as JSON, truncated to 10,000 characters.
@@ -75,8 +82,9 @@ pub struct Verdict {
     /// The consumer's name.
     pub consumer: String,
     /// What the consumer did with the event: `applied`, `discarded`, `dead-lettered` or `not applied`. The inbox has
-    /// both applied and discarded events, and telling them apart needs the position of the event's Kafka record. If the
-    /// event is in the inbox but its record was not found, the outcome is `applied or discarded`.
+    /// both applied and discarded events, and telling them apart needs the position of the event's Kafka record. The
+    /// outcome is `applied or discarded` if an operator discarded a record that the search did not find, at the time
+    /// when this event entered the inbox.
     pub outcome: &'static str,
     /// Why the consumer dead-lettered the event, if it did.
     pub reason: Option<String>,
@@ -88,11 +96,24 @@ pub async fn find(databases: &Databases, kafka: &KafkaOptions, query: &str, dept
     if query.is_empty() || query.len() > 2500 || query.contains('\0') {
         return Err(Error::Invalid("the id to find must have 1 to 2500 bytes, and no U+0000".to_owned()));
     }
-    let mut search = Search::default();
-    for found in
-        join_all(databases.all().iter().map(|one| step(&one.name, rows::find(one, query, depth)))).await
-    {
-        match found {
+    Ok(search(databases.all(), databases, kafka, rows::Wanted::AnyId { query, depth }).await)
+}
+
+/// Follows the row `id` of the outbox called `outbox`.
+pub async fn find_row(databases: &Databases, kafka: &KafkaOptions, outbox: &str, id: i64) -> Result<Search> {
+    let outbox = databases.select(Some(outbox), "outbox")?;
+    Ok(search(&[outbox], databases, kafka, rows::Wanted::Row(id)).await)
+}
+
+async fn search(
+    outboxes: &[Database],
+    databases: &Databases,
+    kafka: &KafkaOptions,
+    wanted: rows::Wanted<'_>,
+) -> Search {
+    let (mut search, mut pool) = (Search::default(), Pool::default());
+    for outbox in outboxes {
+        match step(&outbox.name, rows::find(&mut pool, outbox, wanted)).await {
             Ok((events, searched)) => {
                 search.events.extend(events);
                 search.searched.push(searched);
@@ -109,10 +130,11 @@ pub async fn find(databases: &Databases, kafka: &KafkaOptions, query: &str, dept
         let problem = followed.await.err();
         search.problems.extend(problem);
     }
-    Ok(search)
+    search
 }
 
-async fn step<T>(name: &str, work: impl Future<Output = Result<T>>) -> Result<T, String> {
+/// Runs `work` with a timeout. The error message starts with `name`.
+pub(crate) async fn step<T>(name: &str, work: impl Future<Output = Result<T>>) -> Result<T, String> {
     let done = tokio::time::timeout(TIMEOUT, work)
         .await
         .map_err(|_| format!("{name}: no answer within {TIMEOUT:?}"))?;

@@ -1,38 +1,50 @@
 //! Finds the outbox rows that have a given aggregate id, outbox id or event id.
 
-use std::time::SystemTime;
-
 use outbox::Explanation;
 use uuid::Uuid;
 
-use super::{Event, TIMEOUT};
-use crate::{Database, Result};
+use super::Event;
+use crate::{Database, Pool, Result, connection::begin_search, list::payload_kind, timestamp};
 
 const MAX_MATCHES: i64 = 20;
 
-/// Searches one outbox for `query`. Returns the matching rows, and a description of the range of ids that was read.
-pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result<(Vec<Event>, String)> {
-    let mut client = database.open().await?;
+#[derive(Clone, Copy)]
+pub(super) enum Wanted<'a> {
+    /// The rows whose aggregate id, outbox id or event id is `query`, among the newest `depth` ids.
+    AnyId {
+        query: &'a str,
+        depth: u32,
+    },
+    Row(i64),
+}
+
+/// Searches one outbox. Returns the matching rows, and a description of the range of ids that was read.
+pub(super) async fn find(
+    pool: &mut Pool,
+    database: &Database,
+    wanted: Wanted<'_>,
+) -> Result<(Vec<Event>, String)> {
+    let mut client = pool.take(database).await?;
     if outbox::is_inbox_only(&client).await? {
         return Ok((Vec::new(), format!("{}: the inbox", database.name)));
     }
-    let tx = database::session::begin(&mut client).await?;
-    tx.batch_execute(&format!(
-        "set local transaction read only; set local statement_timeout = {}; set local enable_seqscan = off; 
-         set local jit = off; set local max_parallel_workers_per_gather = 0",
-        TIMEOUT.as_millis()
-    ))
-    .await?;
+    let (query, id, depth) = match wanted {
+        Wanted::AnyId { query, depth } => (Some(query), query.parse().ok(), depth),
+        Wanted::Row(id) => (None, Some(id), 0),
+    };
+    let tx = begin_search(&mut client).await?;
     let ids = tx
         .query_one("select coalesce(min(id), 0) as first, coalesce(max(id), 0) as last from outbox", &[])
         .await?;
     let (first, last): (i64, i64) = (ids.try_get("first")?, ids.try_get("last")?);
     let from = last - i64::from(depth) + 1;
-    let (id, event_id) = (query.parse::<i64>().ok(), query.parse::<Uuid>().ok());
+    let event_id = query.and_then(|query| query.parse::<Uuid>().ok());
     let rows = tx.query(include_str!("rows.sql"), &[&query, &id, &event_id, &from, &MAX_MATCHES]).await?;
     tx.commit().await?;
 
-    let mut searched = if from <= first {
+    let mut searched = if let Wanted::Row(id) = wanted {
+        format!("{}: row {id}", database.name)
+    } else if from <= first {
         format!("{}: every retained row", database.name)
     } else {
         format!("{}: ids {from} to {last}, and all parked or blocked rows", database.name)
@@ -46,7 +58,8 @@ pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result
         // Call `explain` only for unpublished rows, because it may briefly lock the row's shard.
         let explained =
             if row.try_get("published")? { None } else { outbox::explain(&mut client, outbox_id).await? };
-        let created_at = SystemTime::UNIX_EPOCH.max(row.try_get("created_at")?);
+        let blocked_by = explained.as_ref().and_then(|row| row.waits_for);
+        let state = explained.as_ref().map_or("published", |row| row.state);
         events.push(Event {
             outbox: database.name.clone(),
             outbox_id,
@@ -54,8 +67,12 @@ pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result
             aggregate_id: row.try_get("aggregate_id")?,
             topic: row.try_get("topic")?,
             event_type: row.try_get("event_type")?,
-            created_at: humantime::format_rfc3339_millis(created_at).to_string(),
-            state: explained.as_ref().map_or("published", |row| row.state),
+            created_at: timestamp::format(row.try_get("created_at")?),
+            state: if blocked_by.is_some() { "blocked" } else { state },
+            blocked_by,
+            attempts: row.try_get("attempts")?,
+            last_error: row.try_get("last_error")?,
+            payload_kind: payload_kind(row.try_get("is_binary")?, row.try_get("payload")?),
             waits_because: explained.as_ref().and_then(cause_of_wait),
             payload: row.try_get("payload")?,
             headers: row.try_get("headers")?,
@@ -65,6 +82,7 @@ pub(super) async fn find(database: &Database, query: &str, depth: u32) -> Result
             verdicts: Vec::new(),
         });
     }
+    pool.give_back(database, client);
     Ok((events, searched))
 }
 

@@ -13,6 +13,7 @@ with matches as (
      limit $5)
 select id, created_at, event_id, aggregate_id, topic, coalesce(event_type, payload ->> 'type', 'unknown') as event_type,
        left(payload::text, 10000) as payload, left(headers::text, 10000) as headers,
+       attempts::integer, last_error, headers ? 'outbox-binary-content-type' as is_binary,
        substring(headers ->> 'traceparent' from '^00-([0-9a-f]{32})-[0-9a-f]{16}-.[13579bdf]$') as trace_id,
        (extract(epoch from coalesce(published_at, created_at)) * 1000)::bigint as unix_ms, published_at is not null as published
   from matches join outbox using (id, created_at)

@@ -25,11 +25,20 @@ enum Evidence<'k> {
 }
 
 /// Returns a row if an event is in a consumer's inbox. An inbox row identifies its event in one of two ways: by both
-/// the outbox id and the event id, or by an event id alone. Discarding a dead letter also adds its event to the inbox,
-/// so the `discarded` column distinguishes a discarded event from an applied one.
+/// the outbox id and the event id, or by an event id alone.
+///
+/// A discard also adds its event to the inbox. The event was `discarded` if a decision names one of its records, or has
+/// exactly the time of the inbox row. Version 1.0.0 stored a slightly later time. The event therefore `may_be_discarded`
+/// if a decision about its partition follows within five seconds, and matches no inbox row exactly.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
-                    where topic = $4 and origin = any ($5) and action = 'discard') as discarded
+                    where topic = $4 and action = 'discard' and (origin = any ($5) or at = processed_at)) as discarded,
+           exists (select from dead_letter_decisions
+                    where topic = $4 and action = 'discard'
+                      and at between processed_at and processed_at + interval '5 seconds'
+                      and not exists (select from processed_outbox_ids other where consumer = $3 and other.processed_at = at)
+                      and (cardinality($5) = 0 or starts_with(origin, regexp_replace($5[1], '[0-9]+$', ''))))
+               as may_be_discarded
       from processed_outbox_ids
      where (outbox_id = $1 and event_id = $2 or outbox_id = 0 and source = '' and event_id in ($2, $6))
        and consumer = $3
@@ -95,7 +104,7 @@ async fn add_verdicts(
         let (outcome, reason) = match (stored.first(), queue.as_ref().and_then(|queue| failure(queue, event)))
         {
             (Some(row), _) if row.try_get("discarded")? => ("discarded", None),
-            (Some(_), _) if event.records.is_empty() => ("applied or discarded", None),
+            (Some(row), _) if row.try_get("may_be_discarded")? => ("applied or discarded", None),
             (Some(_), _) => ("applied", None),
             (None, Some(reason)) => ("dead-lettered", Some(reason)),
             (None, None) if matches!(evidence, Evidence::InboxOnly) => continue,

@@ -1,0 +1,256 @@
+//! Redrives, discards or republishes a selection of outbox rows and dead letters.
+//!
+//! A dry run returns the same [`Outcome`]s as the real action, so it serves as the confirmation. Each change is recorded
+//! in the audit trail of the database that it affects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use messaging::KafkaOptions;
+use outbox::{Decider, Selection};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    Database, Databases, Error, Result,
+    dead_letters::{Queue, REDRIVE_BATCH, Subscription, all_subscriptions, position},
+    failures,
+};
+
+/// The maximum number of targets in one action.
+pub const MAX_TARGETS: usize = REDRIVE_BATCH;
+
+/// What to do with the targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Action {
+    /// Retry a parked or retrying row, or send a dead letter back to its topic.
+    Redrive,
+    /// Give up on a parked or retrying row, or on a dead letter.
+    Discard,
+    /// Send a published row again.
+    Republish,
+}
+
+/// Where a target is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Kind {
+    /// In an outbox.
+    Row,
+    /// In a dead letter topic.
+    DeadLetter,
+}
+
+/// One outbox row or dead letter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Target {
+    /// Whether this is a row or a dead letter.
+    pub kind: Kind,
+    /// The name of the outbox or of the dead letter topic.
+    pub source: String,
+    /// The outbox id, or the dead letter's position as `partition:offset`.
+    pub id: String,
+}
+
+impl Target {
+    /// Creates a target. [`perform`] checks its values.
+    pub fn new(kind: Kind, source: &str, id: impl ToString) -> Self {
+        Self { kind, source: source.to_owned(), id: id.to_string() }
+    }
+}
+
+/// What an action does to one target.
+#[derive(Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The target.
+    pub target: Target,
+    /// False if the target is left alone, because the action does not apply to it.
+    pub changed: bool,
+    /// The consequence for the event, or the reason why it is left alone.
+    pub effect: String,
+}
+
+enum Source {
+    Outbox(Database, BTreeSet<i64>),
+    Topic(Subscription, BTreeSet<String>),
+}
+
+/// Applies `action` to each of `targets`. With `dry_run`, nothing is changed.
+///
+/// All targets are checked before the first change. If a server fails later, the earlier targets stay changed. Repeating
+/// a redrive or a discard is harmless, and repeating a republish only causes duplicates.
+pub async fn perform(
+    databases: &Databases,
+    kafka: &KafkaOptions,
+    action: Action,
+    targets: &[Target],
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    let mut outcomes = Vec::new();
+    for source in resolve(databases, kafka, action, targets).await? {
+        outcomes.extend(match (source, action) {
+            (Source::Outbox(database, ids), Action::Republish) => {
+                republish(&database, ids, decider, dry_run).await?
+            }
+            (Source::Outbox(database, ids), _) => {
+                decide_rows(&database, ids, action, decider, dry_run).await?
+            }
+            (Source::Topic(subscription, positions), _) => {
+                let queue = Queue::read_bounded(&subscription, kafka).await?;
+                decide_dead_letters(queue, positions, action, decider, dry_run).await?
+            }
+        });
+    }
+    Ok(outcomes)
+}
+
+/// Checks the targets, and groups them by their source.
+async fn resolve(
+    databases: &Databases,
+    kafka: &KafkaOptions,
+    action: Action,
+    targets: &[Target],
+) -> Result<Vec<Source>> {
+    let invalid = |why: &str| Error::Invalid(why.to_owned());
+    if !(1..=MAX_TARGETS).contains(&targets.len()) {
+        return Err(invalid(&format!("targets: select from 1 to {MAX_TARGETS} events")));
+    }
+    let mut grouped = BTreeMap::<_, BTreeSet<String>>::new();
+    for Target { kind, source, id } in targets {
+        grouped.entry((*kind, source.as_str())).or_default().insert(id.clone());
+    }
+    let subscriptions = match targets.iter().any(|target| target.kind == Kind::DeadLetter) {
+        true if action == Action::Republish => {
+            return Err(invalid("action: a dead letter cannot be republished"));
+        }
+        true => all_subscriptions(databases, kafka).await?,
+        false => Vec::new(),
+    };
+    let resolve_one = |((kind, source), ids): ((Kind, &str), BTreeSet<String>)| match kind {
+        Kind::Row => {
+            let ids: Option<_> = ids.iter().map(|id| id.parse().ok()).collect();
+            let ids = ids.ok_or_else(|| invalid("id: must be an outbox id"))?;
+            Ok(Source::Outbox(databases.select(Some(source), "source")?, ids))
+        }
+        Kind::DeadLetter => match subscriptions.iter().find(|one| one.dead_letter_topic() == source) {
+            Some(subscription) => Ok(Source::Topic(subscription.clone(), ids)),
+            None => Err(invalid("source: must be a dead letter topic")),
+        },
+    };
+    grouped.into_iter().map(resolve_one).collect()
+}
+
+/// Builds a target's outcome. `effect` is `Ok` with the consequence, or `Err` with the reason why nothing changes.
+fn outcome(target: Target, effect: Result<String, &str>) -> Outcome {
+    Outcome { target, changed: effect.is_ok(), effect: effect.unwrap_or_else(str::to_owned) }
+}
+
+async fn decide_rows(
+    database: &Database,
+    ids: BTreeSet<i64>,
+    action: Action,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    let (mut client, mut outcomes) = (database.open().await?, Vec::new());
+    let decision = if action == Action::Discard { outbox::Action::Discard } else { outbox::Action::Redrive };
+    for id in ids {
+        // A dry run only reads the row. `outbox::decide` would lock its shard, which makes a publisher wait.
+        let decided = match dry_run {
+            true => {
+                let next = outbox::parked(&client, id.saturating_sub(1), 1).await?.pop();
+                next.filter(|row| row.outbox_id == id).ok_or(outbox::Error::NotParked(id))
+            }
+            false => outbox::decide(&mut client, decision, id, decider, false).await,
+        };
+        let effect = match decided {
+            Ok(outbox::Parked { event_type, aggregate_id, topic, behind, .. }) => {
+                let (fate, others) = match action {
+                    Action::Discard => ("is never sent", "go ahead without it"),
+                    _ => ("is sent again", "follow once Kafka accepts it"),
+                };
+                let others =
+                    if behind > 0 { format!(" {behind} waiting row(s) {others}.") } else { String::new() };
+                Ok(format!("{event_type} of {aggregate_id} {fate} to {topic}.{others}"))
+            }
+            Err(outbox::Error::NotParked(_)) => Err("The row is neither parked nor retrying."),
+            Err(error) => return Err(error.into()),
+        };
+        outcomes.push(outcome(Target::new(Kind::Row, &database.name, id), effect));
+    }
+    Ok(outcomes)
+}
+
+async fn republish(
+    database: &Database,
+    ids: BTreeSet<i64>,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    let (mut client, mut effects) = (database.open().await?, BTreeMap::<i64, String>::new());
+    let published = "
+        select id, format('%s of %s is sent again to %s, after any later events of that aggregate.',
+                          coalesce(event_type, payload ->> 'type', 'unknown'), aggregate_id, topic) as effect
+          from outbox where id = any ($1) and published_at is not null";
+    for row in client.query(published, &[&Vec::from_iter(&ids)]).await? {
+        effects.insert(row.try_get("id")?, row.try_get("effect")?);
+    }
+    if !dry_run && !effects.is_empty() {
+        let mut selection = Selection::default();
+        selection.ids = Some(effects.keys().copied().collect());
+        outbox::republish(&mut client, &selection, decider, false).await?;
+    }
+    let describe = |id| {
+        outcome(
+            Target::new(Kind::Row, &database.name, id),
+            effects.remove(&id).ok_or("The row is not published."),
+        )
+    };
+    Ok(ids.into_iter().map(describe).collect())
+}
+
+async fn decide_dead_letters(
+    mut queue: Queue,
+    mut positions: BTreeSet<String>,
+    action: Action,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    let letters = queue.take(|letter| positions.contains(&position(&letter.received.place())));
+    let mut outcomes = Vec::new();
+    for letter in &letters {
+        let (key, consumer, topic) = (failures::key(letter), &queue.consumer, &letter.origin.topic);
+        let is_earlier = |other: &messaging::DeadLetter| {
+            other.received.key == letter.received.key && other.first_place < letter.first_place
+        };
+        let effect = match action {
+            Action::Discard => format!("{consumer} never applies this event of {key}."),
+            _ if queue.waiting.contains_key(&key) && queue.letters.iter().any(is_earlier) => format!(
+                "The event of {key} is sent back to {topic}, but fails again: an earlier dead letter of {key} is not selected."
+            ),
+            _ => format!("The event of {key} is sent back to {topic}, and {consumer} tries it again."),
+        };
+        let id = position(&letter.received.place());
+        positions.remove(&id);
+        outcomes.push(outcome(Target::new(Kind::DeadLetter, &queue.topic, id), Ok(effect)));
+    }
+    let unknown = |id| {
+        outcome(
+            Target::new(Kind::DeadLetter, &queue.topic, id),
+            Err("No unresolved dead letter has this position."),
+        )
+    };
+    outcomes.extend(positions.into_iter().map(unknown));
+    match action {
+        _ if dry_run || letters.is_empty() => {}
+        Action::Discard => queue.discard(&letters, decider).await?,
+        _ => queue.redrive(&letters, decider).await?,
+    }
+    Ok(outcomes)
+}

@@ -1,0 +1,204 @@
+//! Describes failed outbox rows and dead letters in one form, each with a typed cause.
+
+use std::time::{Duration, SystemTime};
+
+use events::header;
+use messaging::DeadLetter;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::{
+    Database, Pool, Result,
+    actions::{Kind, Target},
+    connection::begin_search,
+    dead_letters::{Queue, is_blocked_reason, position},
+    timestamp,
+};
+
+const PREVIEW_CHARS: usize = 200;
+
+/// An event that could not be published or applied.
+#[derive(Clone, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct Failure {
+    /// Identifies the failure in an action.
+    pub target: Target,
+    /// `parked`, `retrying` or `dead-lettered`.
+    pub state: &'static str,
+    /// The Kafka key.
+    pub aggregate_id: String,
+    /// The event type. It is empty for a record that has none.
+    pub event_type: String,
+    /// The event's topic.
+    pub topic: String,
+    /// The kind of failure.
+    pub cause: Cause,
+    /// The error message of the last attempt.
+    pub reason: String,
+    /// When the row began to fail, or when the dead letter was written. In RFC 3339 and UTC.
+    pub failed_at: String,
+    /// The number of failed attempts.
+    pub attempts: usize,
+    /// For a row, the number of later rows of its aggregate that wait for it.
+    pub blocks: i64,
+    /// For a dead letter, the start of its value as text, or a note that the value is binary or a tombstone.
+    pub preview: Option<String>,
+}
+
+/// The kind of a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "`title` describes each variant")]
+pub enum Cause {
+    InvalidTopic,
+    MissingTopic,
+    DeniedTopic,
+    TooLarge,
+    RefusedByBroker,
+    PartitionUnavailable,
+    UnreadableRow,
+    Bridge,
+    UnreadableRecord,
+    RejectedByConsumer,
+    Blocked,
+    Other,
+}
+
+impl Cause {
+    /// A heading for the failures that have this cause.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::InvalidTopic => "The topic name is invalid",
+            Self::MissingTopic => "The topic does not exist",
+            Self::DeniedTopic => "Kafka's ACLs deny writing to the topic",
+            Self::TooLarge => "The record is too large",
+            Self::RefusedByBroker => "Kafka refused the record",
+            Self::PartitionUnavailable => "The partition accepts no writes",
+            Self::UnreadableRow => "The publisher cannot read the row",
+            Self::Bridge => "The bridge cannot map the row",
+            Self::UnreadableRecord => "The consumer cannot read the record",
+            Self::RejectedByConsumer => "The consumer rejected the event",
+            Self::Blocked => "An earlier dead letter blocks the aggregate",
+            Self::Other => "The publisher cannot send the row",
+        }
+    }
+
+    /// `outbox.last_error` holds only a message, so the cause is derived from the message's fixed beginning.
+    fn of_row(reason: &str) -> Self {
+        let by_prefix = [
+            ("invalid topic name", Self::InvalidTopic),
+            ("record of ", Self::TooLarge),
+            ("refused by the broker", Self::RefusedByBroker),
+            ("the partition is not accepting writes", Self::PartitionUnavailable),
+            ("the row cannot be read", Self::UnreadableRow),
+            ("the bridge of ", Self::Bridge),
+            (
+                "topic ",
+                if reason.contains(" not authorized ") { Self::DeniedTopic } else { Self::MissingTopic },
+            ),
+        ];
+        by_prefix
+            .into_iter()
+            .find(|(prefix, _)| reason.starts_with(prefix))
+            .map_or(Self::Other, |(_, cause)| cause)
+    }
+
+    fn of_dead_letter(letter: &DeadLetter) -> Self {
+        if is_blocked_reason(&letter.reason) {
+            Self::Blocked
+        } else if crate::dead_letters::envelope(letter).is_none()
+            || letter.reason.starts_with("payload cannot be read")
+        {
+            Self::UnreadableRecord
+        } else {
+            Self::RejectedByConsumer
+        }
+    }
+}
+
+/// Lists up to `limit` of an outbox's parked and retrying rows, oldest first.
+pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Result<Vec<Failure>> {
+    let mut client = pool.take(database).await?;
+    let tx = begin_search(&mut client).await?;
+    let rows = outbox::parked(tx.client(), i64::MIN, limit as i64).await?;
+    tx.commit().await?;
+    pool.give_back(database, client);
+    let failure = |row: outbox::Parked| Failure {
+        target: Target::new(Kind::Row, &database.name, row.outbox_id),
+        state: if row.parked { "parked" } else { "retrying" },
+        aggregate_id: row.aggregate_id,
+        event_type: row.event_type,
+        topic: row.topic,
+        cause: Cause::of_row(&row.reason),
+        reason: row.reason,
+        failed_at: timestamp::format(
+            SystemTime::now() - Duration::from_millis(row.age_ms.max(0).unsigned_abs()),
+        ),
+        attempts: usize::try_from(row.attempts).unwrap_or_default(),
+        blocks: row.behind,
+        preview: None,
+    };
+    Ok(rows.into_iter().map(failure).collect())
+}
+
+/// Describes the dead letters of `queue`, in the order in which they should be redriven.
+pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
+    queue.letters.iter().map(|letter| Failure {
+        target: Target::new(Kind::DeadLetter, &queue.topic, position(&letter.received.place())),
+        state: "dead-lettered",
+        aggregate_id: key(letter),
+        event_type: shortened(letter.received.header(header::EVENT_TYPE).unwrap_or_default()),
+        topic: letter.origin.topic.clone(),
+        cause: Cause::of_dead_letter(letter),
+        reason: without_source_line(&letter.reason).to_owned(),
+        failed_at: timestamp::parse(&letter.at).map(timestamp::format).unwrap_or_default(),
+        attempts: queue.attempts.get(&letter.first_place).copied().unwrap_or(1),
+        blocks: 0,
+        preview: Some(
+            match (letter.received.payload.as_slice(), std::str::from_utf8(&letter.received.payload)) {
+                ([], _) => "Tombstone or empty value".to_owned(),
+                (_, Ok(text)) if !text.contains(|c: char| c.is_control() && !c.is_whitespace()) => {
+                    shortened(text)
+                }
+                (bytes, _) => format!("Binary value of {} bytes", bytes.len()),
+            },
+        ),
+    })
+}
+
+/// A dead letter's key, for display.
+pub(crate) fn key(letter: &DeadLetter) -> String {
+    shortened(&String::from_utf8_lossy(&letter.received.key))
+}
+
+/// Removes the line number in Postgres's own source code, which sqlx appends to a database error.
+fn without_source_line(reason: &str) -> &str {
+    match reason.rsplit_once(" at line ") {
+        Some((message, line)) if message.contains("from database") && line.parse::<u32>().is_ok() => message,
+        _ => reason,
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(PREVIEW_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use messaging::RefusedReason;
+
+    use super::*;
+
+    #[test]
+    fn each_message_of_the_producer_maps_to_its_own_cause() {
+        for (reason, cause) in [
+            (RefusedReason::TopicName, Cause::InvalidTopic),
+            (RefusedReason::TooLarge { bytes: 2, limit: 1 }, Cause::TooLarge),
+            (RefusedReason::Rejected("topic x".to_owned()), Cause::RefusedByBroker),
+            (RefusedReason::PartitionAway("no leader"), Cause::PartitionUnavailable),
+        ] {
+            assert_eq!(Cause::of_row(&reason.to_string()), cause);
+        }
+    }
+}

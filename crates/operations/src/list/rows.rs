@@ -1,0 +1,100 @@
+//! Reads one page's rows from one outbox.
+
+use std::{collections::VecDeque, time::Duration};
+
+use tokio_postgres::Transaction;
+use uuid::Uuid;
+
+use super::{DEPTH, Filter, Row, Scan, payload_kind};
+use crate::{Database, Pool, Result, connection::begin_search, timestamp};
+
+/// A row's `created_at` is the start of its transaction, so it grows only roughly with the id. A search for the rows
+/// before a time therefore starts at the rows that were created this much later.
+const TIME_SLACK: Duration = Duration::from_secs(60);
+
+/// Reads the matching rows whose id is at most `highest_id`. Also returns a description of the ids that were read.
+pub(super) async fn scan(
+    pool: &mut Pool,
+    database: &Database,
+    filter: &Filter<'_>,
+    highest_id: i64,
+) -> Result<(Scan, String)> {
+    let mut client = pool.take(database).await?;
+    let found = match outbox::is_inbox_only(&client).await? {
+        true => (Scan { rows: VecDeque::new(), next_id: 0 }, "no outbox".to_owned()),
+        false => {
+            let tx = begin_search(&mut client).await?;
+            let found = scan_outbox(&tx, &database.name, filter, highest_id).await?;
+            tx.commit().await?;
+            found
+        }
+    };
+    pool.give_back(database, client);
+    Ok(found)
+}
+
+async fn scan_outbox(
+    tx: &Transaction<'_>,
+    outbox: &str,
+    filter: &Filter<'_>,
+    highest_id: i64,
+) -> Result<(Scan, String)> {
+    let Filter { state, topic, event_type, aggregate, since, until, limit } = filter;
+    let end = match until {
+        Some(time) => tx.query_one(include_str!("first_id_at.sql"), &[&(*time + TIME_SLACK)]).await?,
+        None => tx.query_one("select coalesce(max(id), 0) + 1 from outbox", &[]).await?,
+    };
+    let (high, candidates) = (highest_id.min(end.try_get::<_, i64>(0)? - 1), candidates(tx, *state).await?);
+    let sql = include_str!("rows.sql").replace("{candidates}", &candidates);
+    let found = tx
+        .query(&sql, &[&high, &DEPTH, state, topic, event_type, aggregate, since, until, &(*limit as i64)])
+        .await?;
+    let rows: VecDeque<Row> = found.iter().map(|row| read_row(outbox, row)).collect::<Result<_>>()?;
+
+    let (last_read, has_more) = match rows.back() {
+        Some(row) if rows.len() == *limit => (Some(row.outbox_id), true),
+        _ => {
+            // The listing ends with the outbox, or after `DEPTH` rows that are all older than `since`.
+            let sql = format!(
+                "select min(id) as last_read, count(*) = $2 and (max(created_at) < $3) is not true as has_more
+                   from (select id, created_at from {candidates} o where id <= $1 order by id desc limit $2) recent"
+            );
+            let window = tx.query_one(&sql, &[&high, &DEPTH, since]).await?;
+            (window.try_get("last_read")?, window.try_get("has_more")?)
+        }
+    };
+    let searched = match last_read {
+        Some(id) if has_more || since.is_some() => format!("ids {id} to {high}"),
+        _ => format!("all ids up to {high}"),
+    };
+    Ok((Scan { rows, next_id: last_read.filter(|_| has_more).map_or(0, |id| id - 1) }, searched))
+}
+
+/// Returns the table or subquery to search for rows in `state`. Failed rows have partial indexes, so even old ones are
+/// found on the first page. Those indexes are not in id order, so they are used only if they have under `DEPTH` entries.
+async fn candidates(tx: &Transaction<'_>, state: Option<&str>) -> Result<String> {
+    let condition = match state {
+        Some("parked") => "parked_at is not null",
+        Some("retrying" | "blocked") => "held",
+        _ => return Ok("outbox".to_owned()),
+    };
+    let failed = format!("(select * from outbox where {condition} limit {DEPTH})");
+    let count: i64 = tx.query_one(&format!("select count(*) from {failed} failed"), &[]).await?.try_get(0)?;
+    Ok(if count < DEPTH { failed } else { "outbox".to_owned() })
+}
+
+fn read_row(outbox: &str, row: &tokio_postgres::Row) -> Result<Row> {
+    Ok(Row {
+        outbox: outbox.to_owned(),
+        outbox_id: row.try_get("id")?,
+        event_id: row.try_get::<_, Uuid>("event_id")?.to_string(),
+        aggregate_id: row.try_get("aggregate_id")?,
+        topic: row.try_get("topic")?,
+        event_type: row.try_get("event_type")?,
+        created_at: timestamp::format(row.try_get("created_at")?),
+        state: row.try_get("state")?,
+        blocked_by: row.try_get("blocked_by")?,
+        payload_kind: payload_kind(row.try_get("is_binary")?, row.try_get("payload")?),
+        payload_preview: row.try_get("payload")?,
+    })
+}
