@@ -1,6 +1,7 @@
 //! The JSON API under `/api/v1`. Its OpenAPI document is generated from the handlers and their doc comments.
 
-use axum::{Json, response::IntoResponse};
+use axum::{Extension, Json, extract::Query, response::IntoResponse};
+use operations::{Database, Pool, actions::Outcome, list};
 use serde::Serialize;
 use utoipa::{
     OpenApi, ToSchema,
@@ -9,12 +10,20 @@ use utoipa::{
 
 // The glob import brings in the types that utoipa generates for the shop's handlers, so `paths` can list the handlers
 // by their bare names. If `paths` used module paths, utoipa would add them to the document as tags.
-use crate::{monitor::Backlog, problem::Problem, shop::api::*, state::App};
+use crate::{
+    access::Visitor,
+    actions::{self, ActionRequest, Failures},
+    monitor::{self, Backlog, State},
+    pages::failures::Only,
+    problem::{self, Problem},
+    shop::api::*,
+    state::App,
+};
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Brew", description = "Orders and outbox status."),
-    paths(place_order, list_orders, get_order, cancel_order, list_outboxes),
+    info(title = "Brew", description = "Orders, outbox status, events and failures."),
+    paths(place_order, list_orders, get_order, cancel_order, list_outboxes, list_events, list_failures, perform_action),
     security(("bearer" = []))
 )]
 struct Document;
@@ -30,19 +39,67 @@ pub(crate) async fn document() -> impl IntoResponse {
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Outbox {
     name: String,
+    /// `up to date` and `catching up` are healthy. The other states are `unreachable`, `broken bridge`, `paused`,
+    /// `no publisher`, `behind`, `failed rows` and `publisher unknown`.
+    state: &'static str,
     status: Option<Backlog>,
     error: Option<String>,
 }
 
 /// Read the status of every outbox. Only operators may call this endpoint.
 #[utoipa::path(get, path = "/api/v1/outboxes", responses(
-    (status = 200, description = "The figures may be ten seconds old", body = Vec<Outbox>),
+    (status = 200, description = "The figures may be ten seconds old, or a minute with hundreds of outboxes", body = Vec<Outbox>),
     (status = "default", description = "An error", body = Problem)))]
 pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
-    let outboxes = console.monitor.outboxes(&console.options).await.into_iter();
-    let describe = |(name, backlog): (String, Result<Backlog, Problem>)| {
-        let error = backlog.as_ref().err().map(Problem::to_string);
-        Outbox { name, error, status: backlog.ok() }
+    let describe = |outbox: &monitor::Outbox| Outbox {
+        name: outbox.name.clone(),
+        state: outbox.state().label(),
+        status: outbox.backlog.clone().ok(),
+        error: outbox.backlog.as_ref().err().map(Problem::to_string),
     };
-    Json(outboxes.map(describe).collect())
+    let unread = |database: &Database, problem: &Problem| Outbox {
+        name: database.name.clone(),
+        state: State::Unreachable.label(),
+        status: None,
+        error: Some(problem.to_string()),
+    };
+    Json(match console.monitor.outboxes.get().await {
+        Ok(outboxes) => outboxes.iter().map(describe).collect(),
+        Err(problem) => console.options.databases.all().iter().map(|one| unread(one, &problem)).collect(),
+    })
+}
+
+/// List recent events, newest first. Only operators may call this endpoint.
+///
+/// One page reads at most 100,000 rows of each outbox. It can be empty and still have a `next_cursor`.
+#[utoipa::path(get, path = "/api/v1/events", params(list::Query), responses(
+    (status = 200, description = "One page", body = list::Page),
+    (status = "default", description = "An error", body = Problem)))]
+pub(crate) async fn list_events(
+    console: App,
+    Query(query): Query<list::Query>,
+) -> problem::Result<Json<list::Page>> {
+    Ok(Json(list::list(&mut Pool::default(), &console.options.databases, &query).await?))
+}
+
+/// List parked rows, retrying rows and dead letters. Only operators may call this endpoint.
+#[utoipa::path(get, path = "/api/v1/failures", params(Only), responses(
+    (status = 200, description = "The failures", body = Failures),
+    (status = "default", description = "An error", body = Problem)))]
+pub(crate) async fn list_failures(console: App, Query(only): Query<Only>) -> problem::Result<Json<Failures>> {
+    actions::list_failures(&console, &mut Pool::default(), &only.source).await.map(Json)
+}
+
+/// Redrive, discard or republish events. Only operators may call this endpoint.
+///
+/// After an error, the action may be partly done. Repeating it causes at most duplicates.
+#[utoipa::path(post, path = "/api/v1/actions", request_body = ActionRequest, responses(
+    (status = 200, description = "The outcome for each target", body = Vec<Outcome>),
+    (status = "default", description = "An error", body = Problem)))]
+pub(crate) async fn perform_action(
+    console: App,
+    visitor: Extension<Visitor>,
+    Json(request): Json<ActionRequest>,
+) -> problem::Result<Json<Vec<Outcome>>> {
+    actions::perform(&console, &visitor, &request).await.map(Json)
 }

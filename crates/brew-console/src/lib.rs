@@ -3,11 +3,15 @@
 //! `routes` lists every route and who may use it, and `middleware` enforces those permissions. Pages are askama
 //! templates, which escape every value. A page with live data receives its updated HTML as server-sent events.
 //!
+//! `monitor` samples the outboxes and consumers in the background, and `checks` runs the slower checks on request.
+//!
 //! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `shop`, `pages`, `crash_lab`,
-//! `state`, `monitor`, `options`, `access`, `problem`, `error`.
+//! `actions`, `state`, `checks`, `monitor`, `options`, `access`, `problem`, `error`.
 
 mod access;
+mod actions;
 mod api;
+mod checks;
 #[cfg(feature = "lab")]
 mod crash_lab;
 mod error;
@@ -20,7 +24,7 @@ mod routes;
 mod shop;
 mod state;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use auth::Quota;
 use axum_server::{Handle, tls_rustls::RustlsConfig};
@@ -45,19 +49,31 @@ pub async fn serve(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    serve_with_config(options, None, listener, shutdown).await
+}
+
+/// Does the same as [`serve`]. `publisher_config` is the publisher's settings file, for the checks of the Health page.
+pub async fn serve_with_config(
+    options: Options,
+    publisher_config: Option<PathBuf>,
+    listener: TcpListener,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
     options.access.validate()?;
     let tls = options.access.guard.tls().map(RustlsConfig::from_config);
-    let console = state::Console {
-        monitor: monitor::Monitor::default(),
+    let console = Arc::new(state::Console {
+        monitor: Default::default(),
+        checks: Default::default(),
+        live_pool: Default::default(),
         options,
         action: Default::default(),
         requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         request_quota: Quota::within(MAX_REQUESTS),
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         shutdown: shutdown.clone(),
-    };
+    });
     let (app, handle, listener) =
-        (routes::router(Arc::new(console)).into_make_service(), Handle::new(), listener.into_std()?);
+        (routes::router(Arc::clone(&console)).into_make_service(), Handle::new(), listener.into_std()?);
     let serve = async {
         match tls {
             Some(tls) => {
@@ -73,6 +89,10 @@ pub async fn serve(
         handle.graceful_shutdown(Some(DRAIN_TIMEOUT));
         Ok(())
     };
-    tokio::try_join!(serve, stop)?;
-    Ok(())
+    let state::Console { monitor, checks, options, .. } = &*console;
+    tokio::select! {
+        served = async { tokio::try_join!(serve, stop) } => Ok(served.map(drop)?),
+        never = monitor.run(options) => match never {},
+        never = checks.run(options, monitor, publisher_config.as_deref()) => match never {},
+    }
 }

@@ -122,7 +122,7 @@ struct ErrorPage {
 /// Converts every error response to JSON for an API request, or to an HTML page for any other request.
 pub(crate) async fn render_errors(console: App, request: Request, next: Next) -> Response {
     let (is_api, is_read) = (request.uri().path().starts_with("/api/"), request.method().is_safe());
-    let path = request.uri().path().to_owned();
+    let (uri, path) = (request.uri().clone(), request.uri().path().to_owned());
     let response = next.run(request).await;
     if response.status() < StatusCode::BAD_REQUEST {
         return response;
@@ -142,9 +142,9 @@ pub(crate) async fn render_errors(console: App, request: Request, next: Next) ->
     match parts.status {
         _ if is_api => (parts, Json(problem)).into_response(),
         StatusCode::UNAUTHORIZED => {
-            (parts, login::form(&console, (!is_read).then_some(problem))).into_response()
+            (parts, login::form(&console, &uri, is_read, (!is_read).then_some(problem))).into_response()
         }
-        _ => (parts, html(ErrorPage { frame: Frame::new(&console, title), problem })).into_response(),
+        _ => (parts, html(ErrorPage { frame: Frame::public(&console, title), problem })).into_response(),
     }
 }
 

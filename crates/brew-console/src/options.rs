@@ -15,7 +15,7 @@ pub struct Options {
     pub kafka: KafkaOptions,
     /// The address of order-service. The console calls it only if `databases` are the shop's databases.
     pub order_service: Server,
-    /// The base URL of links to Jaeger.
+    /// The base URL of links to Jaeger. If it is empty, the pages have no such links.
     pub jaeger: String,
     /// The URLs of the consumers' admin ports, which serve their metrics.
     pub metrics: Vec<url::Url>,

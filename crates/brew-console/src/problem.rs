@@ -9,7 +9,7 @@ use axum::{
 use serde::Serialize;
 use tonic::Code;
 
-const PANEL_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const PANEL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Why a request failed.
 #[derive(Debug, Clone, Serialize, thiserror::Error, utoipa::ToSchema)]
@@ -50,10 +50,19 @@ pub(crate) async fn panel<T, E: Into<Problem>>(
     source: &str,
     read: impl Future<Output = std::result::Result<T, E>>,
 ) -> Result<T> {
-    let cause = match tokio::time::timeout(PANEL_TIMEOUT, read).await {
+    panel_within(PANEL_TIMEOUT, source, read).await
+}
+
+/// Does the same as [`panel`], with the timeout `limit`.
+pub(crate) async fn panel_within<T, E: Into<Problem>>(
+    limit: Duration,
+    source: &str,
+    read: impl Future<Output = std::result::Result<T, E>>,
+) -> Result<T> {
+    let cause = match tokio::time::timeout(limit, read).await {
         Ok(Ok(data)) => return Ok(data),
         Ok(Err(error)) => error.into().error,
-        Err(_) => format!("no answer within {PANEL_TIMEOUT:?}"),
+        Err(_) => format!("no answer within {limit:?}"),
     };
     Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot read {source}: {cause}")))
 }

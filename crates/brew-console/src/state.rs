@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
+use operations::Pool;
 use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::{monitor::Monitor, options::Options};
+use crate::{checks::Checks, monitor::Monitor, options::Options};
 
 pub(crate) struct Console {
     pub(crate) options: Options,
     pub(crate) monitor: Monitor,
-    /// This lock is held during each redrive or discard of dead letters, and during each crash lab step. These actions
-    /// therefore run one at a time, so a double click does not redrive a dead letter twice.
+    pub(crate) checks: Checks,
+    /// The connections that the live pages share between their updates.
+    pub(crate) live_pool: Mutex<Pool>,
+    /// This lock is held during each action on events, and during each crash lab step. These actions therefore run one
+    /// at a time, so a double click does not redrive a dead letter twice.
     pub(crate) action: Mutex<()>,
     /// Limits the concurrent requests.
     pub(crate) requests: Arc<Semaphore>,

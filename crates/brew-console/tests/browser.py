@@ -8,8 +8,9 @@ import json
 import os
 import re
 import shutil
+import signal
+import socket
 import subprocess
-import time
 import unittest
 
 import psycopg
@@ -28,10 +29,16 @@ def sql(database, statement, *values):
 
 class Console(unittest.TestCase):
     @classmethod
-    def start(cls, *arguments, **streams):
-        process = cls.enterClassContext(subprocess.Popen([BREW, *arguments], env=cls.env, text=True, **streams))
+    def start(cls, *arguments, variables=None, **streams):
+        env = cls.env | (variables or {})
+        process = cls.enterClassContext(subprocess.Popen([BREW, *arguments], env=env, text=True, **streams))
         cls.addClassCleanup(process.terminate)
         return process
+
+    @classmethod
+    def start_console(cls, *arguments, **variables):
+        console = cls.start("console", "--listen", "127.0.0.1:0", *arguments, variables=variables, stderr=subprocess.PIPE)
+        return console, console.stderr.readline().removeprefix("the console is at ").strip()
 
     @classmethod
     def setUpClass(cls):
@@ -41,13 +48,13 @@ class Console(unittest.TestCase):
             "BREW_CONSOLE_TOKEN": TOKEN,
             "RUST_LOG": "off",
         }
+        cls.env.pop("JAEGER_URL", None)
         for line in cls.start("shop", stdout=subprocess.PIPE).stdout:
             name, value = line.removeprefix("export ").strip().split("=", 1)
             cls.env[name] = value
             if name == "BREW_CONSOLE_METRICS":
                 break
-        console = cls.start("console", "--development", "--listen", "127.0.0.1:0", stderr=subprocess.PIPE)
-        cls.url = console.stderr.readline().removeprefix("the console is at ").strip()
+        _, cls.url = cls.start_console("--development")
         chromium = cls.enterClassContext(sync_playwright()).chromium
         cls.browser = chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"))
         expect.set_options(timeout=WAIT_S * 1000)
@@ -59,7 +66,7 @@ class Console(unittest.TestCase):
         self.errors = errors = []
         page.on("console", lambda message: message.type == "error" and errors.append(message.text))
         page.on("pageerror", lambda error: errors.append(error))
-        page.on("request", lambda request: request.url.startswith(self.url) or errors.append(request.url))
+        page.on("request", lambda request: request.url.startswith("http://127.0.0.1:") or errors.append(request.url))
         page.goto("/login")
         self.check_page("login")
         page.get_by_label("Token").fill(TOKEN)
@@ -72,16 +79,12 @@ class Console(unittest.TestCase):
         with self.page.expect_navigation():
             (within or self.page).get_by_role("button", name=name).click()
 
-    def reload_until(self, locator, count=1):
-        deadline = time.monotonic() + WAIT_S
-        while locator.count() != count:
-            self.assertLess(time.monotonic(), deadline, self.page.inner_text("main"))
-            self.page.reload()
-
-    def check_page(self, name):
+    def check_page(self, name, is_broken=False):
         """The page has no injected element and no failed panel, and it fits each screen."""
         page = self.page
-        self.assertEqual(page.locator("main img, marquee, .problem:visible").all_inner_texts(), [])
+        self.assertEqual(page.locator("main img, marquee").all_inner_texts(), [])
+        if not is_broken:
+            self.assertEqual(page.locator(".problem:visible").all_inner_texts(), [])
         for width, scheme in itertools.product([375, 1200], ["dark", "light"]):
             page.set_viewport_size({"width": width, "height": 720})
             page.emulate_media(color_scheme=scheme)
@@ -117,7 +120,7 @@ class Console(unittest.TestCase):
         order = self.place_order(MARKUP)
         expect(page.locator("#status")).to_have_text("completed")
         expect(page.locator(".lead")).to_contain_text(MARKUP)
-        self.assertIn(order, page.get_by_role("link", name="Jaeger").get_attribute("href"))
+        expect(page.get_by_role("link", name="Jaeger")).to_have_count(0)
         self.check_page("order")
         page.get_by_role("link", name="Follow its events").click()
         created = page.locator("article").first
@@ -128,25 +131,55 @@ class Console(unittest.TestCase):
         page.goto("/shop")
         self.check_page("shop")
 
-    def test_dead_letters_are_redriven_one_first(self):
+        _, with_jaeger = self.start_console("--jaeger-link", "http://jaeger.test")
+        page.goto(f"{with_jaeger}/shop/{order}")
+        self.assertIn(order, page.get_by_role("link", name="Jaeger").get_attribute("href"))
+
+    def confirm(self, action, count):
+        self.press(f"{action}…")
+        expect(self.page.locator("h1")).to_contain_text(f"{action} {count} event")
+        self.check_page(f"confirm-{action.lower()}")
+        self.press(f"{action} {count}")
+
+    def test_one_dead_letter_is_found_without_its_id_and_redriven_alone(self):
         page = self.page
         sql("inventory_service", "alter table reservations add constraint closed check (false) not valid")
-        orders = [self.place_order(MARKUP) for _ in range(3)]
-        page.goto("/failures")
-        group = page.locator("form[action$=dead-letters]")
-        self.reload_until(group.get_by_text("3 events"))
+        orders = [self.place_order(MARKUP) for _ in range(2)]
+        page.locator("#attention").get_by_role("link", name="2 dead letters").click()
+        group = page.locator("section", has_text="The consumer rejected the event")
+        chosen = group.get_by_role("listitem").first
+        order = chosen.get_by_role("link").inner_text().split()[-1]
+        chosen.get_by_role("checkbox").check()
+        reason = page.get_by_label("Reason")
+        reason.press_sequentially(MARKUP[:10])
+
+        # Another failure arrives while the operator is typing.
+        orders.append(self.brew("order place croissant").strip())
+        expect(group).to_contain_text("3 events")
+        expect(reason).to_be_focused()
+        page.keyboard.type(MARKUP[10:])
+        expect(reason).to_have_value(MARKUP)
+        expect(group.get_by_role("checkbox", checked=True)).to_have_count(1)
+        expect(group).to_contain_text(re.compile(r"1 attempt\s*Failed 20\d\d-"))
         self.check_page("failures")
-        page.goto(f"/find?q={orders[0]}")
-        expect(page.locator("article").first).to_contain_text("inventory-service dead-lettered")
 
         sql("inventory_service", "alter table reservations drop constraint closed")
+        self.confirm("Redrive", 1)
+        expect(group).to_contain_text("2 events")
+        page.goto(f"/shop/{order}")
+        expect(page.locator("#status")).to_have_text("completed")
+        for one in orders:
+            page.goto(f"/find?q={one}")
+            outcome = "applied" if one == order else "dead-lettered"
+            expect(page.locator("article").first).to_contain_text(f"inventory-service {outcome}")
+
         page.goto("/failures")
-        for button in ["Redrive one", "Redrive all 2"]:
-            group.get_by_label("Reason").fill(MARKUP)
-            self.press(button, group)
+        group.get_by_role("button", name="Select all").click()
+        reason.fill(MARKUP)
+        self.confirm("Redrive", 2)
         expect(group).to_have_count(0)
-        for order in orders:
-            page.goto(f"/shop/{order}")
+        for one in orders:
+            page.goto(f"/shop/{one}")
             expect(page.locator("#status")).to_have_text("completed")
         page.goto("/audit")
         expect(page.get_by_text(MARKUP, exact=True)).to_have_count(3)
@@ -154,34 +187,85 @@ class Console(unittest.TestCase):
 
     def test_a_parked_row_with_markup_stays_text_and_is_discarded(self):
         page = self.page
-        note = json.dumps({"note": MARKUP})
-        insert = "insert into outbox (aggregate_id, topic, payload, headers) values (%s, %s, %s, %s)"
-        sql("order_service", insert, MARKUP, MARKUP, note, note)
-        page.goto("/failures")
-        group = page.locator("form[action$=rows]")
-        self.reload_until(group)
-        self.check_page("parked")
-        group.get_by_role("link", name=MARKUP).click()
+        page.goto("/browse")
+        page.get_by_label("State").select_option("parked")
+        self.press("Live tail")
+        note = json.dumps({MARKUP: MARKUP})
+        insert = "insert into outbox (aggregate_id, topic, payload, headers, event_type) values (%s, %s, %s, %s, %s)"
+        sql("order_service", insert, MARKUP, MARKUP, note, note, MARKUP)
+        row = page.locator("main").get_by_role("listitem")
+        expect(row).to_contain_text(note)
+        self.check_page("tail")
+        row.get_by_role("link").click()
         expect(page.locator("pre")).to_have_text([note, note])
+        expect(page.locator("article")).to_contain_text("1 failed attempt")
         self.check_page("markup")
+        page.locator("#attention").get_by_role("link", name="1 failed row").click()
+        expect(page.locator("h3")).to_have_text("The topic name is invalid")
+        self.check_page("parked")
 
-        page.goto("/failures")
-        group.get_by_label("Reason").fill("The topic name is invalid")
-        group.get_by_text("Discard instead").click()
-        group.get_by_role("checkbox").check()
-        self.press("Discard 1")
-        expect(group).to_have_count(0)
+        page.goto("/browse")
+        page.get_by_label("Topic").fill(MARKUP)
+        self.press("Filter")
+        row.get_by_role("checkbox").check()
+        page.get_by_label("Reason").fill("The topic name is invalid")
+        self.confirm("Discard", 1)
+        expect(page.locator("main")).to_contain_text("There are no parked or retrying rows")
+
+    def test_an_event_is_republished_and_the_health_page_verifies_its_outbox(self):
+        page = self.page
+        order = self.place_order("guest")
+        expect(page.locator("#status")).to_have_text("completed")
+        page.goto("/browse")
+        page.get_by_role("listitem").filter(has_text=f"order.created {order}").get_by_role("checkbox").check()
+        page.get_by_label("Reason").fill("Lost downstream")
+        self.check_page("events")
+        self.confirm("Republish", 1)
+        expect(page.get_by_role("listitem").first).to_contain_text("Lost downstream")
+
+        page.goto("/health")
+        self.press("Verify the last hour")
+        expect(page.locator("#verified [data-state]")).to_have_text("verified")
+        expect(page.locator("#doctor")).to_contain_text("no problems")
+        expect(page.locator("#attention")).to_be_empty()
+        self.check_page("health")
+
+    def test_a_link_opens_after_signing_in(self):
+        self.press("Sign out")
+        self.page.goto("/browse?state=parked")
+        for token in ["a-wrong-token", TOKEN]:
+            self.page.get_by_label("Token").fill(token)
+            self.press("Sign in")
+        expect(self.page.get_by_label("State")).to_have_value("parked")
+        self.errors[:] = [error for error in self.errors if "401" not in error]
+
+    def test_no_page_looks_healthy_when_the_servers_or_the_console_are_down(self):
+        page = self.page
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            address = f"127.0.0.1:{closed.getsockname()[1]}"
+            console, url = self.start_console("--url", f"postgres://brew@{address}/loans", KAFKA_BROKERS=address)
+            for path in ["", "browse", "find?q=1", "failures", "audit", "health"]:
+                page.goto(f"{url}/{path}")
+                expect(page.locator("#attention")).to_contain_text("loans: unreachable")
+                expect(page.locator("main .problem:visible").first).to_be_visible()
+                self.check_page(f"broken-{path.split('?')[0] or 'pipeline'}", is_broken=True)
+            expect(page.locator("#doctor [data-state=problem]").first).to_be_visible()
+            self.check_page("broken-health", is_broken=True)
+        console.send_signal(signal.SIGSTOP)
+        self.addCleanup(console.kill)
+        expect(page.locator("#offline")).to_be_visible()
 
     def test_the_pipeline_follows_a_pause_without_a_reload(self):
         page = self.page
         page.goto("/failures")
-        switch = page.locator("form[action$=outbox]").first
-        switch.get_by_label("Reason").fill("Broker upgrade")
-        self.press("Pause", switch)
+        page.get_by_label("Why pause or resume").fill("Broker upgrade")
+        self.press("Pause")
         page.goto("/")
         self.brew("load --rate 10 --duration 4s --no-verify")
         outbox = page.locator("section").first
         expect(outbox).to_contain_text(re.compile(r"paused\s*Backlog40"))
+        self.check_page("paused")
 
         self.brew("outbox resume")
         expect(outbox.locator("td:last-child").filter(has_text=re.compile("^[1-9]")).first).to_be_visible()
@@ -190,7 +274,7 @@ class Console(unittest.TestCase):
         self.check_page("pipeline")
 
     def brew(self, command):
-        subprocess.run([BREW, *command.split()], env=self.env, check=True, stdout=subprocess.DEVNULL)
+        return subprocess.run([BREW, *command.split()], env=self.env, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ pub(crate) struct Args {
     order_service: String,
     #[command(flatten)]
     login: Login,
-    /// The address of the Jaeger UI for a browser. The default is JAEGER_URL, or http://127.0.0.1:16686.
+    /// The address of the Jaeger UI for a browser. The default is JAEGER_URL. Without either, pages have no links to traces.
     #[arg(long, env = "JAEGER_LINK")]
     jaeger_link: Option<String>,
     /// Check that a console is already running at --listen, then exit. Works only if that console does not use TLS.
@@ -83,14 +83,16 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         kafka: args.selector.outboxes.target.kafka(databases.is_shop())?,
         databases,
         order_service: args.login.server(&args.order_service)?,
-        jaeger: jaeger.as_deref().unwrap_or("http://127.0.0.1:16686").trim_end_matches('/').to_owned(),
+        jaeger: jaeger.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
         metrics: args.metrics,
     };
     let listener = tokio::net::TcpListener::bind(args.listen)
         .await
         .with_context(|| format!("cannot listen on {} (--listen)", args.listen))?;
     note(format_args!("the console is at {scheme}://{}", listener.local_addr()?));
-    brew_console::serve(options, listener, runtime::shutdown_within(true, SHUTDOWN_GRACE)?).await?;
+    let (config, shutdown) =
+        (args.selector.outboxes.target.config, runtime::shutdown_within(true, SHUTDOWN_GRACE)?);
+    brew_console::serve_with_config(options, config, listener, shutdown).await?;
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
     Ok(ExitCode::SUCCESS)
 }

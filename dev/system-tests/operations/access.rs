@@ -58,6 +58,18 @@ const ROUTES: &[(&str, [u16; 6])] = &[
     ("POST /shop", [401, 401, 401, 403, 403, 303]),
     ("GET /shop/{id}", [401, 401, 401, 403, 403, 200]),
     ("GET /shop/{id}/events", [401, 401, 401, 403, 403, 200]),
+    ("GET /browse", [401, 401, 401, 403, 403, 200]),
+    ("GET /browse/tail", [401, 401, 401, 403, 403, 200]),
+    ("GET /browse/events", [401, 401, 401, 403, 403, 200]),
+    ("GET /failures/events", [401, 401, 401, 403, 403, 200]),
+    ("POST /actions/confirm", [401, 401, 401, 403, 403, 200]),
+    ("POST /actions", [401, 401, 401, 403, 403, 303]),
+    ("GET /health", [401, 401, 401, 403, 403, 200]),
+    ("GET /health/events", [401, 401, 401, 403, 403, 200]),
+    ("POST /health/verify", [401, 401, 401, 403, 403, 303]),
+    ("GET /api/v1/events", [401, 401, 401, 403, 403, 200]),
+    ("GET /api/v1/failures", [401, 401, 401, 403, 403, 200]),
+    ("POST /api/v1/actions", [401, 401, 401, 403, 403, 200]),
     ("GET /find", [401, 401, 401, 403, 403, 200]),
     ("GET /failures", [401, 401, 401, 403, 403, 200]),
     ("POST /failures/rows", [401, 401, 401, 403, 403, 303]),
@@ -235,18 +247,23 @@ async fn check_routes(address: &str, ca: &[u8], order: &str, tokens: &[Option<St
         let path = path.replace("{id}", order).replace("{step}", "place").replace("{name}", "console.js");
         let mut statuses = Vec::new();
         for token in tokens {
+            let query = if path.starts_with("/api/v1/orders") { "?customer=owner" } else { "" };
             let mut request =
-                client.request(method.parse().unwrap(), format!("https://{address}{path}?customer=owner"));
+                client.request(method.parse().unwrap(), format!("https://{address}{path}{query}"));
             if let Some(token) = token {
                 request = request.bearer_auth(token);
             }
             let form = match path.as_str() {
                 "/shop" => "customer=guest&payment_token=&idempotency_key=the-key-of-the-form&latte=1",
                 "/login" => &format!("token={}", token.as_deref().unwrap_or_default()),
+                "/actions" | "/actions/confirm" => "row=0+order-service&action=redrive&reason=test",
                 _ => "source=order-service&ids=0&action=redrive-one&paused=true&reason=test",
             };
             request = match (method, path.as_str()) {
                 ("GET", _) => request,
+                (_, "/api/v1/actions") => request.json(&json!({
+                    "action": "redrive", "targets": [{"kind": "row", "source": "order-service", "id": "0"}], "reason": "test"
+                })),
                 (_, "/api/v1/orders") => request
                     .header("idempotency-key", format!("key-for-{address}"))
                     .json(&json!({"customer": "owner", "lines": [{"sku": "latte", "quantity": 1}]})),

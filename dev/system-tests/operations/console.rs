@@ -29,6 +29,18 @@ impl Console {
         self.client.get(format!("http://{}{path}", self.address)).bearer_auth(TOKEN)
     }
 
+    pub(crate) fn post(&self, path: &str) -> RequestBuilder {
+        self.client.post(format!("http://{}{path}", self.address)).bearer_auth(TOKEN)
+    }
+
+    pub(crate) async fn json(&self, path: &str) -> Value {
+        self.get(path).send().await.unwrap().json().await.unwrap()
+    }
+
+    pub(crate) async fn page(&self, path: &str) -> String {
+        self.get(path).send().await.unwrap().error_for_status().unwrap().text().await.unwrap()
+    }
+
     fn pause(&self, source: &str, reason: &str) -> RequestBuilder {
         self.client
             .post(format!("http://{}/failures/outbox", self.address))
@@ -73,6 +85,14 @@ async fn console_refuses_unauthorized_or_invalid_requests_without_changing_the_o
         assert_eq!(response.status(), expected, "{case}");
         assert!(response.headers()["content-security-policy"].as_bytes().starts_with(b"default-src 'none'"));
     }
+    let writes = brew_console::route_names()
+        .into_iter()
+        .filter_map(|route| Some(route.strip_prefix("POST ")?.to_owned()));
+    for path in writes.filter(|path| !["/login", "/logout"].contains(&path.as_str())) {
+        let response = read_only.post(&path).send().await.unwrap();
+        assert_eq!(response.status(), 403, "{path}");
+        assert!(response.text().await.unwrap().contains("the console is read-only"), "{path}");
+    }
     assert_eq!(database.number("select count(*) from outbox_decisions").await, 0);
 
     pause().header("origin", format!("http://{}", console.address)).send().await.unwrap();
@@ -98,4 +118,34 @@ async fn console_home_page_reports_that_postgres_and_kafka_are_unreachable() {
         page.contains("Cannot read Postgres") && page.contains("Cannot read the consumer groups in Kafka")
     );
     assert!(!page.contains("Secret9"));
+    assert!(page.contains("Backlog: unknown") && !page.contains("peak 0"));
+    for path in ["/browse", "/find", "/failures", "/health", "/audit"] {
+        let page = console.page(path).await;
+        assert!(page.contains("library: unreachable") && !page.contains("There are no"), "{path}: {page}");
+    }
+    let for_strangers =
+        console.client.get(format!("http://{}/missing", console.address)).send().await.unwrap();
+    assert!(!for_strangers.text().await.unwrap().contains("library"));
+}
+
+#[tokio::test]
+async fn sign_in_returns_to_the_requested_page_but_never_to_another_site() {
+    let url = format!("postgres://user@{}/library", free_address());
+    let console = Console::start(&url, &free_address(), &[]).await;
+    let browser = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
+    let form = browser.get(format!("http://{}/find?q=a", console.address)).send().await.unwrap();
+    assert!(form.text().await.unwrap().contains("action=\"/login?next=%2Ffind%3Fq%3Da\""));
+    for (next, expected) in [
+        ("%2Ffind%3Fq%3Da", "/find?q=a"),
+        ("https://other.test", "/"),
+        ("//other.test", "/"),
+        ("/%5Cother.test", "/"),
+        ("/%09/other.test", "/"),
+    ] {
+        let request = browser.post(format!("http://{}/login?next={next}", console.address));
+        let request = request
+            .header("content-type", "application/x-www-form-urlencoded")
+            .body(format!("token={TOKEN}"));
+        assert_eq!(request.send().await.unwrap().headers()["location"], expected, "{next}");
+    }
 }

@@ -3,6 +3,8 @@
 
 mod access;
 mod console;
+mod console_health;
+mod events;
 mod find;
 mod http_proxy;
 mod journal;

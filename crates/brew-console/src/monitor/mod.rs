@@ -1,82 +1,118 @@
-//! Reads and caches the outbox backlogs and consumer lags that the console shows. All visitors share the cached values,
-//! which are refreshed only when a page or an API request needs them.
+//! Samples the outboxes and the consumers for as long as the console runs. All pages show the latest sample.
+//!
+//! A value that could not be read, or that is out of date, is reported as a problem. It never appears as zero.
 
 mod consumers;
+mod dead_letters;
+mod history;
 mod outboxes;
+mod sampled;
 
-use std::time::{Duration, Instant};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use futures::future::join_all;
-use tokio::sync::Mutex;
+use tokio::time::Instant;
 
-use crate::{options::Options, problem::Result};
+use crate::options::Options;
 pub(crate) use consumers::Consumers;
-pub(crate) use outboxes::Backlog;
+pub(crate) use dead_letters::{FailureList, MAX_FAILURES};
+pub(crate) use history::History;
+pub(crate) use outboxes::{Backlog, Outbox, State};
+use sampled::Sampled;
 
-/// The minimum time for which a backlog or lag is cached. It is also the pause between updates of the Pipeline page.
+/// The shortest pause between two samples, and between two updates of a live page.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// A result is cached for the duration of its read multiplied by this factor, but for at most `MAX_INTERVAL`.
-const CACHE_FACTOR: u32 = 25;
+/// The longest pause with a few outboxes.
+pub(crate) const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// Each outbox adds this much to the longest pause, so 500 outboxes are sampled at least once a minute.
+const INTERVAL_PER_OUTBOX: Duration = Duration::from_millis(100);
+/// A pause is this many times as long as the read before it.
+const PAUSE_FACTOR: u32 = 25;
 
-/// The name and the backlog of each outbox.
-pub(crate) type Outboxes = Vec<(String, Result<Backlog>)>;
+/// The pause after a read that started at `began`. A slower read gets a longer pause, so that the console adds little
+/// load to a busy server.
+pub(crate) fn pause_after(began: Instant, longest: Duration) -> Duration {
+    (began.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, longest)
+}
 
 #[derive(Default)]
 pub(crate) struct Monitor {
-    outboxes: Mutex<Cache<Vec<outboxes::Reader>, Outboxes>>,
-    consumers: Mutex<Cache<consumers::Reader, Consumers>>,
+    pub(crate) outboxes: Sampled<Vec<Outbox>>,
+    pub(crate) consumers: Sampled<Consumers>,
 }
 
-#[derive(Default)]
-struct Cache<R, T> {
-    reader: R,
-    value: T,
-    fresh_until: Option<Instant>,
-}
-
-impl<R, T> Cache<R, T> {
-    fn is_stale(&self) -> bool {
-        self.fresh_until.is_none_or(|until| Instant::now() >= until)
-    }
-
-    /// Caches `value`. `began` is the time at which reading it started. The slower the read was, the longer the value
-    /// is cached, so that the console adds little load to a busy server.
-    fn store(&mut self, value: T, began: Instant) {
-        self.value = value;
-        self.fresh_until =
-            Some(Instant::now() + (began.elapsed() * CACHE_FACTOR).clamp(INTERVAL, MAX_INTERVAL));
-    }
+/// Something that needs an operator's attention.
+pub(crate) struct Concern {
+    pub(crate) text: String,
+    /// The page that has the details.
+    pub(crate) path: &'static str,
 }
 
 impl Monitor {
-    pub(crate) async fn outboxes(&self, options: &Options) -> Outboxes {
-        let (mut cache, databases) = (self.outboxes.lock().await, options.databases.all());
-        if cache.is_stale() {
-            let began = Instant::now();
-            cache.reader.resize_with(databases.len(), Default::default);
-            let readers = cache.reader.iter_mut().zip(databases);
-            let read = join_all(readers.map(|(reader, database)| reader.read(database))).await;
-            let named = databases.iter().zip(read);
-            let value =
-                named.filter_map(|(database, backlog)| Some((database.name.clone(), backlog?))).collect();
-            cache.store(value, began);
+    pub(crate) async fn run(&self, options: &Options) -> Infallible {
+        let databases = options.databases.all();
+        let longest = MAX_INTERVAL + INTERVAL_PER_OUTBOX * databases.len().min(500) as u32;
+        let outboxes = async {
+            let mut reader = outboxes::Reader::default();
+            loop {
+                self.outboxes.sample(reader.read(databases), longest).await;
+            }
+        };
+        let consumers = async {
+            let mut reader = consumers::Reader::default();
+            loop {
+                self.consumers.sample(reader.read(options), MAX_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            never = outboxes => never,
+            never = consumers => never,
         }
-        cache.value.clone()
     }
 
-    pub(crate) async fn consumers(&self, options: &Options) -> Consumers {
-        let mut cache = self.consumers.lock().await;
-        if cache.is_stale() {
-            let began = Instant::now();
-            let value = cache.reader.read(options).await;
-            cache.store(value, began);
+    /// Summarizes the latest samples. The result is empty only if everything was read and is healthy.
+    pub(crate) fn concerns(&self) -> Vec<Concern> {
+        let mut concerns = Vec::new();
+        let mut add = |path, text| concerns.push(Concern { text, path });
+        let (mut rows, mut letters) = (0, 0);
+        match self.outboxes.latest() {
+            Ok(outboxes) => {
+                let mut by_state = BTreeMap::<State, Vec<&str>>::new();
+                for outbox in outboxes.iter() {
+                    rows += outbox.failed_rows();
+                    by_state.entry(outbox.state()).or_default().push(&outbox.name);
+                }
+                by_state.retain(|state, _| !state.is_healthy() && *state != State::FailedRows);
+                for (state, names) in by_state {
+                    let subject = if let [name] = names[..] {
+                        name.to_owned()
+                    } else {
+                        format!("{} outboxes", names.len())
+                    };
+                    add(
+                        if state == State::BrokenBridge { "/health" } else { "/" },
+                        format!("{subject}: {}", state.label()),
+                    );
+                }
+            }
+            Err(_) => add("/", "outboxes not checked".to_owned()),
         }
-        cache.value.clone()
-    }
-
-    /// Invalidates the cached backlogs, so that the next page shows the effect of an operator action.
-    pub(crate) async fn expire(&self) {
-        self.outboxes.lock().await.fresh_until = None;
+        match self.consumers.latest() {
+            Ok(consumers) => {
+                if !consumers.problems.is_empty() {
+                    add("/", "consumers not fully checked".to_owned());
+                }
+                for consumer in consumers.all.iter().filter(|consumer| consumer.is_stopped) {
+                    add("/", format!("{}: not consuming", consumer.name));
+                }
+                letters = consumers.dead_letters.iter().map(|list| list.total).sum();
+            }
+            Err(_) => add("/", "consumers not checked".to_owned()),
+        }
+        for (count, noun) in [(rows, "failed row"), (letters, "dead letter")] {
+            if count > 0 {
+                add("/failures", format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+            }
+        }
+        concerns
     }
 }

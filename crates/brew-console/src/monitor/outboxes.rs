@@ -1,23 +1,39 @@
-//! Reads an outbox's backlog, and how many rows per second each publisher replica sends.
+//! Reads each outbox's backlog, bridges and publisher replicas, and judges its health.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::time::Instant;
 
-use operations::{
-    Database,
-    status::{OutboxStatus, status},
-};
+use operations::{Database, Pool};
+use outbox::{bridge, shared::observe_replicas};
 use serde::Serialize;
-use tokio_postgres::Client;
 use utoipa::ToSchema;
 
+use super::History;
 use crate::problem::{Result, panel};
 
-const HISTORY: Duration = Duration::from_secs(60);
+/// An outbox is behind if its oldest pending row has waited this long.
+const BEHIND_MS: u64 = 10_000;
+/// With this many pending rows, an outbox that is not behind is still catching up.
+const CATCHING_UP_ROWS: i64 = 1000;
 
-type History = VecDeque<(Instant, i64)>;
+/// Fails quickly if a migration has locked the outbox. Without this check, each sample would leave one more Postgres
+/// session waiting for the lock.
+const FAIL_IF_LOCKED: &str =
+    "set local lock_timeout = '1s'; select from outbox, outbox_control, outbox_blocked limit 0";
+const RETRYING_ROWS: &str = "select count(*) from outbox_blocked where retry_at is not null";
+
+#[derive(Clone)]
+pub(crate) struct Outbox {
+    pub(crate) name: String,
+    pub(crate) backlog: Result<Backlog>,
+    pub(crate) history: Histories,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Histories {
+    pub(crate) pending: History,
+    pub(crate) oldest_seconds: History,
+    pub(crate) rows_per_second: History,
+}
 
 #[derive(Clone, Serialize, ToSchema)]
 pub(crate) struct Backlog {
@@ -25,12 +41,20 @@ pub(crate) struct Backlog {
     pub(crate) pending: i64,
     pub(crate) oldest_pending_age_ms: u64,
     pub(crate) parked: i64,
+    /// The number of rows that failed to publish, and that a publisher will retry.
+    pub(crate) retrying: i64,
     pub(crate) paused: bool,
-    /// The running publisher replicas that poll this outbox.
+    /// The running publisher replicas of this outbox.
     pub(crate) replicas: Vec<Replica>,
-    /// The time and the number of pending rows for each read of the outbox in the last minute.
+    /// False if the console's database role cannot read the list of replicas.
     #[serde(skip)]
-    pub(crate) history: History,
+    pub(crate) sees_replicas: bool,
+    #[serde(skip)]
+    pub(crate) bridges: Vec<bridge::Status>,
+    /// Since when rows have been pending while none was published. This detects stuck republished rows, which
+    /// `oldest_pending_age_ms` ignores.
+    #[serde(skip)]
+    stalled_since: Option<Instant>,
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -38,60 +62,143 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     /// The fraction of the recently published rows that this replica sent.
     pub(crate) share: f64,
-    /// The replica's publish rate, calculated from two reads of the outbox. It is null if the console has no earlier
-    /// read from the last minute.
+    /// The replica's publish rate. It is null until the console has seen two reports of the replica.
     pub(crate) rows_per_second: Option<f64>,
+    #[serde(skip)]
+    report: outbox::Replica,
+}
+
+/// The health of an outbox. The worst state comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum State {
+    Unreachable,
+    BrokenBridge,
+    Paused,
+    NoPublisher,
+    Behind,
+    FailedRows,
+    PublisherUnknown,
+    CatchingUp,
+    UpToDate,
+}
+
+impl State {
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Unreachable => "unreachable",
+            Self::BrokenBridge => "broken bridge",
+            Self::Paused => "paused",
+            Self::NoPublisher => "no publisher",
+            Self::Behind => "behind",
+            Self::FailedRows => "failed rows",
+            Self::PublisherUnknown => "publisher unknown",
+            Self::CatchingUp => "catching up",
+            Self::UpToDate => "up to date",
+        }
+    }
+
+    pub(crate) fn is_healthy(self) -> bool {
+        self >= Self::CatchingUp
+    }
+}
+
+impl Outbox {
+    pub(crate) fn state(&self) -> State {
+        let Ok(backlog) = &self.backlog else { return State::Unreachable };
+        let conditions = [
+            (backlog.bridges.iter().any(|bridge| bridge.problem.is_some()), State::BrokenBridge),
+            (backlog.paused, State::Paused),
+            (backlog.sees_replicas && backlog.replicas.is_empty(), State::NoPublisher),
+            (backlog.oldest_pending_age_ms >= BEHIND_MS, State::Behind),
+            (self.failed_rows() > 0, State::FailedRows),
+            (!backlog.sees_replicas, State::PublisherUnknown),
+            (
+                backlog.stalled_since.is_some_and(|since| since.elapsed().as_millis() >= BEHIND_MS.into()),
+                State::Behind,
+            ),
+            (backlog.pending >= CATCHING_UP_ROWS, State::CatchingUp),
+        ];
+        conditions
+            .into_iter()
+            .find_map(|(applies, state)| applies.then_some(state))
+            .unwrap_or(State::UpToDate)
+    }
+
+    pub(crate) fn failed_rows(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| (backlog.parked + backlog.retrying) as usize)
+    }
+}
+
+impl Backlog {
+    /// The publish rate of all replicas whose rates are known.
+    pub(crate) fn rows_per_second(&self) -> Option<f64> {
+        self.replicas.iter().filter_map(|replica| replica.rows_per_second).reduce(|sum, rate| sum + rate)
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Reader {
-    /// The Postgres connection, which is kept open between reads and closed after an error.
-    client: Option<Client>,
-    replicas: Vec<outbox::Replica>,
-    history: History,
+    pool: Pool,
+    /// The last sample of each database. It is `None` for a database that has only an inbox.
+    previous: Vec<Option<Outbox>>,
 }
 
 impl Reader {
-    /// Returns `None` if the database has only an inbox.
-    pub(super) async fn read(&mut self, database: &Database) -> Option<Result<Backlog>> {
-        let status = panel("Postgres", self.status(database)).await.transpose()?;
-        Some(status.map(|status| self.backlog(status)))
-    }
-
-    fn backlog(&mut self, OutboxStatus { gauges, replicas, .. }: OutboxStatus) -> Backlog {
-        self.history.retain(|(at, _)| at.elapsed() < HISTORY);
-        if self.history.is_empty() {
-            self.replicas.clear();
+    pub(super) async fn read(&mut self, databases: &[Database]) -> Vec<Outbox> {
+        self.previous.resize(databases.len(), None);
+        for (database, outbox) in databases.iter().zip(&mut self.previous) {
+            let (before, mut history) =
+                outbox.take().map(|old| (old.backlog.ok(), old.history)).unwrap_or_default();
+            let read = read_backlog(&mut self.pool, database, before);
+            let Some(backlog) = panel("Postgres", read).await.transpose() else { continue };
+            let known = backlog.as_ref().ok();
+            history.pending.record(known.map(|backlog| backlog.pending as f64));
+            history.oldest_seconds.record(known.map(|backlog| backlog.oldest_pending_age_ms as f64 / 1000.0));
+            history.rows_per_second.record(known.and_then(Backlog::rows_per_second));
+            *outbox = Some(Outbox { name: database.name.clone(), backlog, history });
         }
-        self.history.push_back((Instant::now(), gauges.pending));
-        let before = std::mem::replace(&mut self.replicas, replicas);
-        let with_rate = |now: &outbox::Replica| Replica {
-            name: now.name.clone(),
-            share: now.share,
-            rows_per_second: before.iter().find_map(|earlier| now.rate_since(earlier)),
-        };
-        let mut replicas: Vec<_> = self.replicas.iter().map(with_rate).collect();
-        replicas.sort_by(|a, b| a.name.cmp(&b.name));
-        Backlog {
-            pending: gauges.pending,
-            oldest_pending_age_ms: (gauges.oldest_pending_age_s * 1000.0) as u64,
-            parked: gauges.parked,
-            paused: gauges.paused,
-            replicas,
-            history: self.history.clone(),
-        }
+        self.previous.iter().flatten().cloned().collect()
     }
+}
 
-    async fn status(&mut self, database: &Database) -> Result<Option<OutboxStatus>> {
-        let mut client = match self.client.take() {
-            Some(client) if !client.is_closed() => client,
-            _ => database.open().await?,
-        };
-        let status = match outbox::is_inbox_only(&client).await? {
-            true => None,
-            false => Some(status(&mut client, &database.name, false).await?),
-        };
-        self.client = Some(client);
-        Ok(status)
+/// Returns `None` if the database has only an inbox. `before` is the previous sample, from which the rates are derived.
+async fn read_backlog(
+    pool: &mut Pool,
+    database: &Database,
+    before: Option<Backlog>,
+) -> Result<Option<Backlog>> {
+    let mut client = pool.take(database).await?;
+    if outbox::is_inbox_only(&client).await? {
+        pool.give_back(database, client);
+        return Ok(None);
     }
+    client.batch_execute(FAIL_IF_LOCKED).await?;
+    let gauges = outbox::gauges(&mut client).await?;
+    let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
+    let retrying = client.query_typed_one(RETRYING_ROWS, &[]).await?.try_get(0)?;
+    pool.give_back(database, client);
+
+    let with_rate = |report: &outbox::Replica| {
+        let earlier =
+            before.iter().flat_map(|before| &before.replicas).find(|one| one.report.id == report.id);
+        // A replica that has not reported again keeps its rate.
+        let rows_per_second = earlier.and_then(|one| report.rate_since(&one.report).or(one.rows_per_second));
+        Replica { name: report.name.clone(), share: report.share, rows_per_second, report: report.clone() }
+    };
+    let mut replicas: Vec<_> = reports.iter().flatten().map(with_rate).collect();
+    replicas.sort_by(|a, b| a.name.cmp(&b.name));
+    let is_stalled =
+        gauges.pending > 0 && replicas.iter().all(|one| one.rows_per_second.is_some_and(|rate| rate < 0.01));
+    Ok(Some(Backlog {
+        stalled_since: is_stalled
+            .then(|| before.and_then(|before| before.stalled_since).unwrap_or_else(Instant::now)),
+        pending: gauges.pending,
+        oldest_pending_age_ms: (gauges.oldest_pending_age_s * 1000.0) as u64,
+        parked: gauges.parked,
+        retrying,
+        paused: gauges.paused,
+        replicas,
+        sees_replicas: reports.is_some(),
+        bridges,
+    }))
 }

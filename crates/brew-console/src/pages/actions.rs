@@ -1,107 +1,146 @@
-//! Handles the forms of the Failures page. A redrive or discard form submits the ids of the failures that the operator
-//! saw, so the action never affects a failure that occurred after the page was loaded.
+//! Handles the forms that act on events. A form submits the ids that the operator selected, so an action never affects
+//! an event that the operator has not seen.
 
+use askama::Template;
 use axum::{Extension, Form, response::Redirect};
-use operations::dead_letters::{Queue, all_subscriptions, position};
-use outbox::Decider;
+use operations::actions::{Action, Kind, MAX_TARGETS, Outcome, Target};
 use serde::Deserialize;
 
+use super::{Frame, Rendered, html};
 use crate::{
     access::Visitor,
+    actions::{ActionRequest, decider, perform},
     problem::{Problem, Result},
     state::App,
 };
 
-const MAX_REASON_CHARS: usize = 500;
+/// The fields `action` and `reason`, and one field for each selected event. That field's name is `row` or `dead-letter`,
+/// and its value is `ID SOURCE`.
+type Selection = Form<Vec<(String, String)>>;
 
-#[derive(Deserialize, PartialEq)]
+#[derive(Template)]
+#[template(path = "confirm.html")]
+struct Confirmation {
+    frame: Frame,
+    request: ActionRequest,
+    changed: Vec<Outcome>,
+    skipped: Vec<Outcome>,
+}
+
+impl Confirmation {
+    fn lists(&self) -> [&[Outcome]; 2] {
+        [&self.changed, &self.skipped]
+    }
+}
+
+fn parse(Form(fields): Selection, dry_run: bool) -> Result<ActionRequest> {
+    let field = |wanted| fields.iter().find(|(name, _)| name == wanted).map_or("", |(_, value)| value);
+    let action = [Action::Redrive, Action::Discard, Action::Republish]
+        .into_iter()
+        .find(|action| verb(action) == field("action"));
+    let action = action.ok_or_else(|| Problem::invalid("action: must be redrive, discard or republish"))?;
+    let target = |(name, value): &(String, String)| {
+        let kind = [Kind::Row, Kind::DeadLetter].into_iter().find(|kind| field_name(kind) == name)?;
+        let (id, source) = value.split_once(' ').unwrap_or((value, ""));
+        Some(Target::new(kind, source, id))
+    };
+    Ok(ActionRequest {
+        action,
+        targets: fields.iter().filter_map(target).collect(),
+        reason: field("reason").to_owned(),
+        dry_run,
+    })
+}
+
+fn verb(action: &Action) -> &'static str {
+    match action {
+        Action::Discard => "discard",
+        Action::Republish => "republish",
+        _ => "redrive",
+    }
+}
+
+fn field_name(kind: &Kind) -> &'static str {
+    if *kind == Kind::Row { "row" } else { "dead-letter" }
+}
+
+pub(crate) async fn confirm(console: App, visitor: Extension<Visitor>, selection: Selection) -> Rendered {
+    let request = parse(selection, true)?;
+    let (changed, skipped) =
+        perform(&console, &visitor, &request).await?.into_iter().partition(|one| one.changed);
+    html(Confirmation { frame: Frame::new(&console, "Confirm"), request, changed, skipped })
+}
+
+pub(crate) async fn on_selection(
+    console: App,
+    visitor: Extension<Visitor>,
+    selection: Selection,
+) -> Result<Redirect> {
+    let request = parse(selection, false)?;
+    Ok(show_result(request.action, &perform(&console, &visitor, &request).await?))
+}
+
+fn show_result(action: Action, outcomes: &[Outcome]) -> Redirect {
+    let count = outcomes.iter().filter(|outcome| outcome.changed).count();
+    Redirect::to(&match action {
+        Action::Republish => "/audit".to_owned(),
+        Action::Discard => format!("/failures?discarded={count}"),
+        _ => format!("/failures?redriven={count}"),
+    })
+}
+
+/// The form that version 1.0.0 posted for a group of failures. Scripts may still post it.
+#[derive(Deserialize)]
+pub(crate) struct GroupForm {
+    source: String,
+    /// Outbox ids or dead letter positions, separated by spaces.
+    ids: String,
+    action: GroupAction,
+    reason: String,
+    /// Required for a discard.
+    confirmed: Option<String>,
+}
+
+#[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Action {
+enum GroupAction {
     RedriveOne,
     RedriveAll,
     Discard,
 }
 
-#[derive(Deserialize)]
-pub(crate) struct Decision {
-    source: String,
-    /// The outbox ids or dead letter positions to act on, separated by spaces. They are in the same order as on the
-    /// page.
-    ids: String,
-    action: Action,
-    reason: String,
-    /// The confirmation checkbox, which the operator must tick to discard.
-    confirmed: Option<String>,
-}
-
-impl Decision {
-    fn ids(&self) -> Result<Vec<&str>> {
-        let ids = self.ids.split_whitespace();
-        match self.action {
-            Action::Discard if self.confirmed.is_none() => {
-                Err(Problem::invalid("tick the box to confirm the discard"))
-            }
-            Action::RedriveOne => Ok(ids.take(1).collect()),
-            Action::RedriveAll | Action::Discard => Ok(ids.collect()),
-        }
-    }
-
-    fn done(&self, count: usize) -> Redirect {
-        let outcome = if self.action == Action::Discard { "discarded" } else { "redriven" };
-        Redirect::to(&format!("/failures?{outcome}={count}"))
-    }
-}
-
-fn decider<'a>(visitor: &'a Visitor, reason: &'a str) -> Result<Decider<'a>> {
-    let why = reason.trim();
-    if !(1..=MAX_REASON_CHARS).contains(&why.chars().count()) || why.contains(char::is_control) {
-        return Err(Problem::invalid(format!(
-            "reason: must be one line of 1 to {MAX_REASON_CHARS} characters"
-        )));
-    }
-    Ok(Decider { who: visitor.caller.subject(), why })
-}
-
 pub(crate) async fn on_rows(
     console: App,
     visitor: Extension<Visitor>,
-    form: Form<Decision>,
+    Form(form): Form<GroupForm>,
 ) -> Result<Redirect> {
-    let decider = decider(&visitor, &form.reason)?;
-    let parse = |id: &str| id.parse().map_err(|_| Problem::invalid("ids: must be outbox ids"));
-    let ids: Vec<i64> = form.ids()?.into_iter().map(parse).collect::<Result<_>>()?;
-    let action =
-        if form.action == Action::Discard { outbox::Action::Discard } else { outbox::Action::Redrive };
-    let mut client = console.options.databases.select(Some(&form.source), "source")?.open().await?;
-    let mut count = 0;
-    for id in ids {
-        match outbox::decide(&mut client, action, id, decider, false).await {
-            Ok(_) => count += 1,
-            // The row was published or discarded after the page was loaded.
-            Err(outbox::Error::NotParked(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(form.done(count))
+    on_group(console, &visitor, Kind::Row, form).await
 }
 
 pub(crate) async fn on_dead_letters(
     console: App,
     visitor: Extension<Visitor>,
-    form: Form<Decision>,
+    Form(form): Form<GroupForm>,
 ) -> Result<Redirect> {
-    let (decider, ids) = (decider(&visitor, &form.reason)?, form.ids()?);
-    let subscriptions = all_subscriptions(&console.options.databases, &console.options.kafka).await?;
-    let subscription = subscriptions.into_iter().find(|one| one.dead_letter_topic() == form.source);
-    let subscription = subscription.ok_or_else(|| Problem::invalid("source: must be a dead letter topic"))?;
-    let _exclusive = console.action.lock().await;
-    let mut queue = Queue::read_bounded(&subscription, &console.options.kafka).await?;
-    let letters = queue.take(|letter| ids.contains(&position(&letter.received.place()).as_str()));
-    match form.action {
-        Action::Discard => queue.discard(&letters, decider).await?,
-        Action::RedriveOne | Action::RedriveAll => queue.redrive(&letters, decider).await?,
+    on_group(console, &visitor, Kind::DeadLetter, form).await
+}
+
+async fn on_group(console: App, visitor: &Visitor, kind: Kind, form: GroupForm) -> Result<Redirect> {
+    let (action, count) = match (form.action, form.confirmed) {
+        (GroupAction::RedriveOne, _) => (Action::Redrive, 1),
+        (GroupAction::RedriveAll, _) => (Action::Redrive, usize::MAX),
+        (GroupAction::Discard, Some(_)) => (Action::Discard, usize::MAX),
+        (GroupAction::Discard, None) => return Err(Problem::invalid("confirmed: is required for a discard")),
+    };
+    let targets: Vec<_> =
+        form.ids.split_whitespace().take(count).map(|id| Target::new(kind, &form.source, id)).collect();
+    let mut outcomes = Vec::new();
+    for targets in targets.chunks(MAX_TARGETS) {
+        let request =
+            ActionRequest { action, targets: targets.to_vec(), reason: form.reason.clone(), dry_run: false };
+        outcomes.extend(perform(&console, visitor, &request).await?);
     }
-    Ok(form.done(letters.len()))
+    Ok(show_result(action, &outcomes))
 }
 
 #[derive(Deserialize)]
@@ -119,6 +158,6 @@ pub(crate) async fn on_outbox(
     let decider = decider(&visitor, &form.reason)?;
     let mut client = console.options.databases.select(Some(&form.source), "source")?.open().await?;
     outbox::pause(&mut client, form.paused, decider).await?;
-    console.monitor.expire().await;
+    console.monitor.outboxes.refresh().await;
     Ok(Redirect::to("/failures#publishing"))
 }

@@ -1,8 +1,10 @@
 //! The Audit page, which lists the latest operator actions.
 
 use askama::Template;
-use futures::future::join_all;
-use operations::audit::{self, Entry};
+use operations::{
+    Pool,
+    audit::{self, Entry},
+};
 
 use super::{Frame, Rendered, clock, html};
 use crate::{
@@ -21,10 +23,9 @@ struct Page {
 }
 
 pub(crate) async fn page(console: App) -> Rendered {
-    let (mut entries, mut problems) = (Vec::new(), Vec::new());
-    let databases = console.options.databases.all().iter();
-    for read in join_all(databases.map(|one| panel(&one.name, audit::entries(one, SHOWN)))).await {
-        match read {
+    let (mut entries, mut problems, mut pool) = (Vec::new(), Vec::new(), Pool::default());
+    for database in console.options.databases.all() {
+        match panel(&database.name, audit::pooled_entries(&mut pool, database, SHOWN)).await {
             Ok(found) => entries.extend(found),
             Err(problem) => problems.push(problem),
         }

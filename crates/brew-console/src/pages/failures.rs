@@ -2,34 +2,50 @@
 //! cannot be published until an operator intervenes.
 
 use askama::Template;
-use axum::extract::Query;
-use events::header;
-use futures::future::join_all;
+use axum::{extract::Query, response::Response};
 use operations::{
-    Database,
-    dead_letters::{Queue, REDRIVE_BATCH, Subscription, all_subscriptions, is_blocked_reason, position},
+    Pool,
+    actions::Kind,
+    failures::{Cause, Failure},
 };
 use serde::Deserialize;
+use utoipa::IntoParams;
 
-use super::{Frame, Rendered, encoded, html};
+use super::{Frame, Rendered, clock, encoded, grouped, html, polled};
 use crate::{
-    monitor::Outboxes,
-    options::Options,
-    problem::{Result, panel},
+    actions::{Failures, list_failures},
+    monitor::FailureList,
+    problem::Result,
     state::App,
 };
 
-/// The maximum number of failures that the page lists for each outbox and each dead letter topic.
-const OFFERED: usize = REDRIVE_BATCH;
-const PREVIEW_CHARS: usize = 300;
+/// A group shows this many failures, and the others after a click.
+const SHOWN: usize = 5;
 
 #[derive(Template)]
 #[template(path = "failures.html")]
 struct Page {
     frame: Frame,
     done: Done,
-    sections: [Section; 2],
-    outboxes: Outboxes,
+    only: String,
+    /// Each outbox's name, and whether it is known to be paused.
+    outboxes: Vec<(String, bool)>,
+    lists: Lists,
+}
+
+#[derive(Template)]
+#[template(path = "failures_live.html")]
+struct Lists {
+    found: Failures,
+    can_select: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Only {
+    /// Lists only this outbox or dead letter topic. Without it, at most 20 outboxes are listed.
+    #[serde(default)]
+    pub(crate) source: String,
 }
 
 /// The result of the action that redirected to this page.
@@ -39,104 +55,53 @@ pub(crate) struct Done {
     discarded: Option<usize>,
 }
 
-struct Section {
-    title: &'static str,
-    path: &'static str,
-    sources: Vec<Result<Source>>,
-}
+impl Lists {
+    async fn read(console: &App, pool: &mut Pool, only: &str) -> Result<Self> {
+        Ok(Self {
+            found: list_failures(console, pool, only).await?,
+            can_select: !console.options.access.read_only,
+        })
+    }
 
-impl Section {
-    fn is_empty(&self) -> bool {
-        self.sources.iter().all(|source| source.as_ref().is_ok_and(|source| source.causes.is_empty()))
+    fn sections(&self) -> [(&'static str, &[FailureList]); 2] {
+        [("Parked or retrying rows", &self.found.rows), ("Dead letters", &self.found.dead_letters)]
     }
 }
 
-/// One outbox or one dead letter topic, with its failures.
-struct Source {
-    name: String,
-    /// The failures, grouped by cause. Within a group, they are in the order in which they should be redriven.
-    causes: Vec<Vec<Failure>>,
-    has_more: bool,
-}
-
-struct Failure {
-    /// An outbox id, or a position in the dead letter topic.
-    id: String,
-    aggregate: String,
-    event_type: String,
-    reason: String,
-    detail: String,
-}
-
-impl Source {
-    /// Groups `failures` by cause. Error messages that differ only in their numbers, such as sizes and offsets, count
-    /// as one cause.
-    fn group(name: &str, failures: impl ExactSizeIterator<Item = Failure>) -> Self {
-        let cause = |failure: &Failure| failure.reason.replace(|c: char| c.is_ascii_digit(), "");
-        let has_more = failures.len() > OFFERED;
-        let mut groups: Vec<(String, Vec<Failure>)> = Vec::new();
-        for (cause, failure) in failures.take(OFFERED).map(|failure| (cause(&failure), failure)) {
-            // A record is also dead-lettered if its aggregate already has an unresolved dead letter. Put such a record
-            // in the same group as the earlier dead letter, so that both are redriven together.
-            let is_head =
-                |other: &Failure| is_blocked_reason(&failure.reason) && other.aggregate == failure.aggregate;
-            match groups.iter_mut().find(|(known, group)| *known == cause || group.iter().any(is_head)) {
-                Some((_, group)) => group.push(failure),
-                None => groups.push((cause, vec![failure])),
-            }
+/// Groups the failures of `list` by their cause and topic, and keeps their order. A blocked dead letter joins the group of
+/// the dead letter that blocks it, so that both are redriven together.
+fn by_cause(list: &FailureList) -> Vec<Vec<&Failure>> {
+    let mut groups: Vec<Vec<&Failure>> = Vec::new();
+    for failure in &list.failures {
+        let blocks_it =
+            |other: &&Failure| failure.cause == Cause::Blocked && other.aggregate_id == failure.aggregate_id;
+        let is_alike = |first: &Failure| first.cause == failure.cause && first.topic == failure.topic;
+        let blocking = groups.iter().position(|group| group.iter().any(blocks_it));
+        match blocking.or_else(|| groups.iter().position(|group| is_alike(group[0]))) {
+            Some(index) => groups[index].push(failure),
+            None => groups.push(vec![failure]),
         }
-        Self { name: name.to_owned(), causes: groups.into_iter().map(|(_, group)| group).collect(), has_more }
     }
+    groups
 }
 
-pub(crate) async fn page(console: App, Query(done): Query<Done>) -> Rendered {
-    let options = &console.options;
-    let rows = join_all(options.databases.all().iter().map(|one| panel(&one.name, parked_rows(one))));
-    let letters = async {
-        let subscriptions = all_subscriptions(&options.databases, &options.kafka);
-        match panel("the dead letter topics in Kafka", subscriptions).await {
-            Ok(all) => {
-                join_all(all.iter().map(|one| panel(&one.consumer, dead_letters_of(one, options)))).await
-            }
-            Err(problem) => vec![Err(problem)],
-        }
-    };
-    let (rows, letters, outboxes) = tokio::join!(rows, letters, console.monitor.outboxes(options));
-    let sections = [
-        Section { title: "Parked or retrying rows", path: "rows", sources: rows },
-        Section { title: "Dead letters", path: "dead-letters", sources: letters },
-    ];
-    html(Page { frame: Frame::new(&console, "Failures"), done, sections, outboxes })
+fn is_row(failure: &Failure) -> bool {
+    failure.target.kind == Kind::Row
 }
 
-async fn parked_rows(database: &Database) -> Result<Source> {
-    let client = database.open().await?;
-    let rows = match outbox::is_inbox_only(&client).await? {
-        true => Vec::new(),
-        false => outbox::parked(&client, i64::MIN, OFFERED as i64 + 1).await?,
-    };
-    let failure = |row: outbox::Parked| {
-        let state = if row.parked { "parked" } else { "retrying" };
-        Failure {
-            id: row.outbox_id.to_string(),
-            detail: format!("to {}, {state}, blocks {} later row(s)", row.topic, row.behind),
-            aggregate: row.aggregate_id,
-            event_type: row.event_type,
-            reason: row.reason,
-        }
-    };
-    Ok(Source::group(&database.name, rows.into_iter().map(failure)))
+pub(crate) async fn page(console: App, Query(done): Query<Done>, Query(only): Query<Only>) -> Rendered {
+    let lists = Lists::read(&console, &mut Pool::default(), &only.source).await?;
+    let outboxes = console.monitor.outboxes.latest().unwrap_or_default();
+    let outboxes = outboxes
+        .iter()
+        .map(|one| (one.name.clone(), one.backlog.as_ref().is_ok_and(|backlog| backlog.paused)))
+        .collect();
+    html(Page { frame: Frame::new(&console, "Failures"), done, only: only.source, outboxes, lists })
 }
 
-async fn dead_letters_of(subscription: &Subscription, options: &Options) -> Result<Source> {
-    let queue = Queue::read_bounded(subscription, &options.kafka).await?;
-    let preview = |bytes: &[u8]| String::from_utf8_lossy(bytes).chars().take(PREVIEW_CHARS).collect();
-    let failure = |letter: messaging::DeadLetter| Failure {
-        id: position(&letter.received.place()),
-        aggregate: preview(&letter.received.key),
-        event_type: letter.received.header(header::EVENT_TYPE).unwrap_or_default().to_owned(),
-        detail: preview(&letter.received.payload),
-        reason: letter.reason,
-    };
-    Ok(Source::group(&queue.topic, queue.letters.into_iter().map(failure)))
+pub(crate) async fn events(console: App, Query(only): Query<Only>) -> Result<Response> {
+    polled(console, move |console, mut pool| {
+        let only = only.source.clone();
+        async move { (Lists::read(&console, &mut pool, &only).await, pool) }
+    })
 }

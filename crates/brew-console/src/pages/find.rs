@@ -2,7 +2,7 @@
 
 use askama::Template;
 use axum::extract::Query;
-use operations::find::{DEFAULT_DEPTH, Search, find};
+use operations::find::{DEFAULT_DEPTH, Search, find, find_row};
 use serde::Deserialize;
 
 use super::{Frame, Rendered, clock, encoded, html};
@@ -21,11 +21,17 @@ struct Page {
 pub(crate) struct SearchForm {
     #[serde(default)]
     q: String,
+    /// With `row`, selects one row of one outbox instead of searching for `q`.
+    outbox: Option<String>,
+    row: Option<i64>,
 }
 
 pub(crate) async fn page(console: App, form: Query<SearchForm>) -> Rendered {
     let (Options { databases, kafka, jaeger, .. }, query) = (&console.options, form.q.trim().to_owned());
-    let search =
-        if query.is_empty() { None } else { Some(find(databases, kafka, &query, DEFAULT_DEPTH).await?) };
+    let search = match form.outbox.as_ref().zip(form.row) {
+        Some((outbox, id)) => Some(find_row(databases, kafka, outbox, id).await?),
+        None if query.is_empty() => None,
+        None => Some(find(databases, kafka, &query, DEFAULT_DEPTH).await?),
+    };
     html(Page { frame: Frame::new(&console, "Find"), query, search, jaeger: jaeger.clone() })
 }

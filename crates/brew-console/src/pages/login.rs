@@ -3,12 +3,12 @@
 use askama::Template;
 use axum::{
     Form,
-    http::HeaderMap,
+    http::{HeaderMap, Uri},
     response::{IntoResponse, Redirect},
 };
 use serde::Deserialize;
 
-use super::{Frame, Rendered, html};
+use super::{Frame, Rendered, encoded, html};
 use crate::{
     access::{header, set_cookies},
     problem::{Problem, Result},
@@ -19,16 +19,34 @@ use crate::{
 #[template(path = "login.html")]
 struct Page {
     frame: Frame,
+    next: String,
     problem: Option<Problem>,
 }
 
-pub(crate) fn form(console: &Console, problem: Option<Problem>) -> Rendered {
-    let frame = Frame { links: Vec::new(), signed_in: false, ..Frame::new(console, "Sign in") };
-    html(Page { frame, problem })
+/// Renders the form in place of the response to `uri`. After signing in, the browser opens `uri` again if `is_read`.
+pub(crate) fn form(console: &Console, uri: &Uri, is_read: bool, problem: Option<Problem>) -> Rendered {
+    let frame = Frame { links: Vec::new(), signed_in: false, ..Frame::public(console, "Sign in") };
+    let next = match uri.path_and_query() {
+        Some(link) if is_read && uri.path() != "/login" => link.to_string(),
+        _ => next_page(uri),
+    };
+    html(Page { frame, next, problem })
 }
 
-pub(crate) async fn page(console: App) -> Rendered {
-    form(&console, None)
+pub(crate) async fn page(console: App, uri: Uri) -> Rendered {
+    form(&console, &uri, true, None)
+}
+
+/// Returns the `next` parameter of `uri` if it is a path on this site, and otherwise the home page. Browsers read `//host`
+/// and `/\host` as another site.
+fn next_page(uri: &Uri) -> String {
+    let mut parameters = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let next = parameters.find(|(name, _)| name == "next").map(|(_, next)| next.into_owned());
+    let is_local = |path: &String| {
+        path.strip_prefix('/').is_some_and(|rest| !rest.starts_with(['/', '\\']))
+            && path.bytes().all(|byte| byte.is_ascii_graphic())
+    };
+    next.filter(is_local).unwrap_or_else(|| "/".to_owned())
 }
 
 #[derive(Deserialize)]
@@ -38,6 +56,7 @@ pub(crate) struct LoginForm {
 
 pub(crate) async fn sign_in(
     console: App,
+    uri: Uri,
     headers: HeaderMap,
     form: Form<LoginForm>,
 ) -> Result<impl IntoResponse> {
@@ -49,7 +68,7 @@ pub(crate) async fn sign_in(
     // Detect HTTPS from the `Origin` header. It contains the URL scheme that the browser used, even if a reverse proxy
     // terminates TLS.
     let is_https = header(&headers, "origin").is_some_and(|origin| origin.starts_with("https:"));
-    Ok((set_cookies(token, is_https), Redirect::to("/")))
+    Ok((set_cookies(token, is_https), Redirect::to(&next_page(&uri))))
 }
 
 pub(crate) async fn sign_out() -> impl IntoResponse {

@@ -1,58 +1,81 @@
 //! The Pipeline page, which shows the live backlog, publishers and consumers.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use askama::Template;
-use axum::response::Response;
+use axum::{extract::Query, response::Response};
+use futures::FutureExt;
+use serde::Deserialize;
 
-use super::{Frame, Rendered, html, live};
+use super::{Frame, Rendered, chart::chart, encoded, grouped, html, polled};
 use crate::{
-    monitor::{Backlog, Consumers, INTERVAL, Outboxes},
-    problem::Result,
+    monitor::{Backlog, Consumers, Outbox},
+    problem::{Problem, Result},
     state::App,
 };
+
+/// This many outboxes get a card with charts. The others are listed in a table.
+const MAX_CARDS: usize = 6;
 
 #[derive(Template)]
 #[template(path = "pipeline.html")]
 struct Page {
     frame: Frame,
-    outboxes: Outboxes,
-    consumers: Consumers,
+    figures: Figures,
 }
 
 #[derive(Template)]
 #[template(path = "pipeline_live.html")]
 struct Figures {
-    outboxes: Outboxes,
-    consumers: Consumers,
+    only: String,
+    outboxes: Arc<Vec<Outbox>>,
+    consumers: Arc<Consumers>,
+    /// Why a sample is missing.
+    problems: Vec<Problem>,
 }
 
-async fn figures(console: &App) -> Figures {
-    let (outboxes, consumers) =
-        tokio::join!(console.monitor.outboxes(&console.options), console.monitor.consumers(&console.options));
-    Figures { outboxes, consumers }
+#[derive(Deserialize)]
+pub(crate) struct Only {
+    /// The name of the only outbox to show.
+    #[serde(default)]
+    outbox: String,
 }
 
-pub(crate) async fn page(console: App) -> Rendered {
-    let Figures { outboxes, consumers } = figures(&console).await;
-    html(Page { frame: Frame::new(&console, "Pipeline"), outboxes, consumers })
-}
-
-pub(crate) async fn events(console: App) -> Result<Response> {
-    let readings = futures::stream::unfold(console.clone(), |console| async move {
-        tokio::time::sleep(INTERVAL).await;
-        Some((Ok(figures(&console).await), console))
-    });
-    live(&console, readings)
-}
-
-fn state(backlog: &Backlog) -> &'static str {
-    match backlog {
-        Backlog { paused: true, .. } => "paused",
-        Backlog { oldest_pending_age_ms: 10_000.., .. } => "behind",
-        Backlog { parked: 1.., .. } => "parked rows",
-        _ => "up to date",
+impl Figures {
+    async fn read(console: App, only: String) -> Result<Self> {
+        let (outboxes, consumers) =
+            tokio::join!(console.monitor.outboxes.get(), console.monitor.consumers.get());
+        let problems =
+            [outboxes.as_ref().err(), consumers.as_ref().err()].into_iter().flatten().cloned().collect();
+        Ok(Self {
+            only,
+            outboxes: outboxes.unwrap_or_default(),
+            consumers: consumers.unwrap_or_default(),
+            problems,
+        })
     }
+
+    /// The outboxes to show, with the unhealthy ones first. Healthy ones keep their order, so that they do not jump.
+    fn sorted(&self) -> Vec<&Outbox> {
+        let mut all: Vec<_> =
+            self.outboxes.iter().filter(|one| self.only.is_empty() || one.name == self.only).collect();
+        all.sort_by_key(|outbox| {
+            (outbox.state().is_healthy(), Some(outbox.state()).filter(|state| !state.is_healthy()))
+        });
+        all
+    }
+}
+
+pub(crate) async fn page(console: App, Query(Only { outbox }): Query<Only>) -> Rendered {
+    if !outbox.is_empty() {
+        console.options.databases.select(Some(&outbox), "outbox")?;
+    }
+    let figures = Figures::read(console.clone(), outbox).await?;
+    html(Page { frame: Frame::new(&console, "Pipeline"), figures })
+}
+
+pub(crate) async fn events(console: App, Query(only): Query<Only>) -> Result<Response> {
+    polled(console, move |console, pool| Figures::read(console, only.outbox.clone()).map(|read| (read, pool)))
 }
 
 fn oldest(backlog: &Backlog) -> String {
@@ -63,23 +86,11 @@ fn oldest(backlog: &Backlog) -> String {
     }
 }
 
-fn peak(backlog: &Backlog) -> i64 {
-    backlog.history.iter().map(|(_, pending)| *pending).max().unwrap_or_default()
+/// Formats a figure that may be unknown.
+fn figure<T: ToString>(number: &Option<T>) -> String {
+    number.as_ref().map_or("–".to_owned(), |number| grouped(number.to_string()))
 }
 
-/// Returns the points of the SVG line that charts the backlog. For each point, x is the sample's age in seconds, and y
-/// is its number of pending rows as a percentage of the peak. A peak below 10 counts as 10. Both coordinates are
-/// negated, so the line extends left and up.
-fn chart(backlog: &Backlog) -> String {
-    let top = peak(backlog).max(10);
-    backlog
-        .history
-        .iter()
-        .map(|(at, pending)| format!("-{:.1},-{} ", at.elapsed().as_secs_f64(), pending * 100 / top))
-        .collect()
-}
-
-/// Adds thousands separators, as in `1,250,000`.
-fn grouped(number: impl ToString) -> String {
-    number.to_string().as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect::<Vec<_>>().join(",")
+fn rate(rows_per_second: &Option<f64>) -> String {
+    figure(&rows_per_second.map(f64::round))
 }

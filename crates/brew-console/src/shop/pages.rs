@@ -92,7 +92,7 @@ pub(crate) async fn place(
 struct Details {
     frame: Frame,
     order: Order,
-    trace_link: String,
+    trace_link: Option<String>,
 }
 
 #[derive(Template)]
@@ -119,6 +119,7 @@ pub(crate) async fn order(
         Some(id) => format!("{jaeger}/trace/{}", encoded(id)),
         None => format!("{jaeger}/search?service=order-service&lookback=2d&tags={tags}"),
     };
+    let trace_link = (!jaeger.is_empty()).then_some(trace_link);
     html(Details { frame: Frame::new(&console, "Shop"), order, trace_link })
 }
 

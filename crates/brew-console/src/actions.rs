@@ -1,0 +1,123 @@
+//! Lists failures and acts on events, for both the pages and the API.
+
+use operations::{
+    Pool,
+    actions::{self, Action, Kind, Outcome, Target},
+    failures,
+};
+use outbox::Decider;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    access::Visitor,
+    monitor::{FailureList, MAX_FAILURES},
+    problem::{Problem, Result, panel},
+    state::Console,
+};
+
+const MAX_REASON_CHARS: usize = 500;
+/// The maximum number of outboxes whose failed rows are listed at once.
+const MAX_OUTBOXES: usize = 20;
+
+/// An action on a selection of events.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ActionRequest {
+    pub(crate) action: Action,
+    /// Up to 500 rows and dead letters.
+    pub(crate) targets: Vec<Target>,
+    /// The reason for the audit trail. A dry run needs none.
+    #[serde(default)]
+    pub(crate) reason: String,
+    /// Only report what the action would do.
+    #[serde(default)]
+    pub(crate) dry_run: bool,
+}
+
+/// The failures that have not been redriven or discarded.
+#[derive(Default, Serialize, ToSchema)]
+pub(crate) struct Failures {
+    /// The parked and retrying rows of each outbox that has any.
+    pub(crate) rows: Vec<FailureList>,
+    /// The dead letters of each topic that has any.
+    pub(crate) dead_letters: Vec<FailureList>,
+    /// The dead letter topics that were read. A consumer is unknown until it has a row in its inbox.
+    pub(crate) dead_letter_topics: Vec<String>,
+    /// What could not be read. If this is not empty, the lists are incomplete.
+    pub(crate) problems: Vec<String>,
+}
+
+/// Lists the failures of the outbox or dead letter topic `only`, or of all if it is empty.
+pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str) -> Result<Failures> {
+    let (mut found, monitor) = (Failures::default(), &console.monitor);
+    let is_wanted = |source: &str| only.is_empty() || source == only;
+    let (outboxes, consumers) = tokio::join!(monitor.outboxes.get(), monitor.consumers.get());
+    found.problems.extend(
+        [outboxes.as_ref().err(), consumers.as_ref().err()].into_iter().flatten().map(Problem::to_string),
+    );
+    let (outboxes, consumers) = (outboxes.unwrap_or_default(), consumers.unwrap_or_default());
+
+    let wanted = outboxes.iter().filter(|outbox| is_wanted(&outbox.name));
+    let failing: Vec<_> =
+        wanted.clone().filter(|outbox| outbox.backlog.is_err() || outbox.failed_rows() > 0).collect();
+    for outbox in failing.iter().take(MAX_OUTBOXES) {
+        let database = console.options.databases.select(Some(&outbox.name), "source")?;
+        let read = match &outbox.backlog {
+            Ok(_) => panel("Postgres", failures::of_outbox(pool, &database, MAX_FAILURES)).await,
+            Err(problem) => Err(problem.clone()),
+        };
+        match read {
+            Ok(failures) if failures.is_empty() => {}
+            Ok(failures) => {
+                let total = if failures.len() < MAX_FAILURES { failures.len() } else { outbox.failed_rows() };
+                found.rows.push(FailureList { source: database.name, total, failures });
+            }
+            Err(problem) => found.problems.push(format!("{}: {problem}", outbox.name)),
+        }
+    }
+    if failing.len() > MAX_OUTBOXES {
+        found.problems.push(format!("Only {MAX_OUTBOXES} of {} failing outboxes are listed.", failing.len()));
+    }
+    let topics = consumers.dead_letters.iter().filter(|list| is_wanted(&list.source));
+    found.dead_letter_topics.extend(topics.clone().map(|list| list.source.clone()));
+    found
+        .dead_letters
+        .extend(topics.clone().filter(|list| list.total > 0).map(|list| FailureList::clone(list)));
+    found.problems.extend(consumers.problems.iter().map(Problem::to_string));
+    if wanted.count() + topics.count() == 0 && !only.is_empty() && found.problems.is_empty() {
+        return Err(Problem::invalid("source: must be an outbox or a dead letter topic"));
+    }
+    Ok(found)
+}
+
+pub(crate) async fn perform(
+    console: &Console,
+    visitor: &Visitor,
+    request: &ActionRequest,
+) -> Result<Vec<Outcome>> {
+    let (ActionRequest { action, targets, reason, dry_run }, options) = (request, &console.options);
+    let decider = decider(visitor, if *dry_run { "dry run" } else { reason })?;
+    let exclusive = console.action.lock().await;
+    let outcomes =
+        actions::perform(&options.databases, &options.kafka, *action, targets, decider, *dry_run).await?;
+    drop(exclusive);
+    let has_changed = |kind| !dry_run && targets.iter().any(|target| target.kind == kind);
+    if has_changed(Kind::Row) {
+        console.monitor.outboxes.refresh().await;
+    }
+    if has_changed(Kind::DeadLetter) {
+        console.monitor.consumers.refresh().await;
+    }
+    Ok(outcomes)
+}
+
+pub(crate) fn decider<'a>(visitor: &'a Visitor, reason: &'a str) -> Result<Decider<'a>> {
+    let why = reason.trim();
+    if !(1..=MAX_REASON_CHARS).contains(&why.chars().count()) || why.contains(char::is_control) {
+        return Err(Problem::invalid(format!(
+            "reason: must be one line of 1 to {MAX_REASON_CHARS} characters"
+        )));
+    }
+    Ok(Decider { who: visitor.caller.subject(), why })
+}

@@ -1,0 +1,122 @@
+//! Tests that the console shows only health that it has observed.
+
+use testkit::{Service, TestDatabase, run_to_end, until};
+
+use crate::{console::Console, shop::BREW};
+
+fn publisher() -> String {
+    std::path::Path::new(BREW).with_file_name("outbox-publisher").display().to_string()
+}
+
+async fn run(program: &str, url: &str, arguments: &[&str]) {
+    let run = run_to_end(
+        program,
+        arguments,
+        &[("DATABASE_URL", url), ("KAFKA_BROKERS", &testkit::kafka().brokers)],
+    )
+    .await;
+    assert!(run.status.success(), "{run:?}");
+}
+
+fn start_publisher(url: &str, settings: &[(&str, &str)]) -> Service {
+    let brokers = testkit::kafka().brokers;
+    let common = [
+        ("BREW__SOURCES__LOANS__URL", url),
+        ("BREW__KAFKA__BROKERS", &brokers),
+        ("BREW__ADMIN__ADDRESS", "127.0.0.1:0"),
+    ];
+    Service::start(&publisher(), &[], &[&common, settings].concat())
+}
+
+async fn until_page_has(console: &Console, path: &str, text: &str) -> String {
+    until(text, async || Some(console.page(path).await).filter(|page| page.contains(text))).await
+}
+
+async fn append(database: &TestDatabase, topic: &str, rows: usize) {
+    database
+        .execute(&format!("select outbox_append('a', '{topic}', '{{}}') from generate_series(1, {rows})"))
+        .await;
+}
+
+#[tokio::test]
+async fn console_shows_the_publisher_and_its_rate_in_every_publish_mode() {
+    let kafka = testkit::kafka();
+    for setting in [("MODE", "polling"), ("DELIVERY", "exactly-once"), ("MODE", "cdc")] {
+        let (database, topic) = (testkit::database(Vec::new()).await, testkit::topic(&kafka, None).await);
+        let name = format!("loans-{}", uuid::Uuid::new_v4().simple());
+        run(&publisher(), &database.url, &["migrate", "--name", &name]).await;
+        match setting.1 {
+            "cdc" => run(&publisher(), &database.url, &["setup-cdc"]).await,
+            "exactly-once" => run(BREW, &database.url, &["topics", "--outbox", &name]).await,
+            _ => {}
+        }
+        let console = Console::start(&database.url, &kafka.brokers, &[]).await;
+        let outbox = async || console.json("/api/v1/outboxes").await[0].take();
+        assert_eq!(outbox().await["state"], "no publisher");
+
+        let running =
+            start_publisher(&database.url, &[(&format!("BREW__SOURCES__LOANS__{}", setting.0), setting.1)]);
+        let is_streaming =
+            async || database.number("select count(*) from outbox_shard where streamed").await > 0;
+        until("the mode", async || (is_streaming().await == (setting.1 == "cdc")).then_some(())).await;
+        // In CDC mode, wait until the replica that polled at start-up has left the list.
+        until("one idle replica", async || {
+            let replicas = outbox().await["status"]["replicas"].take();
+            (replicas[0]["rows_per_second"] == 0.0 && replicas[1].is_null()).then_some(())
+        })
+        .await;
+        until(setting.1, async || {
+            append(&database, &topic, 10).await;
+            outbox().await["status"]["replicas"][0]["rows_per_second"].as_f64().filter(|rate| *rate > 1.0)
+        })
+        .await;
+        drop(running);
+        until("no publisher", async || (outbox().await["state"] == "no publisher").then_some(())).await;
+    }
+}
+
+#[tokio::test]
+async fn console_records_a_backlog_while_no_page_is_open() {
+    let (database, kafka) = (testkit::database(outbox::migrations("loans")).await, testkit::kafka());
+    let topic = testkit::topic(&kafka, None).await;
+    let console = Console::start(&database.url, &kafka.brokers, &[]).await;
+    append(&database, &topic, 5000).await;
+    // Each sample ends with a query of `outbox_blocked`. The second such query comes from a sample of the whole backlog.
+    for _ in 0..2 {
+        let now = database.number("select (extract(epoch from now()) * 1000)::bigint").await;
+        let sampled = format!(
+            "select count(*) from pg_stat_activity
+              where datname = current_database() and query like 'select count(*) from outbox_blocked%'
+                and query_start > to_timestamp({now} / 1000.0 + 0.001)"
+        );
+        until("a sample", async || (database.number(&sampled).await > 0).then_some(())).await;
+    }
+    database.execute("update outbox set published_at = now()").await;
+    let page = until_page_has(&console, "/", "Backlog</a></dt><dd>0<").await;
+    assert!(page.contains("Backlog: peak 5,000"), "{page}");
+
+    // No publisher has sent these rows.
+    let verify = console.post("/health/verify").header("content-type", "application/x-www-form-urlencoded");
+    verify.body(format!("source={}", database.name())).send().await.unwrap().error_for_status().unwrap();
+    until_page_has(&console, "/health", "<dt>Missing</dt><dd>5,000<").await;
+}
+
+#[tokio::test]
+async fn console_lists_the_unhealthy_tenant_first_and_shares_its_connections() {
+    let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
+    let url = database::ConnectionString::with_schema(&database.url, "t*").unwrap();
+    database.execute(&(10..22).map(|n| format!("create schema t{n};")).collect::<String>()).await;
+    run(&publisher(), &url, &["migrate"]).await;
+    database.execute("update t21.outbox_control set paused_at = now(), paused_by = 'operator'").await;
+    let _publisher = start_publisher(&url, &[]);
+    let console = Console::start(&url, &kafka.brokers, &[]).await;
+
+    until_page_has(&console, "/health", "11 of 12 healthy").await;
+    let page = console.page("/").await;
+    let first_card = page.split("<h3>").nth(1).unwrap();
+    assert!(first_card.starts_with(&format!("{}/t21</h3>", database.name())), "{page}");
+    let sessions = "select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew'";
+    assert!(database.number(sessions).await < 6);
+    let findings = until_page_has(&console, "/health", "Checked at").await;
+    assert!(findings.contains("the outbox was paused by"), "{findings}");
+}
