@@ -43,6 +43,7 @@ async fn bench_reports_its_measurements_for_a_small_workload() {
     assert!(number(&measured["inbox"]["rust"]) > 0.0 && number(&measured["inbox"]["sql"]) > 0.0);
     let tenants = &measured["tenants"];
     assert!(number(&tenants["check"]["events"]) > 0.0 && number(&tenants["figures"][2]["connections"]) > 0.0);
+    assert!(number(&measured["console"]["figures"]["page_ms"][0][1]) > 0.0);
     let order = &measured["place_order"];
     // Do not compare the WAL sizes with and without the outbox, because other tests write to the same WAL concurrently.
     assert!(number(&order["with"]["wal_bytes"]) > 100.0 && number(&order["without"]["wal_bytes"]) > 100.0);

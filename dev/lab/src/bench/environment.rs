@@ -53,6 +53,7 @@ pub(crate) enum Part {
     TracedTenth,
     Append,
     Tenants,
+    Console,
     BesidePeers,
     GoPoller,
     Debezium,

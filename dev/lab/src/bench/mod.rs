@@ -6,6 +6,7 @@ mod backlog;
 mod baselines;
 mod bridge;
 mod collector;
+mod console;
 mod consumer;
 mod correctness;
 mod debezium;
@@ -76,6 +77,8 @@ enum Measure {
     Append,
     /// Cost of idle outboxes, and of a few active ones among hundreds.
     Tenants,
+    /// CPU use and response times of the console, on an outbox with ten times --events rows.
+    Console,
     /// The pollers and the append again, with wal_level=replica. Needs --go-poller and the system's Postgres.
     ReplicaWal,
 }
@@ -241,6 +244,10 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
     if args.wants(Measure::Tenants) {
         env.begin("tenants").await?;
         figures.tenants = Some(tenants::measure(env, args).await?);
+    }
+    if args.wants(Measure::Console) {
+        env.begin("console").await?;
+        figures.console = Some(console::measure(env, args).await?);
     }
     if let Some(events) = args.backlog {
         env.begin("backlog").await?;

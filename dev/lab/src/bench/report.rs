@@ -12,6 +12,7 @@ use super::{
     append::AppendCost,
     backlog::BacklogDrain,
     bridge::{BridgeCost, WriterRates},
+    console::ConsoleCost,
     consumer::Consumed,
     correctness::{Check, Checked},
     drain::Drained,
@@ -71,6 +72,7 @@ pub(crate) struct Results {
     pub(crate) peers: Vec<Contender>,
     pub(crate) append: Option<AppendCost>,
     pub(crate) tenants: Option<Checked<Vec<TenantRun>>>,
+    pub(crate) console: Option<Checked<ConsoleCost>>,
     pub(crate) replica_wal_peers: Vec<Contender>,
     pub(crate) replica_wal_append: Option<AppendCost>,
     pub(crate) backlog: Option<Checked<BacklogDrain>>,
@@ -106,6 +108,7 @@ impl Results {
         let peers = self.peers.iter().chain(&self.replica_wal_peers);
         checks.extend(peers.map(|peer| (peer.name, &peer.drained.check)));
         checks.extend(self.tenants.iter().map(|tenants| ("tenants", &tenants.check)));
+        checks.extend(self.console.iter().map(|console| ("console", &console.check)));
         checks.extend(self.backlog.iter().map(|backlog| ("backlog", &backlog.check)));
         checks
     }
@@ -192,11 +195,30 @@ pub(crate) fn show(figures: &Results) {
         line("\noutboxes in one database; an active outbox receives 100 events/s; CPU in % of a core");
         line(tenants(runs));
     }
+    if let Some(cost) = figures.console.as_ref().and_then(|console| console.figures.as_ref()) {
+        show_console(cost);
+    }
     if let Some(drain) = figures.backlog.as_ref().and_then(|backlog| backlog.figures.as_ref()) {
         let others = drain.span.other_cores.map_or("unknown".to_owned(), |cores| format!("{cores:.2}"));
         line(format_args!("\nbacklog; cores used by other processes: {others}"));
         line(backlog(figures, drain));
     }
+}
+
+fn show_console(cost: &ConsoleCost) {
+    let ConsoleCost { rows, drain_seconds, console_cores, session_cores, resident_mb, page_ms } = cost;
+    let percent = |cores: &f64| format!("{:.1} %", cores * 100.0);
+    let sessions = session_cores.as_ref().map_or(NOT_MEASURED.to_owned(), percent);
+    line(format_args!("\nconsole with three live pages, while {rows} rows drain in {drain_seconds:.0} s"));
+    line(format_args!(
+        "{} of a core; its Postgres sessions: {sessions}; peak {resident_mb:.0} MB",
+        percent(console_cores)
+    ));
+    let mut table = table();
+    table.set_header(["page", "slowest ms"]);
+    table.add_rows(page_ms.iter().map(|(path, ms)| [path.clone(), format!("{ms:.0}")]));
+    align_numbers(&mut table);
+    line(table);
 }
 
 fn show_comparisons(setting: &str, contenders: &[Contender], append: Option<&AppendCost>) {
