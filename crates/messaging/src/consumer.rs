@@ -219,12 +219,7 @@ impl Consumer {
                         total = total + Consumption { records: records.len() as u64, dead_letters };
                         source.settle(&records);
                     }
-                    Ok(Applied::Behind(offsets)) => {
-                        source.rewind(&offsets).await?;
-                        if source.commit_rewind(&offsets, stop).await? {
-                            break;
-                        }
-                    }
+                    Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
                     Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
                     // Both results mean that `stop` is cancelled: a failed dead-letter write is retried until then, and
                     // returns its error only then. The batch's offsets stay uncommitted.

@@ -93,8 +93,8 @@ pub async fn dead_letters(
     Ok(letters.into_iter().map(|(letter, _)| letter).collect())
 }
 
-/// Returns the same as [`dead_letters`], and with each dead letter the number of times that its record has failed: once,
-/// and once more for each redrive.
+/// Returns the same as [`dead_letters`], and with each dead letter the number of times that its record has failed:
+/// once, and once more for each redrive.
 ///
 /// # Errors
 /// Returns the errors of [`read_all`].

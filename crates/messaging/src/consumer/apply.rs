@@ -60,11 +60,15 @@ where
     H: Future<Output = Result<(), ApplyError>>,
 {
     for delay in backoff() {
-        let Err(error) = io.source.fetch_expected_offsets().await else { break };
+        let prepared = match io.source.fetch_expected_offsets().await {
+            Ok(()) if !records.is_empty() => io.source.commit_rewind().await,
+            fetched => fetched,
+        };
+        let Err(error) = prepared else { break };
         tracing::warn!(
             error = telemetry::chain(&error),
             ?delay,
-            "failed to fetch the committed offsets; retrying"
+            "failed to fetch or rewind the committed offsets; retrying"
         );
         if io.source.wait(delay, io.shutdown).await? {
             return Ok(Applied::Stopped);

@@ -19,7 +19,7 @@ use crate::{Error, KafkaOptions, Offsets, Received, login::Login};
 
 use super::{
     ConsumeMode, ConsumerOptions, Step, backoff,
-    context::MemberContext,
+    context::{MemberContext, Partitions},
     tracking::{ExpectedOffsets, METADATA},
 };
 
@@ -53,6 +53,8 @@ pub(super) struct Source {
     /// Whether the offsets are stored in the database too. See `tracking.rs`.
     pub(super) is_tracked: bool,
     next_offset_check: Instant,
+    /// The partitions that were rewound, and whose new offsets are not committed yet.
+    rewound: Partitions,
 }
 
 impl Source {
@@ -101,6 +103,7 @@ impl Source {
             recent_batch_size: None,
             is_tracked: false,
             next_offset_check: Instant::now(),
+            rewound: Partitions::new(),
         })
     }
 
@@ -253,10 +256,10 @@ impl Source {
         if unknown.is_empty() {
             return Ok(());
         }
-        let inner = Arc::clone(&self.inner);
+        let (inner, partitions) = (Arc::clone(&self.inner), unknown.clone());
         let fetch = move || {
             let mut list = TopicPartitionList::new();
-            for (topic, partition) in &unknown {
+            for (topic, partition) in &partitions {
                 list.add_partition(topic, *partition);
             }
             let committed = inner.committed_offsets(list, WATERMARK_TIMEOUT)?;
@@ -265,6 +268,13 @@ impl Source {
         };
         let committed =
             tokio::task::spawn_blocking(fetch).await?.map_err(Error::kafka("failed to fetch offsets"))?;
+        // A buffered record may date from an earlier assignment, and another member may have rewound its partition
+        // since then. Read such a partition again from its committed offset, so that the record overtakes nothing.
+        let is_new = |topic: &str, partition| unknown.contains(&(topic.to_owned(), partition));
+        if self.buffered.iter().any(|record| is_new(&record.topic, record.partition)) {
+            self.reassign(is_new).map_err(Error::kafka("failed to restart new partitions"))?;
+            self.buffered.retain(|record| !is_new(&record.topic, record.partition));
+        }
         self.expected().set_committed(&committed);
         self.next_offset_check = Instant::now();
         Ok(())
@@ -277,9 +287,9 @@ impl Source {
 
     /// Starts to track the partitions whose committed offsets an offset check has just copied to the database.
     ///
-    /// Those offsets lack [`METADATA`], so this commits them again. librdkafka commits only offsets that have changed. On
-    /// an idle partition the metadata would stay missing, and the next member would not notice a restore.
-    pub(super) async fn track_checked(&self, steps: &[Step]) {
+    /// Those offsets lack [`METADATA`], so this commits them again. librdkafka commits only offsets that have changed.
+    /// On an idle partition the metadata would stay missing, and the next member would not notice a restore.
+    pub(super) async fn track_checked(&mut self, steps: &[Step]) {
         let untracked = steps.iter().filter(|step| self.expected().is_untracked(&step.topic, step.partition));
         let offsets = untracked.map(|step| (step.topic.as_str(), step.partition, step.to)).collect();
         match self.commit(offsets).await {
@@ -288,29 +298,24 @@ impl Source {
                 tracing::warn!(error = telemetry::chain(&error), "the next offset check will commit again")
             }
         }
+        // A slow commit must not make the next check due at once, or no records would be read.
+        self.next_offset_check = Instant::now() + OFFSET_CHECK_INTERVAL;
     }
 
-    /// Commits the offsets to which [`Self::rewind`] has rewound, and retries until it succeeds. Returns true if shutdown
-    /// interrupted the retries.
+    /// Commits the offsets to which [`Self::rewind`] has rewound, if that is still to be done.
     ///
     /// Without this commit, a member that starts after a crash would rewind again, to the database's new offset. That
     /// offset can lie past a blocked record whose dead letter was not written yet.
-    pub(super) async fn commit_rewind(
-        &mut self,
-        offsets: &Offsets,
-        shutdown: &CancellationToken,
-    ) -> Result<bool, Error> {
-        for delay in backoff() {
-            let still_assigned = offsets
-                .iter()
-                .filter(|(topic, partition, _)| self.expected().get(topic, *partition).is_some());
-            let Err(error) = self.commit(still_assigned.collect()).await else { break };
-            tracing::warn!(error = telemetry::chain(&error), ?delay, "failed to commit a rewind; retrying");
-            if self.wait(delay, shutdown).await? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    ///
+    /// Call this only once records arrive again. A rewind makes librdkafka commit the old offsets, and librdkafka
+    /// resumes fetching only after that commit. The old offsets can then no longer overwrite the new ones.
+    pub(super) async fn commit_rewind(&mut self) -> Result<(), Error> {
+        let still_assigned = self.rewound.iter().filter_map(|(topic, partition)| {
+            Some((topic.as_str(), *partition, self.expected().get(topic, *partition)?))
+        });
+        self.commit(still_assigned.collect()).await?;
+        self.rewound.clear();
+        Ok(())
     }
 
     /// Commits `offsets` with [`METADATA`], and waits for the result.
@@ -342,6 +347,7 @@ impl Source {
                 "the database has lost applied events; reading them again"
             );
             self.expected().set(topic, partition, offset);
+            self.rewound.insert((topic.to_owned(), partition));
             let (inner, name) = (Arc::clone(&self.inner), topic.to_owned());
             let range = tokio::task::spawn_blocking(move || {
                 inner.fetch_watermarks(&name, partition, WATERMARK_TIMEOUT)
