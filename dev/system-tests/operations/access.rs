@@ -262,7 +262,8 @@ async fn check_routes(address: &str, ca: &[u8], order: &str, tokens: &[Option<St
             request = match (method, path.as_str()) {
                 ("GET", _) => request,
                 (_, "/api/v1/actions") => request.json(&json!({
-                    "action": "redrive", "targets": [{"kind": "row", "source": "order-service", "id": "0"}], "reason": "test"
+                    "action": "redrive", "reason": "test",
+                    "targets": [{"kind": "row", "source": "order-service", "id": "0"}]
                 })),
                 (_, "/api/v1/orders") => request
                     .header("idempotency-key", format!("key-for-{address}"))

@@ -81,7 +81,8 @@ async fn console_records_a_backlog_while_no_page_is_open() {
     let topic = testkit::topic(&kafka, None).await;
     let console = Console::start(&database.url, &kafka.brokers, &[]).await;
     append(&database, &topic, 5000).await;
-    // Each sample ends with a query of `outbox_blocked`. The second such query comes from a sample of the whole backlog.
+    // Each sample ends with a query of `outbox_blocked`. The second such query comes from a sample of the whole
+    // backlog.
     for _ in 0..2 {
         let now = database.number("select (extract(epoch from now()) * 1000)::bigint").await;
         let sampled = format!(
@@ -115,8 +116,38 @@ async fn console_lists_the_unhealthy_tenant_first_and_shares_its_connections() {
     let page = console.page("/").await;
     let first_card = page.split("<h3>").nth(1).unwrap();
     assert!(first_card.starts_with(&format!("{}/t21</h3>", database.name())), "{page}");
-    let sessions = "select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew'";
+    let sessions = "
+        select count(*) from pg_stat_activity where datname = current_database() and application_name = 'brew'";
     assert!(database.number(sessions).await < 6);
     let findings = until_page_has(&console, "/health", "Checked at").await;
     assert!(findings.contains("the outbox was paused by"), "{findings}");
+}
+
+#[tokio::test]
+async fn every_page_reports_a_consumer_that_has_lag_and_is_not_running() {
+    let (database, kafka) = (
+        testkit::database([outbox::migrations("loans"), inbox::migrations()].concat()).await,
+        testkit::kafka(),
+    );
+    let (topic, name) = (testkit::topic(&kafka, None).await, database.name());
+    let group = messaging::Group::new(&kafka, name).unwrap();
+    append(&database, &topic, 1).await;
+    testkit::drain(&database.url, &kafka).await;
+    database.execute(&format!("select inbox_accept('{name}', 'the first event')")).await;
+    group.commit(group.ends(std::slice::from_ref(&topic)).await.unwrap(), String::new()).await.unwrap();
+    let console = Console::start(&database.url, &kafka.brokers, &[]).await;
+    assert!(!until_page_has(&console, "/", "Lag: peak 0").await.contains("not consuming"));
+
+    append(&database, &topic, 5).await;
+    testkit::drain(&database.url, &kafka).await;
+    until_page_has(&console, "/audit", &format!("{name}: not consuming")).await;
+}
+
+#[tokio::test]
+async fn console_reports_locked_tables_without_queueing_for_their_locks() {
+    let database = testkit::database([outbox::migrations("loans"), inbox::migrations()].concat()).await;
+    let migration = database.client().await;
+    migration.batch_execute("begin; lock table outbox, processed_outbox_ids").await.unwrap();
+    let console = Console::start(&database.url, &testkit::kafka().brokers, &[]).await;
+    assert_eq!(console.page("/").await.matches("canceling statement due to lock timeout").count(), 2);
 }

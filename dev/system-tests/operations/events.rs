@@ -84,7 +84,8 @@ async fn events_are_filtered_and_a_page_reads_a_bounded_number_of_rows() {
     let rows = "
         insert into outbox (aggregate_id, topic, payload, event_type, created_at)
         values ('old', 'loans', '{}', 'lent', now() - interval '3 hours');
-        insert into outbox (aggregate_id, topic, payload) select n::text, 'bulk', '{}' from generate_series(1, 100000) n;
+        insert into outbox (aggregate_id, topic, payload)
+        select n::text, 'bulk', '{}' from generate_series(1, 100000) n;
         update outbox_control set binary_payloads = true;
         select outbox_append_bytes('new', 'covers', 'abc'), outbox_append_bytes('new', 'covers', null)";
     fixture.database.execute(rows).await;
