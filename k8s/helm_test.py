@@ -7,7 +7,17 @@ import shlex
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
-from cluster import TIMEOUT_SECONDS, Namespace, find, load_images, local_objects, run, say, secret, wait_for
+from cluster import (
+    TIMEOUT_SECONDS,
+    Namespace,
+    find,
+    load_images,
+    local_objects,
+    run,
+    say,
+    secret,
+    wait_for,
+)
 from manifests import CHART, template
 
 TOPIC = "ratings"

@@ -48,7 +48,7 @@ pub(crate) struct Outbox {
 
 /// Read the status of every outbox. Only operators may call this endpoint.
 #[utoipa::path(get, path = "/api/v1/outboxes", responses(
-    (status = 200, description = "The figures may be ten seconds old, or a minute with hundreds of outboxes", body = Vec<Outbox>),
+    (status = 200, description = "The latest sample of each outbox", body = Vec<Outbox>),
     (status = "default", description = "An error", body = Problem)))]
 pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
     let describe = |outbox: &monitor::Outbox| Outbox {

@@ -41,7 +41,8 @@ pub(crate) struct Args {
     order_service: String,
     #[command(flatten)]
     login: Login,
-    /// The address of the Jaeger UI for a browser. The default is JAEGER_URL. Without either, pages have no links to traces.
+    /// The address of the Jaeger UI for a browser. The default is JAEGER_URL. Without either, pages have no links to
+    /// traces.
     #[arg(long, env = "JAEGER_LINK")]
     jaeger_link: Option<String>,
     /// Check that a console is already running at --listen, then exit. Works only if that console does not use TLS.

@@ -1,7 +1,7 @@
 //! Redrives, discards or republishes a selection of outbox rows and dead letters.
 //!
-//! A dry run returns the same [`Outcome`]s as the real action, so it serves as the confirmation. Each change is recorded
-//! in the audit trail of the database that it affects.
+//! A dry run returns the same [`Outcome`]s as the real action, so it serves as the confirmation. Each change is
+//! recorded in the audit trail of the database that it affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +69,7 @@ impl Target {
 pub struct Outcome {
     /// The target.
     pub target: Target,
-    /// False if the target is left alone, because the action does not apply to it.
+    /// False if the action does not apply to the target. After a dry run, true means that the target would change.
     pub changed: bool,
     /// The consequence for the event, or the reason why it is left alone.
     pub effect: String,
@@ -82,8 +82,8 @@ enum Source {
 
 /// Applies `action` to each of `targets`. With `dry_run`, nothing is changed.
 ///
-/// All targets are checked before the first change. If a server fails later, the earlier targets stay changed. Repeating
-/// a redrive or a discard is harmless, and repeating a republish only causes duplicates.
+/// All targets are checked before the first change. If a server fails later, the earlier targets stay changed.
+/// Repeating a redrive or a discard is harmless, and repeating a republish only causes duplicates.
 pub async fn perform(
     databases: &Databases,
     kafka: &KafkaOptions,
@@ -232,7 +232,8 @@ async fn decide_dead_letters(
         let effect = match action {
             Action::Discard => format!("{consumer} never applies this event of {key}."),
             _ if queue.waiting.contains_key(&key) && queue.letters.iter().any(is_earlier) => format!(
-                "The event of {key} is sent back to {topic}, but fails again: an earlier dead letter of {key} is not selected."
+                "The event of {key} is sent back to {topic}, but fails again. \
+                 An earlier dead letter of {key} is not selected."
             ),
             _ => format!("The event of {key} is sent back to {topic}, and {consumer} tries it again."),
         };

@@ -120,8 +120,8 @@ pub async fn consumed_topics(kafka: &KafkaOptions, name: &str, topics: &[String]
 }
 
 /// Lists the consumers in a database's inbox. A consumer that has not applied any event yet may have no rows there, so
-/// the query misses it. If this is the only database (`is_only`), every consumer must have its inbox here. In that case,
-/// the consumer from `filter` is added to the list even if it has no rows.
+/// the query misses it. If this is the only database (`is_only`), every consumer must have its inbox here. In that
+/// case, the consumer from `filter` is added to the list even if it has no rows.
 async fn consumers(
     pool: &mut Pool,
     database: &Database,
@@ -142,7 +142,8 @@ async fn consumers(
 /// Returns an empty list if the database has no inbox.
 async fn consumer_names(client: &mut Client) -> Result<Vec<String>> {
     let tables = "
-        select to_regclass('processed_outbox_ids') is not null and to_regclass('dead_letter_waits') is not null as has_inbox,
+        select to_regclass('processed_outbox_ids') is not null
+               and to_regclass('dead_letter_waits') is not null as has_inbox,
                has_table_privilege(to_regclass('inbox_offsets'), 'select') is true as has_offsets";
     let tables = client.query_typed_one(tables, &[]).await?;
     if !tables.try_get::<_, bool>("has_inbox")? {

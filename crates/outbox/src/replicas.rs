@@ -52,8 +52,8 @@ pub async fn replicas(client: &Client) -> Result<Vec<Replica>, Error> {
 /// Lists the live replicas for a monitor. Unlike [`replicas`], it needs only the `SELECT` privilege. Returns `None` if
 /// this role cannot read the table.
 ///
-/// A publisher with many outboxes seldom updates its row in an idle one. Older rows therefore count too, as long as some
-/// publisher is connected to the database.
+/// A publisher with many outboxes seldom updates its row in an idle one. Older rows therefore count too, as long as
+/// some publisher is connected to the database.
 ///
 /// # Errors
 /// Returns an error if a query fails.

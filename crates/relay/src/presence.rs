@@ -1,5 +1,5 @@
-//! Registers a CDC or exactly-once replica in `outbox_replicas`, where operators see which replicas run and how much each
-//! one publishes. A polling worker does this itself, because it also divides the shards by that list.
+//! Registers a CDC or exactly-once replica in `outbox_replicas`, where operators see which replicas run and how much
+//! each one publishes. A polling worker does this itself, because it also divides the shards by that list.
 
 use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
 

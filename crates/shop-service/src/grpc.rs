@@ -65,7 +65,7 @@ fn with_tls(
         let handshake = connection.map(|connection| tls.accept(connection));
         async { tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake?).await? }
     });
-    // Only the timeout and the limit on open files bound the handshakes, as in tonic. A lower limit would let a few idle
-    // sockets block all other clients. tonic logs a failed connection, and continues with the next one.
+    // Only the timeout and the limit on open files bound the handshakes, as in tonic. A lower limit would let a few
+    // idle sockets block all other clients. tonic logs a failed connection, and continues with the next one.
     handshakes.buffer_unordered(usize::MAX)
 }

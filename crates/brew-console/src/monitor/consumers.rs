@@ -19,8 +19,8 @@ use crate::{
     problem::{PANEL_TIMEOUT, Problem, Result, panel, panel_within},
 };
 
-/// The list of consumers is refreshed after `DISCOVERY_PAUSE_FACTOR` times the duration of the last refresh, within these
-/// limits.
+/// The list of consumers is refreshed after `DISCOVERY_PAUSE_FACTOR` times the duration of the last refresh, within
+/// these limits.
 const DISCOVERY_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(300));
 const DISCOVERY_PAUSE_FACTOR: u32 = 100;
 /// Each database adds this much to the timeout, because its inbox is searched for consumers.

@@ -14,8 +14,8 @@ use crate::{
     state::App,
 };
 
-/// The fields `action` and `reason`, and one field for each selected event. That field's name is `row` or `dead-letter`,
-/// and its value is `ID SOURCE`.
+/// The fields `action` and `reason`, and one field for each selected event. That field's name is `row` or
+/// `dead-letter`, and its value is `ID SOURCE`.
 type Selection = Form<Vec<(String, String)>>;
 
 #[derive(Template)]

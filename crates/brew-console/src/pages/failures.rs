@@ -68,8 +68,8 @@ impl Lists {
     }
 }
 
-/// Groups the failures of `list` by their cause and topic, and keeps their order. A blocked dead letter joins the group of
-/// the dead letter that blocks it, so that both are redriven together.
+/// Groups the failures of `list` by their cause and topic, and keeps their order. A blocked dead letter joins the group
+/// of the dead letter that blocks it, so that both are redriven together.
 fn by_cause(list: &FailureList) -> Vec<Vec<&Failure>> {
     let mut groups: Vec<Vec<&Failure>> = Vec::new();
     for failure in &list.failures {

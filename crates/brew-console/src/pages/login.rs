@@ -37,8 +37,8 @@ pub(crate) async fn page(console: App, uri: Uri) -> Rendered {
     form(&console, &uri, true, None)
 }
 
-/// Returns the `next` parameter of `uri` if it is a path on this site, and otherwise the home page. Browsers read `//host`
-/// and `/\host` as another site.
+/// Returns the `next` parameter of `uri` if it is a path on this site, and otherwise the home page. Browsers read
+/// `//host` and `/\host` as another site.
 fn next_page(uri: &Uri) -> String {
     let mut parameters = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let next = parameters.find(|(name, _)| name == "next").map(|(_, next)| next.into_owned());

@@ -84,8 +84,8 @@ pub(super) async fn run(Args { filter, since, until, limit, cursor }: Args) -> a
     Ok(if page.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Polls the newest page, and prints the rows that the previous page lacked. A cursor would miss a row that commits after
-/// one with a higher id.
+/// Polls the newest page, and prints the rows that the previous page lacked. A cursor would miss a row that commits
+/// after one with a higher id.
 pub(super) async fn tail(filter: Filter) -> anyhow::Result<ExitCode> {
     let (databases, query, mut pool) =
         (filter.selector.all().await?, filter.query(Some(MAX_LIMIT)), Pool::default());

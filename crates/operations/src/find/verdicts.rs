@@ -28,15 +28,16 @@ enum Evidence<'k> {
 /// the outbox id and the event id, or by an event id alone.
 ///
 /// A discard also adds its event to the inbox. The event was `discarded` if a decision names one of its records, or has
-/// exactly the time of the inbox row. Version 1.0.0 stored a slightly later time. The event therefore `may_be_discarded`
-/// if a decision about its partition follows within five seconds, and matches no inbox row exactly.
+/// exactly the time of the inbox row. Version 1.0.0 stored a slightly later time. The event therefore
+/// `may_be_discarded` if a decision about its partition follows within five seconds, and matches no inbox row exactly.
 const IN_INBOX: &str = "
     select exists (select from dead_letter_decisions
                     where topic = $4 and action = 'discard' and (origin = any ($5) or at = processed_at)) as discarded,
            exists (select from dead_letter_decisions
                     where topic = $4 and action = 'discard'
                       and at between processed_at and processed_at + interval '5 seconds'
-                      and not exists (select from processed_outbox_ids other where consumer = $3 and other.processed_at = at)
+                      and not exists (select from processed_outbox_ids other
+                                       where consumer = $3 and other.processed_at = at)
                       and (cardinality($5) = 0 or starts_with(origin, regexp_replace($5[1], '[0-9]+$', ''))))
                as may_be_discarded
       from processed_outbox_ids

@@ -1,8 +1,8 @@
 //! Lists the recent events of one or more outboxes, newest first.
 //!
-//! The outbox has no index on the topic, the type or the aggregate, because each index would slow down every insert. One
-//! page therefore reads at most [`DEPTH`] rows of each outbox, and reports which ids it read. The cursor continues from
-//! there, so a page can be empty although older events match.
+//! The outbox has no index on the topic, the type or the aggregate, because each index would slow down every insert.
+//! One page therefore reads at most [`DEPTH`] rows of each outbox, and reports which ids it read. The cursor continues
+//! from there, so a page can be empty although older events match.
 
 mod rows;
 

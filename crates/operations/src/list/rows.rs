@@ -65,13 +65,15 @@ async fn scan_outbox(
     };
     let searched = match last_read {
         Some(id) if has_more || since.is_some() => format!("ids {id} to {high}"),
+        _ if high < 1 => "no rows".to_owned(),
         _ => format!("all ids up to {high}"),
     };
     Ok((Scan { rows, next_id: last_read.filter(|_| has_more).map_or(0, |id| id - 1) }, searched))
 }
 
 /// Returns the table or subquery to search for rows in `state`. Failed rows have partial indexes, so even old ones are
-/// found on the first page. Those indexes are not in id order, so they are used only if they have under `DEPTH` entries.
+/// found on the first page. Those indexes are not in id order, so they are used only if they have under `DEPTH`
+/// entries.
 async fn candidates(tx: &Transaction<'_>, state: Option<&str>) -> Result<String> {
     let condition = match state {
         Some("parked") => "parked_at is not null",

@@ -39,8 +39,8 @@ pub(crate) struct ConsoleCost {
     pub(crate) rows: u64,
     pub(crate) drain_seconds: f64,
     pub(crate) console_cores: f64,
-    /// The cores that the console's Postgres sessions used. It is known only if the benchmark started Postgres as a local
-    /// process.
+    /// The cores that the console's Postgres sessions used. It is known only if the benchmark started Postgres as a
+    /// local process.
     pub(crate) session_cores: Option<f64>,
     pub(crate) resident_mb: f64,
     /// Each page's path, and the slowest of its `--repeats` response times in milliseconds.
