@@ -86,7 +86,9 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
         .extend(topics.clone().filter(|list| list.total > 0).map(|list| FailureList::clone(list)));
     found.problems.extend(consumers.problems.iter().map(Problem::to_string));
     if wanted.count() + topics.count() == 0 && !only.is_empty() && found.problems.is_empty() {
-        return Err(Problem::invalid("source: must be an outbox, or a dead letter topic that the console has found"));
+        return Err(Problem::invalid(
+            "source: must be an outbox, or a dead letter topic that the console has found",
+        ));
     }
     Ok(found)
 }

@@ -51,10 +51,10 @@ pub(crate) struct Backlog {
     pub(crate) sees_replicas: bool,
     #[serde(skip)]
     pub(crate) bridges: Vec<bridge::Status>,
-    /// Since when rows have been pending while none was published. This detects stuck republished rows, which
-    /// `oldest_pending_age_ms` ignores.
+    /// The times of the first and the latest sample in which rows were pending and none was published. This detects
+    /// stuck republished rows, which `oldest_pending_age_ms` ignores.
     #[serde(skip)]
-    stalled_since: Option<Instant>,
+    stalled: Option<(Instant, Instant)>,
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -113,7 +113,9 @@ impl Outbox {
             (self.failed_rows() > 0, State::FailedRows),
             (!backlog.sees_replicas, State::PublisherUnknown),
             (
-                backlog.stalled_since.is_some_and(|since| since.elapsed().as_millis() >= BEHIND_MS.into()),
+                backlog
+                    .stalled
+                    .is_some_and(|(first, latest)| (latest - first).as_millis() >= BEHIND_MS.into()),
                 State::Behind,
             ),
             (backlog.pending >= CATCHING_UP_ROWS, State::CatchingUp),
@@ -189,9 +191,10 @@ async fn read_backlog(
     replicas.sort_by(|a, b| a.name.cmp(&b.name));
     let is_stalled =
         gauges.pending > 0 && replicas.iter().all(|one| one.rows_per_second.is_some_and(|rate| rate < 0.01));
+    let now = Instant::now();
+    let stalled_since = before.and_then(|before| before.stalled).map_or(now, |(first, _)| first);
     Ok(Some(Backlog {
-        stalled_since: is_stalled
-            .then(|| before.and_then(|before| before.stalled_since).unwrap_or_else(Instant::now)),
+        stalled: is_stalled.then_some((stalled_since, now)),
         pending: gauges.pending,
         oldest_pending_age_ms: (gauges.oldest_pending_age_s * 1000.0) as u64,
         parked: gauges.parked,
