@@ -5,6 +5,12 @@
 const SILENCE_MS = 15_000;
 
 /**
+ * The values of the ticked boxes. They outlast an update that lacks them because a server could not be read.
+ * @type {Set<string>}
+ */
+const ticked = new Set();
+
+/**
  * Replaces the contents of `region`, and keeps what the operator has ticked, opened or focused.
  * @param {Element} region
  * @param {string} html
@@ -12,7 +18,7 @@ const SILENCE_MS = 15_000;
 function update(region, html) {
   const boxes = () => [...region.querySelectorAll("input")];
   const sections = () => [...region.querySelectorAll("details")];
-  const ticked = new Set(boxes().filter((box) => box.checked).map((box) => box.value));
+  for (const box of boxes()) box.checked ? ticked.add(box.value) : ticked.delete(box.value);
   const focused = boxes().find((box) => box === document.activeElement)?.value;
   const opened = new Set(sections().filter((section) => section.open).map((section) => section.id));
   region.innerHTML = html;

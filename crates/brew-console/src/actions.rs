@@ -59,8 +59,10 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
     let (outboxes, consumers) = (outboxes.unwrap_or_default(), consumers.unwrap_or_default());
 
     let wanted = outboxes.iter().filter(|outbox| is_wanted(&outbox.name));
-    let failing: Vec<_> =
-        wanted.clone().filter(|outbox| outbox.backlog.is_err() || outbox.failed_rows() > 0).collect();
+    let failing: Vec<_> = wanted
+        .clone()
+        .filter(|outbox| outbox.name == only || outbox.backlog.is_err() || outbox.failed_rows() > 0)
+        .collect();
     for outbox in failing.iter().take(MAX_OUTBOXES) {
         let database = console.options.databases.select(Some(&outbox.name), "source")?;
         let read = match &outbox.backlog {
@@ -104,11 +106,11 @@ pub(crate) async fn perform(
     let outcomes =
         actions::perform(&options.databases, &options.kafka, *action, targets, decider, *dry_run).await?;
     drop(exclusive);
-    let has_changed = |kind| !dry_run && targets.iter().any(|target| target.kind == kind);
-    if has_changed(Kind::Row) {
+    let may_have_changed = |kind| !dry_run && targets.iter().any(|target| target.kind == kind);
+    if may_have_changed(Kind::Row) {
         console.monitor.outboxes.refresh().await;
     }
-    if has_changed(Kind::DeadLetter) {
+    if may_have_changed(Kind::DeadLetter) {
         console.monitor.consumers.refresh().await;
     }
     Ok(outcomes)

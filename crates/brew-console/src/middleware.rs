@@ -59,7 +59,7 @@ pub(crate) async fn admit(
         return Err(forbidden("another site cannot send changes to the console"));
     }
 
-    let mut share = None;
+    let mut quota_permit = None;
     if audience != Audience::Anyone {
         let visitor = access.identify(access::token(headers).as_deref()).await?;
         if audience == Audience::Operators {
@@ -68,7 +68,7 @@ pub(crate) async fn admit(
         if is_write && access.read_only {
             return Err(forbidden("the console is read-only"));
         }
-        share = Some(console.request_quota.take(&visitor.caller).ok_or_else(Problem::busy)?);
+        quota_permit = Some(console.request_quota.take(&visitor.caller).ok_or_else(Problem::busy)?);
         request.extensions_mut().insert(visitor);
     }
     // Receive the body before taking a permit, so that slow uploads cannot hold all permits.
@@ -78,7 +78,7 @@ pub(crate) async fn admit(
         permit = Some(acquire.await.map_err(|_| Problem::busy())?);
     }
     let handle = async move {
-        let _held = (permit, share);
+        let _held = (permit, quota_permit);
         tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await
     };
     // Spawn a separate task for a write request, because this future is dropped if the user closes the browser tab. The

@@ -244,8 +244,14 @@ class Console(unittest.TestCase):
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
             address = f"127.0.0.1:{closed.getsockname()[1]}"
-            console, url = self.start_console("--url", f"postgres://brew@{address}/loans", KAFKA_BROKERS=address)
-            for path in ["", "browse", "find?q=1", "failures", "audit", "health"]:
+            _, url = self.start_console("--order-service", f"http://{address}")
+            self.assertEqual(page.goto(f"{url}/shop/order-1").status, 503)
+            self.check_page("broken-shop", is_broken=True)
+            self.errors[:] = [error for error in self.errors if "503" not in error]
+
+            database = f"postgres://brew@{address}/loans"
+            console, url = self.start_console("--development", "--url", database, KAFKA_BROKERS=address)
+            for path in ["", "browse", "find?q=1", "failures", "audit", "lab", "health"]:
                 page.goto(f"{url}/{path}")
                 expect(page.locator("#attention")).to_contain_text("loans: unreachable")
                 expect(page.locator("main .problem:visible").first).to_be_visible()

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use messaging::KafkaOptions;
+use messaging::{DeadLetter, KafkaOptions};
 use outbox::{Decider, Selection};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
     Database, Databases, Error, Result,
-    dead_letters::{Queue, REDRIVE_BATCH, Subscription, all_subscriptions, position},
+    dead_letters::{Queue, REDRIVE_BATCH, Subscription, all_subscriptions, envelope, position},
     failures,
 };
 
@@ -138,10 +138,16 @@ async fn resolve(
             let ids = ids.ok_or_else(|| invalid("id: must be an outbox id"))?;
             Ok(Source::Outbox(databases.select(Some(source), "source")?, ids))
         }
-        Kind::DeadLetter => match subscriptions.iter().find(|one| one.dead_letter_topic() == source) {
-            Some(subscription) => Ok(Source::Topic(subscription.clone(), ids)),
-            None => Err(invalid("source: must be a dead letter topic")),
-        },
+        Kind::DeadLetter => {
+            let mut owners = subscriptions.iter().filter(|one| one.dead_letter_topic() == source);
+            match (owners.next(), owners.next()) {
+                (Some(subscription), None) => Ok(Source::Topic(subscription.clone(), ids)),
+                (None, _) => Err(invalid("source: must be a dead letter topic")),
+                _ => Err(invalid(
+                    "source: its consumer has several inboxes; run `brewctl dlq` on the right one",
+                )),
+            }
+        }
     };
     grouped.into_iter().map(resolve_one).collect()
 }
@@ -223,13 +229,20 @@ async fn decide_dead_letters(
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
     let letters = queue.take(|letter| positions.contains(&position(&letter.received.place())));
-    let mut outcomes = Vec::new();
+    let event_id = |letter: &DeadLetter| envelope(letter).map(|event| event.event_id);
+    let (remaining, mut outcomes) =
+        (BTreeSet::from_iter(queue.letters.iter().filter_map(event_id)), Vec::new());
     for letter in &letters {
         let (key, consumer, topic) = (failures::key(letter), &queue.consumer, &letter.origin.topic);
-        let is_earlier = |other: &messaging::DeadLetter| {
+        let is_earlier = |other: &DeadLetter| {
             other.received.key == letter.received.key && other.first_place < letter.first_place
         };
         let effect = match action {
+            Action::Discard if event_id(letter).is_some_and(|id| remaining.contains(&id)) => {
+                format!(
+                    "This copy of an event of {key} is dropped. Another dead letter still holds the same event."
+                )
+            }
             Action::Discard => format!("{consumer} never applies this event of {key}."),
             _ if queue.waiting.contains_key(&key) && queue.letters.iter().any(is_earlier) => format!(
                 "The event of {key} is sent back to {topic}, but fails again. \

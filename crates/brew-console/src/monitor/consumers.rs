@@ -41,8 +41,8 @@ pub(crate) struct Consumers {
 pub(crate) struct Consumer {
     pub(crate) name: String,
     pub(crate) topics: Vec<String>,
-    /// The number of unread records. It is 0 if the consumer's topics are known to be empty. Otherwise it is `None`
-    /// until the Kafka consumer group called `name` has committed an offset.
+    /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the Kafka
+    /// consumer group called `name` has committed no offset.
     pub(crate) lag: Option<i64>,
     pub(crate) lag_history: History,
     /// Whether records are waiting, and the consumer is either stuck or not running.
@@ -133,9 +133,9 @@ impl Reader {
                     before.get(&key).filter(|(known, _)| *known == offset).map_or(began, |(_, since)| *since);
                 waiting.insert(key, (offset, since));
             }
-            let longest = waiting.values().map(|(_, since)| began - *since).max().unwrap_or_default();
-            consumer.is_stopped =
-                longest >= STUCK_AFTER || !longest.is_zero() && !group.is_stable(&consumer.name).await?;
+            let longest_wait = waiting.values().map(|(_, since)| began - *since).max().unwrap_or_default();
+            consumer.is_stopped = longest_wait >= STUCK_AFTER
+                || !longest_wait.is_zero() && !group.is_stable(&consumer.name).await?;
         }
         Ok(())
     }

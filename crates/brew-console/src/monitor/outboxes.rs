@@ -51,8 +51,8 @@ pub(crate) struct Backlog {
     pub(crate) sees_replicas: bool,
     #[serde(skip)]
     pub(crate) bridges: Vec<bridge::Status>,
-    /// The times of the first and the latest sample in which rows were pending and none was published. This detects
-    /// stuck republished rows, which `oldest_pending_age_ms` ignores.
+    /// The first and the latest sample of the current stall, in which rows are pending and no replica is seen to
+    /// publish. `oldest_pending_age_ms` ignores republished rows, so only this detects that they are stuck.
     #[serde(skip)]
     stalled: Option<(Instant, Instant)>,
 }
@@ -64,6 +64,9 @@ pub(crate) struct Replica {
     pub(crate) share: f64,
     /// The replica's publish rate. It is null until the console has seen two reports of the replica.
     pub(crate) rows_per_second: Option<f64>,
+    /// Whether the replica has updated its row between the last two samples.
+    #[serde(skip)]
+    has_reported: bool,
     #[serde(skip)]
     report: outbox::Replica,
 }
@@ -183,14 +186,22 @@ async fn read_backlog(
     let with_rate = |report: &outbox::Replica| {
         let earlier =
             before.iter().flat_map(|before| &before.replicas).find(|one| one.report.id == report.id);
-        // A replica that has not reported again keeps its rate.
-        let rows_per_second = earlier.and_then(|one| report.rate_since(&one.report).or(one.rows_per_second));
-        Replica { name: report.name.clone(), share: report.share, rows_per_second, report: report.clone() }
+        let new_rate = earlier.and_then(|one| report.rate_since(&one.report));
+        // A replica that has not reported again keeps its rate for one more sample. An idle one keeps its rate of 0.
+        let kept_rate =
+            earlier.and_then(|one| one.rows_per_second.filter(|rate| one.has_reported || *rate == 0.0));
+        Replica {
+            name: report.name.clone(),
+            share: report.share,
+            rows_per_second: new_rate.or(kept_rate),
+            has_reported: new_rate.is_some(),
+            report: report.clone(),
+        }
     };
     let mut replicas: Vec<_> = reports.iter().flatten().map(with_rate).collect();
     replicas.sort_by(|a, b| a.name.cmp(&b.name));
     let is_stalled =
-        gauges.pending > 0 && replicas.iter().all(|one| one.rows_per_second.is_some_and(|rate| rate < 0.01));
+        gauges.pending > 0 && replicas.iter().all(|one| one.rows_per_second.is_none_or(|rate| rate < 0.01));
     let now = Instant::now();
     let stalled_since = before.and_then(|before| before.stalled).map_or(now, |(first, _)| first);
     Ok(Some(Backlog {

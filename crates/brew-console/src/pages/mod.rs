@@ -132,8 +132,8 @@ pub(crate) fn live<T: Template>(
     Ok(Sse::new(events.take_until(end)).into_response())
 }
 
-/// Sends a [`live`] page that calls `read` repeatedly. `read` returns the pool that it was given. While one page uses
-/// the shared pool, the others get an empty one, so a slow page does not delay them.
+/// Calls `read` repeatedly, and streams the results with [`live`]. Each call takes the shared pool and returns it. A
+/// concurrent call gets an empty pool and opens its own connections, so a slow page does not delay the others.
 pub(crate) fn polled<T: Template + Send, F: Future<Output = (Result<T>, Pool)> + Send>(
     console: App,
     read: impl Fn(App, Pool) -> F + Send + 'static,

@@ -80,7 +80,7 @@ pub(crate) async fn events(console: App, Query(only): Query<Only>) -> Result<Res
 
 fn oldest(backlog: &Backlog) -> String {
     match backlog.oldest_pending_age_ms {
-        0 => "–".to_owned(),
+        0 => "0 s".to_owned(),
         ms @ ..60_000 => format!("{:.1} s", ms as f64 / 1000.0),
         ms => humantime::format_duration(Duration::from_secs(ms / 60_000 * 60)).to_string(),
     }

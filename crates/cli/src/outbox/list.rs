@@ -94,12 +94,8 @@ pub(super) async fn tail(filter: Filter) -> anyhow::Result<ExitCode> {
     loop {
         let began = Instant::now();
         let page = list(&mut pool, &databases, &query).await?;
-        if !page.problems.is_empty() {
-            anyhow::ensure!(previous.is_some(), page.problems.join("\n"));
-            page.problems.iter().for_each(|problem| note(format_args!("error: {problem}; retrying")));
-            sleep(TAIL_INTERVAL).await;
-            continue;
-        }
+        anyhow::ensure!(page.problems.is_empty() || previous.is_some(), page.problems.join("\n"));
+        page.problems.iter().for_each(|problem| note(format_args!("error: {problem}; retrying")));
         let new: Vec<&Row> = match &previous {
             Some(seen) => page.events.iter().filter(|row| !seen.contains(&key(row))).collect(),
             None => {
@@ -113,7 +109,10 @@ pub(super) async fn tail(filter: Filter) -> anyhow::Result<ExitCode> {
         for row in new.into_iter().rev() {
             if filter.json { line(serde_json::to_string(row)?) } else { show(row) }
         }
-        previous = Some(page.events.iter().map(key).collect());
+        // An outbox that could not be read has no rows on this page, so remember its earlier ones.
+        let is_absent = |outbox: &String| page.events.iter().all(|row| row.outbox != *outbox);
+        let earlier = previous.into_iter().flatten().filter(|(outbox, _)| is_absent(outbox));
+        previous = Some(earlier.chain(page.events.iter().map(key)).collect());
         sleep(TAIL_INTERVAL.max(began.elapsed() * TAIL_PAUSE_FACTOR)).await;
     }
 }

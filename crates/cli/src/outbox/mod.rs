@@ -148,7 +148,12 @@ impl PipelineSelector {
         if let Databases::Own(all) = &mut databases {
             for url in &self.inbox_url {
                 if all.iter().all(|known| known.url != *url) {
-                    all.push(Database::at(url).context("--inbox-url")?);
+                    let mut database = Database::at(url).context("--inbox-url")?;
+                    // Actions select a database by its name, and two servers can have databases with one name.
+                    if all.iter().any(|known| known.name == database.name) {
+                        database.name += &format!(" ({})", all.len() + 1);
+                    }
+                    all.push(database);
                 }
             }
         }

@@ -113,7 +113,7 @@ async fn search(
 ) -> Search {
     let (mut search, mut pool) = (Search::default(), Pool::default());
     for outbox in outboxes {
-        match step(&outbox.name, rows::find(&mut pool, outbox, wanted)).await {
+        match with_timeout(&outbox.name, rows::find(&mut pool, outbox, wanted)).await {
             Ok((events, searched)) => {
                 search.events.extend(events);
                 search.searched.push(searched);
@@ -124,8 +124,8 @@ async fn search(
     search.events.sort_by_key(|event| (event.created_at.clone(), event.outbox_id));
     if !search.events.is_empty() {
         let followed = async {
-            step("Kafka", records::add(kafka, &mut search)).await?;
-            step("consumers", verdicts::add(databases, kafka, &mut search.events)).await
+            with_timeout("Kafka", records::add(kafka, &mut search)).await?;
+            with_timeout("consumers", verdicts::add(databases, kafka, &mut search.events)).await
         };
         let problem = followed.await.err();
         search.problems.extend(problem);
@@ -134,7 +134,7 @@ async fn search(
 }
 
 /// Runs `work` with a timeout. The error message starts with `name`.
-pub(crate) async fn step<T>(name: &str, work: impl Future<Output = Result<T>>) -> Result<T, String> {
+pub(crate) async fn with_timeout<T>(name: &str, work: impl Future<Output = Result<T>>) -> Result<T, String> {
     let done = tokio::time::timeout(TIMEOUT, work)
         .await
         .map_err(|_| format!("{name}: no answer within {TIMEOUT:?}"))?;

@@ -157,7 +157,8 @@ pub async fn list(pool: &mut Pool, databases: &Databases, query: &Query) -> Resu
     let mut scans = Vec::new();
     for (outbox, highest_id) in outboxes.iter().zip(parse_cursor(&query.cursor, outboxes.len())?) {
         scans.push(
-            match crate::find::step(&outbox.name, rows::scan(pool, outbox, &filter, highest_id)).await {
+            match crate::find::with_timeout(&outbox.name, rows::scan(pool, outbox, &filter, highest_id)).await
+            {
                 Ok((scan, searched)) => {
                     page.searched.push(format!("{}: {searched}", outbox.name));
                     scan

@@ -8,8 +8,8 @@ use uuid::Uuid;
 use super::{DEPTH, Filter, Row, Scan, payload_kind};
 use crate::{Database, Pool, Result, connection::begin_search, timestamp};
 
-/// A row's `created_at` is the start of its transaction, so it grows only roughly with the id. A search for the rows
-/// before a time therefore starts at the rows that were created this much later.
+/// `created_at` is the transaction's start time, so a higher id can have an earlier time. The scan for `until`
+/// therefore starts at the first id that was created this much later.
 const TIME_SLACK: Duration = Duration::from_secs(60);
 
 /// Reads the matching rows whose id is at most `highest_id`. Also returns a description of the ids that were read.
