@@ -28,6 +28,9 @@ def sql(database, statement, *values):
 
 
 class Console(unittest.TestCase):
+    # A page may send requests only to the consoles that the tests have started.
+    origins = ()
+
     @classmethod
     def start(cls, *arguments, variables=None, **streams):
         env = cls.env | (variables or {})
@@ -38,7 +41,9 @@ class Console(unittest.TestCase):
     @classmethod
     def start_console(cls, *arguments, **variables):
         console = cls.start("console", "--listen", "127.0.0.1:0", *arguments, variables=variables, stderr=subprocess.PIPE)
-        return console, console.stderr.readline().removeprefix("the console is at ").strip()
+        url = console.stderr.readline().removeprefix("the console is at ").strip()
+        cls.origins += (f"{url}/",)
+        return console, url
 
     @classmethod
     def setUpClass(cls):
@@ -66,7 +71,7 @@ class Console(unittest.TestCase):
         self.errors = errors = []
         page.on("console", lambda message: message.type == "error" and errors.append(message.text))
         page.on("pageerror", lambda error: errors.append(error))
-        page.on("request", lambda request: request.url.startswith("http://127.0.0.1:") or errors.append(request.url))
+        page.on("request", lambda request: request.url.startswith(self.origins) or errors.append(request.url))
         page.goto("/login")
         self.check_page("login")
         page.get_by_label("Token").fill(TOKEN)
@@ -75,9 +80,9 @@ class Console(unittest.TestCase):
     def tearDown(self):
         self.assertEqual(self.errors, [])
 
-    def press(self, name, within=None):
+    def press(self, name):
         with self.page.expect_navigation():
-            (within or self.page).get_by_role("button", name=name).click()
+            self.page.get_by_role("button", name=name).click()
 
     def check_page(self, name, is_broken=False):
         """The page has no injected element and no failed panel, and it fits each screen."""
