@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::{
     access::Visitor,
-    monitor::{FailureList, MAX_FAILURES},
+    monitor::{FailureList, MAX_FAILURES, Samples},
     problem::{Problem, Result, panel},
     state::Console,
 };
@@ -50,13 +50,10 @@ pub(crate) struct Failures {
 
 /// Lists the failures of the outbox or dead letter topic `only`, or of all if it is empty.
 pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str) -> Result<Failures> {
-    let (mut found, monitor) = (Failures::default(), &console.monitor);
+    let Samples { outboxes, consumers, problems } = console.monitor.samples().await;
+    let mut found =
+        Failures { problems: problems.iter().map(Problem::to_string).collect(), ..Failures::default() };
     let is_wanted = |source: &str| only.is_empty() || source == only;
-    let (outboxes, consumers) = tokio::join!(monitor.outboxes.get(), monitor.consumers.get());
-    found.problems.extend(
-        [outboxes.as_ref().err(), consumers.as_ref().err()].into_iter().flatten().map(Problem::to_string),
-    );
-    let (outboxes, consumers) = (outboxes.unwrap_or_default(), consumers.unwrap_or_default());
 
     let wanted = outboxes.iter().filter(|outbox| is_wanted(&outbox.name));
     let failing: Vec<_> = wanted

@@ -8,11 +8,11 @@ mod history;
 mod outboxes;
 mod sampled;
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::options::Options;
+use crate::{options::Options, problem::Problem};
 pub(crate) use consumers::Consumers;
 pub(crate) use dead_letters::{FailureList, MAX_FAILURES};
 pub(crate) use history::History;
@@ -38,6 +38,14 @@ pub(crate) fn pause_after(began: Instant, longest: Duration) -> Duration {
 pub(crate) struct Monitor {
     pub(crate) outboxes: Sampled<Vec<Outbox>>,
     pub(crate) consumers: Sampled<Consumers>,
+}
+
+/// The latest sample of the outboxes and of the consumers. A sample that is missing is empty.
+pub(crate) struct Samples {
+    pub(crate) outboxes: Arc<Vec<Outbox>>,
+    pub(crate) consumers: Arc<Consumers>,
+    /// Why a sample is missing.
+    pub(crate) problems: Vec<Problem>,
 }
 
 /// Something that needs an operator's attention.
@@ -67,6 +75,13 @@ impl Monitor {
             never = outboxes => never,
             never = consumers => never,
         }
+    }
+
+    pub(crate) async fn samples(&self) -> Samples {
+        let (outboxes, consumers) = tokio::join!(self.outboxes.get(), self.consumers.get());
+        let problems =
+            [outboxes.as_ref().err(), consumers.as_ref().err()].into_iter().flatten().cloned().collect();
+        Samples { outboxes: outboxes.unwrap_or_default(), consumers: consumers.unwrap_or_default(), problems }
     }
 
     /// Summarizes the latest samples. The result is empty only if everything was read and is healthy.

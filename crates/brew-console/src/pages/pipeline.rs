@@ -1,6 +1,6 @@
 //! The Pipeline page, which shows the live backlog, publishers and consumers.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use askama::Template;
 use axum::{extract::Query, response::Response};
@@ -9,8 +9,8 @@ use serde::Deserialize;
 
 use super::{Frame, Rendered, chart::chart, encoded, grouped, html, polled};
 use crate::{
-    monitor::{Backlog, Consumers, Outbox},
-    problem::{Problem, Result},
+    monitor::{Backlog, Outbox, Samples},
+    problem::Result,
     state::App,
 };
 
@@ -28,10 +28,7 @@ struct Page {
 #[template(path = "pipeline_live.html")]
 struct Figures {
     only: String,
-    outboxes: Arc<Vec<Outbox>>,
-    consumers: Arc<Consumers>,
-    /// Why a sample is missing.
-    problems: Vec<Problem>,
+    samples: Samples,
 }
 
 #[derive(Deserialize)]
@@ -42,23 +39,18 @@ pub(crate) struct Only {
 }
 
 impl Figures {
-    async fn read(console: App, only: String) -> Result<Self> {
-        let (outboxes, consumers) =
-            tokio::join!(console.monitor.outboxes.get(), console.monitor.consumers.get());
-        let problems =
-            [outboxes.as_ref().err(), consumers.as_ref().err()].into_iter().flatten().cloned().collect();
-        Ok(Self {
-            only,
-            outboxes: outboxes.unwrap_or_default(),
-            consumers: consumers.unwrap_or_default(),
-            problems,
-        })
+    async fn read(console: App, only: String) -> Self {
+        Self { only, samples: console.monitor.samples().await }
     }
 
     /// The outboxes to show, with the unhealthy ones first. Healthy ones keep their order, so that they do not jump.
     fn sorted(&self) -> Vec<&Outbox> {
-        let mut all: Vec<_> =
-            self.outboxes.iter().filter(|one| self.only.is_empty() || one.name == self.only).collect();
+        let mut all: Vec<_> = self
+            .samples
+            .outboxes
+            .iter()
+            .filter(|one| self.only.is_empty() || one.name == self.only)
+            .collect();
         all.sort_by_key(|outbox| {
             (outbox.state().is_healthy(), Some(outbox.state()).filter(|state| !state.is_healthy()))
         });
@@ -70,12 +62,14 @@ pub(crate) async fn page(console: App, Query(Only { outbox }): Query<Only>) -> R
     if !outbox.is_empty() {
         console.options.databases.select(Some(&outbox), "outbox")?;
     }
-    let figures = Figures::read(console.clone(), outbox).await?;
+    let figures = Figures::read(console.clone(), outbox).await;
     html(Page { frame: Frame::new(&console, "Pipeline"), figures })
 }
 
 pub(crate) async fn events(console: App, Query(only): Query<Only>) -> Result<Response> {
-    polled(console, move |console, pool| Figures::read(console, only.outbox.clone()).map(|read| (read, pool)))
+    polled(console, move |console, pool| {
+        Figures::read(console, only.outbox.clone()).map(|read| (Ok(read), pool))
+    })
 }
 
 fn oldest(backlog: &Backlog) -> String {
