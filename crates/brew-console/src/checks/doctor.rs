@@ -2,11 +2,11 @@
 
 use std::{
     ffi::OsString,
-    io::Error as IoError,
     path::{Path, PathBuf},
     process::Stdio,
 };
 
+use axum::http::StatusCode;
 use serde::Deserialize;
 use tokio::process::Command;
 
@@ -57,8 +57,9 @@ pub(super) async fn run(
             names.push(outbox.name.clone());
         }
     }
-    let failed =
-        |why: String| Problem::unavailable(IoError::other(format!("Cannot run {PROGRAM} doctor: {why}")));
+    let failed = |why: String| {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot run {PROGRAM} doctor: {why}"))
+    };
     let output = command.output().await.map_err(|error| failed(error.to_string()))?;
     let mut findings: Vec<Finding> =
         serde_json::from_slice(&output.stdout).map_err(|_| failed(output.status.to_string()))?;

@@ -76,7 +76,11 @@ impl<I: Clone, T> Job<I, T> {
     /// Starts a run. Returns false if one is already in progress.
     pub(crate) fn start(&self, input: I) -> bool {
         self.0.send_if_modified(|progress| {
-            progress.running.is_none() && progress.running.replace(input).is_none()
+            let is_idle = progress.running.is_none();
+            if is_idle {
+                progress.running = Some(input);
+            }
+            is_idle
         })
     }
 
