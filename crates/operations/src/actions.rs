@@ -229,16 +229,14 @@ async fn decide_dead_letters(
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
     let letters = queue.take(|letter| positions.contains(&position(&letter.received.place())));
-    let event_id = |letter: &DeadLetter| envelope(letter).map(|event| event.event_id);
-    let (remaining, mut outcomes) =
-        (BTreeSet::from_iter(queue.letters.iter().filter_map(event_id)), Vec::new());
+    let (remaining, mut outcomes) = (queue.remaining_events(), Vec::new());
     for letter in &letters {
         let (key, consumer, topic) = (failures::key(letter), &queue.consumer, &letter.origin.topic);
         let is_earlier = |other: &DeadLetter| {
             other.received.key == letter.received.key && other.first_place < letter.first_place
         };
         let effect = match action {
-            Action::Discard if event_id(letter).is_some_and(|id| remaining.contains(&id)) => {
+            Action::Discard if envelope(letter).is_some_and(|event| remaining.contains(&event.event_id)) => {
                 format!(
                     "This copy of an event of {key} is dropped. Another dead letter still holds the same event."
                 )

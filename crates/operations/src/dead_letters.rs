@@ -256,9 +256,13 @@ impl Queue {
         Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
     }
 
+    /// The ids of the events whose dead letters were not taken.
+    pub(crate) fn remaining_events(&self) -> BTreeSet<EventId> {
+        self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect()
+    }
+
     async fn record(&mut self, action: Action, letters: &[&DeadLetter], decider: Decider<'_>) -> Result<()> {
-        let remaining: BTreeSet<EventId> =
-            self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect();
+        let remaining = self.remaining_events();
         for letter in letters {
             // An event that was published twice may have a second dead letter. In that case, do not pass the event's
             // envelope to `record_decision`. Otherwise a discard would add the event to the inbox, and the consumer
