@@ -3,7 +3,7 @@
 use serde::Serialize;
 use tokio_postgres::{error::SqlState, types::Type};
 
-use crate::{Database, Pool, Result};
+use crate::{Database, Pool, Result, timestamp};
 
 const OUTBOX: &str = "
     select at, action, by_whom, why, concat_ws(', ', 'row ' || outbox_id, aggregate_id, detail) as subject
@@ -48,7 +48,7 @@ pub async fn pooled_entries(pool: &mut Pool, database: &Database, limit: u16) ->
         };
         for row in rows {
             entries.push(Entry {
-                at: humantime::format_rfc3339_millis(row.try_get("at")?).to_string(),
+                at: timestamp::format(row.try_get("at")?),
                 database: database.name.clone(),
                 action: row.try_get("action")?,
                 subject: row.try_get("subject")?,
