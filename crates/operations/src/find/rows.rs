@@ -26,6 +26,7 @@ pub(super) async fn find(
 ) -> Result<(Vec<Event>, String)> {
     let mut client = pool.take(database).await?;
     if outbox::is_inbox_only(&client).await? {
+        pool.give_back(database, client);
         return Ok((Vec::new(), format!("{}: the inbox", database.name)));
     }
     let (query, id, depth) = match wanted {
