@@ -2,11 +2,10 @@
 
 use testkit::{Service, TestDatabase, run_to_end, until};
 
-use crate::{console::Console, shop::BREW};
-
-fn publisher() -> String {
-    std::path::Path::new(BREW).with_file_name("outbox-publisher").display().to_string()
-}
+use crate::{
+    console::Console,
+    shop::{BREW, PUBLISHER, program},
+};
 
 async fn run(program: &str, url: &str, arguments: &[&str]) {
     let run = run_to_end(
@@ -25,7 +24,7 @@ fn start_publisher(url: &str, settings: &[(&str, &str)]) -> Service {
         ("BREW__KAFKA__BROKERS", &brokers),
         ("BREW__ADMIN__ADDRESS", "127.0.0.1:0"),
     ];
-    Service::start(&publisher(), &[], &[&common, settings].concat())
+    Service::start(&program(PUBLISHER), &[], &[&common, settings].concat())
 }
 
 async fn until_page_has(console: &Console, path: &str, text: &str) -> String {
@@ -44,9 +43,9 @@ async fn console_shows_the_publisher_and_its_rate_in_every_publish_mode() {
     for setting in [("MODE", "polling"), ("DELIVERY", "exactly-once"), ("MODE", "cdc")] {
         let (database, topic) = (testkit::database(Vec::new()).await, testkit::topic(&kafka, None).await);
         let name = format!("loans-{}", uuid::Uuid::new_v4().simple());
-        run(&publisher(), &database.url, &["migrate", "--name", &name]).await;
+        run(&program(PUBLISHER), &database.url, &["migrate", "--name", &name]).await;
         match setting.1 {
-            "cdc" => run(&publisher(), &database.url, &["setup-cdc"]).await,
+            "cdc" => run(&program(PUBLISHER), &database.url, &["setup-cdc"]).await,
             "exactly-once" => run(BREW, &database.url, &["topics", "--outbox", &name]).await,
             _ => {}
         }
@@ -107,7 +106,7 @@ async fn console_lists_the_unhealthy_tenant_first_and_shares_its_connections() {
     let (database, kafka) = (testkit::database(Vec::new()).await, testkit::kafka());
     let url = database::ConnectionString::with_schema(&database.url, "t*").unwrap();
     database.execute(&(10..22).map(|n| format!("create schema t{n};")).collect::<String>()).await;
-    run(&publisher(), &url, &["migrate"]).await;
+    run(&program(PUBLISHER), &url, &["migrate"]).await;
     database.execute("update t21.outbox_control set paused_at = now(), paused_by = 'operator'").await;
     let _publisher = start_publisher(&url, &[]);
     let console = Console::start(&url, &kafka.brokers, &[]).await;

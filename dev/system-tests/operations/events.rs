@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use testkit::{TestDatabase, run_to_end, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::{console::Console, shop::BREW};
+use crate::{
+    console::Console,
+    shop::{BREW, PUBLISHER, program},
+};
 
 struct Fixture {
     database: TestDatabase,
@@ -33,18 +36,12 @@ impl Fixture {
     }
 
     async fn publish(&self) {
-        let publisher = std::path::Path::new(BREW).with_file_name("outbox-publisher");
         let settings = [
             ("DATABASE_URL", &*self.database.url),
             ("KAFKA_BROKERS", &testkit::kafka().brokers),
             ("BREW__ADMIN__ADDRESS", "127.0.0.1:0"),
         ];
-        assert!(
-            run_to_end(publisher.to_str().unwrap(), &["--exit-when-drained"], &settings)
-                .await
-                .status
-                .success()
-        );
+        assert!(run_to_end(&program(PUBLISHER), &["--exit-when-drained"], &settings).await.status.success());
     }
 
     async fn ids(&self, query: &str) -> Value {

@@ -5,7 +5,10 @@ use messaging::{DeadLetters, Group};
 use serde_json::{Value, json};
 use testkit::run_to_end;
 
-use crate::{console::Console, shop::BREW};
+use crate::{
+    console::Console,
+    shop::{BREW, PUBLISHER, program},
+};
 
 #[tokio::test]
 async fn brewctl_and_the_console_show_a_consumer_that_uses_the_sql_inbox() {
@@ -36,10 +39,7 @@ async fn brewctl_and_the_console_show_a_consumer_that_uses_the_sql_inbox() {
              select inbox_accept('{name}', event_id::text), inbox_accept('{name}', 'row-2') from outbox where id = 1"
         ))
         .await;
-    let publisher = std::path::Path::new(BREW).with_file_name("outbox-publisher");
-    assert!(
-        run_to_end(publisher.to_str().unwrap(), &["--exit-when-drained"], &settings).await.status.success()
-    );
+    assert!(run_to_end(&program(PUBLISHER), &["--exit-when-drained"], &settings).await.status.success());
     let third = testkit::read(&topic).await.remove(2);
     let group = Group::new(&kafka, name).unwrap();
     let commit = async || {

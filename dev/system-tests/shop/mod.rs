@@ -110,8 +110,7 @@ impl Shop {
         ));
         let mut settings: Vec<_> = settings.iter().map(|(key, value)| (*key, value.as_str())).collect();
         settings.extend(overrides);
-        let program = Path::new(BREW).with_file_name(name);
-        self.processes.insert(name, Service::start(program.to_str().unwrap(), &[], &settings));
+        self.processes.insert(name, Service::start(&program(name), &[], &settings));
     }
 
     /// Starts `brewctl console` on this shop, and returns the process and its address.
@@ -234,4 +233,9 @@ impl Customers {
         }
         ids
     }
+}
+
+/// The path of the program `name`, which Cargo builds beside `brew`.
+pub fn program(name: &str) -> String {
+    Path::new(BREW).with_file_name(name).display().to_string()
 }
