@@ -1,5 +1,4 @@
-//! Creates a database for one test. It needs no cleanup, because the whole Postgres cluster is deleted after the test
-//! run.
+//! Creates a database for one test. The next test binary that uses the same server drops it.
 //!
 //! The database has two unusual defaults: repeatable read isolation, and a time zone 12:45 ahead of UTC. They expose
 //! code that relies on the usual defaults. The connections of the code under test inherit the unusual ones.
@@ -8,8 +7,9 @@
 use std::{collections::BTreeSet, path::Path};
 
 use database::Migration;
+use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
 use sea_orm::DatabaseConnection;
-use tokio::process::Command;
+use tokio::{process::Command, sync::OnceCell};
 use tokio_postgres::{Client, NoTls};
 use uuid::Uuid;
 
@@ -41,6 +41,9 @@ const DEFINITIONS: &str = r"
     select regexp_replace(pg_get_functiondef(oid), ' *--[^\n]*\n', '', 'g')
       from pg_proc where pronamespace = 'public'::regnamespace";
 
+/// A test database's comment is this text, followed by the id of the process that created the database.
+const CREATED_BY: &str = "Brew test process ";
+
 /// A migrated database that belongs to one test.
 pub struct TestDatabase {
     /// The connection URL.
@@ -52,13 +55,38 @@ pub struct TestDatabase {
 /// # Panics
 /// Panics if Postgres returns an error.
 pub async fn database(migrations: Vec<Migration>) -> TestDatabase {
-    database_on(&crate::variable("BREW_TEST_POSTGRES"), migrations).await
+    database_on(&shared_server().await, migrations).await
 }
 
 /// Creates a database with the character set `encoding` instead of UTF-8, and applies `migrations`.
 pub async fn database_encoded(encoding: &str, migrations: Vec<Migration>) -> TestDatabase {
-    create(&crate::variable("BREW_TEST_POSTGRES"), &format!("encoding {encoding} locale 'C'"), migrations)
-        .await
+    create(&shared_server().await, &format!("encoding {encoding} locale 'C'"), migrations).await
+}
+
+/// Returns the URL of the server that all tests share. The first call in a process frees that server's disk space.
+async fn shared_server() -> String {
+    static CLEANED: OnceCell<()> = OnceCell::const_new();
+    let server = crate::variable("BREW_TEST_POSTGRES");
+    CLEANED.get_or_init(|| drop_abandoned_databases(&server)).await;
+    server
+}
+
+/// Drops the test databases of processes that have exited. Each takes 8 MB. Its replication slots are dropped with it,
+/// and would otherwise retain the WAL of all later tests.
+async fn drop_abandoned_databases(server: &str) {
+    let admin = connect(server).await;
+    let list = format!(
+        "select quote_ident(datname), pid::integer
+           from pg_database, substring(shobj_description(oid, 'pg_database') from '^{CREATED_BY}([0-9]+)$') pid
+          where pid is not null"
+    );
+    for row in admin.query_typed(&list, &[]).await.unwrap() {
+        if kill(Pid::from_raw(row.get(1)), None) == Err(Errno::ESRCH) {
+            let drop = format!("drop database if exists {} with (force)", row.get::<_, &str>(0));
+            // This fails while a replication slot is still in use. The next test binary then tries again.
+            let _retried_later = admin.batch_execute(&drop).await;
+        }
+    }
 }
 
 pub(crate) async fn database_on(server: &str, migrations: Vec<Migration>) -> TestDatabase {
@@ -71,7 +99,9 @@ async fn create(server: &str, options: &str, migrations: Vec<Migration>) -> Test
     admin.batch_execute(&format!("create database {name} template template0 {options}")).await.unwrap();
     let defaults = format!(
         "alter database {name} set default_transaction_isolation = 'repeatable read';
-         alter database {name} set timezone = 'Pacific/Chatham'"
+         alter database {name} set timezone = 'Pacific/Chatham';
+         comment on database {name} is '{CREATED_BY}{}'",
+        std::process::id()
     );
     admin.batch_execute(&defaults).await.unwrap();
     let (base, _) = server.rsplit_once('/').expect("a URL with a database");
