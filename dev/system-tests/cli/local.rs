@@ -52,3 +52,27 @@ pub(crate) async fn an_interrupted_run_stops_its_servers(lab: &Lab) {
         assert!(!lab.state.join("lab").exists(), "{signal}");
     }
 }
+
+pub(crate) async fn a_run_reports_a_server_that_stopped(lab: &Lab) {
+    let mut command = lab.command("local run -- sh -c");
+    command.arg("echo started; read -r line");
+    command.env_remove("KAFKA_BROKERS").env("BREW_KAFKA", "embedded");
+    let mut brew =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    BufReader::new(brew.stdout.take().unwrap()).lines().next_line().await.unwrap().expect("the command runs");
+    let state = std::fs::read(lab.state.join("lab/state.json")).unwrap();
+    let state: serde_json::Value = serde_json::from_slice(&state).unwrap();
+    let (broker, pid) =
+        (state["kafka"]["brokers"].as_str().unwrap(), &state["kafka"]["how"]["Process"]["pid"]);
+    signal::kill(Pid::from_raw(pid.as_i64().unwrap().try_into().unwrap()), Signal::SIGKILL).unwrap();
+    // The broker stays a zombie, because its parent `brewctl` does not reap it while the command runs.
+    let has_exited = async || {
+        std::fs::read_to_string(format!("/proc/{pid}/stat")).ok().filter(|stat| stat.contains(") Z "))
+    };
+    testkit::until("the broker to exit", has_exited).await;
+
+    drop(brew.stdin.take());
+    let stderr = String::from_utf8(brew.wait_with_output().await.unwrap().stderr).unwrap();
+    let (_, report) = stderr.split_once("kafka.log ends with:").unwrap_or_else(|| panic!("{stderr}"));
+    assert!(report.contains(broker) && report.contains("MB free"), "{stderr}");
+}

@@ -36,4 +36,5 @@ async fn brewctl_commands_pass_their_end_to_end_scenarios_on_the_shop() {
     lab_steps::dual_writes_lose_or_invent_events(&lab).await;
     trace::each_order_is_one_trace_in_jaeger(&lab).await;
     local::an_interrupted_run_stops_its_servers(&lab).await;
+    local::a_run_reports_a_server_that_stopped(&lab).await;
 }

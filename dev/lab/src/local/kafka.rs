@@ -24,6 +24,8 @@ use super::{
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 const PROPERTIES: &str = "kafka.properties";
+/// The name of the broker's log file in the profile's folder.
+pub(super) const LOG: &str = "kafka.log";
 
 /// The ways to start Kafka, in order of preference.
 const KINDS: [&str; 3] = ["compose", "jars", "embedded"];
@@ -131,7 +133,7 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
     if !folder.join("kafka/meta.properties").exists() {
         format_storage(&folder)?;
     }
-    let log = folder.join("kafka.log");
+    let log = folder.join(LOG);
     let flags = if profile.measured { MEASURED } else { QUICK };
     note("kafka: starting Apache Kafka ...");
     let process = Process::start(java(&folder, flags).args(["kafka.Kafka", PROPERTIES]), &log)?;
@@ -144,7 +146,7 @@ async fn from_jars(profile: &Profile) -> anyhow::Result<Kafka> {
 async fn embedded(profile: &Profile) -> anyhow::Result<Kafka> {
     let folder = profile.folder();
     std::fs::create_dir_all(&folder)?;
-    let log = folder.join("embedded-broker.log");
+    let log = folder.join(LOG);
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["local", "broker"]);
     let process = Process::start(&mut command, &log)?;

@@ -17,6 +17,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use nix::sys::statvfs::statvfs;
 
 use crate::{
     interrupt::Interrupt,
@@ -27,6 +28,8 @@ pub use cli_common::profile::{Profile, kafka_options};
 use process::Process;
 pub(crate) use process::{free_port, runs};
 pub use state::State;
+
+const REPORTED_LOG_LINES: usize = 15;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -131,9 +134,29 @@ pub(crate) async fn with_servers<T>(
         Ok(state) => interrupt.run_until_signal(work(state)).await,
         Err(why) => Err(why),
     };
+    report_stopped_servers(profile);
     note("cleaning up ...");
     reset(profile).await?;
     done
+}
+
+/// Prints the end of the log of each server that has exited, because the cleanup deletes the logs. Also prints the free
+/// disk space, because a server cannot always log that the disk is full.
+fn report_stopped_servers(profile: &Profile) {
+    let Ok(Some(state)) = State::load(profile) else { return };
+    for (process, log) in [(state.postgres_process(), postgres::LOG), (state.kafka_process(), kafka::LOG)] {
+        if process.is_none_or(Process::alive) {
+            continue;
+        }
+        let text = std::fs::read(profile.folder().join(log)).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        note(format_args!("a server stopped during the run; {log} ends with:"));
+        text.lines().skip(text.lines().count().saturating_sub(REPORTED_LOG_LINES)).for_each(note);
+        if let Ok(disk) = statvfs(&profile.folder()) {
+            let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+            note(format_args!("the disk has {} MB free", free / 1_000_000));
+        }
+    }
 }
 
 /// Stops the servers that `up` started.

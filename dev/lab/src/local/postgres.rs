@@ -27,6 +27,8 @@ use super::{
     state::{Postgres, PostgresKind, State},
 };
 
+/// The name of the server's log file in the profile's folder.
+pub(super) const LOG: &str = "postgres.log";
 const USER: &str = "brew";
 /// The Postgres setting that loads `pg_stat_statements`, with which `brewctl load` counts SQL statements.
 const PRELOAD: &str = "shared_preload_libraries=pg_stat_statements";
@@ -146,7 +148,7 @@ async fn from_system(profile: &Profile, why_not_docker: &str) -> anyhow::Result<
             "checkpoint_timeout=30min",
         ]);
     }
-    let log = profile.folder().join("postgres.log");
+    let log = profile.folder().join(LOG);
     let server = Process::start(&mut command, &log)?;
     server.wait_until_ready("PostgreSQL", &log, async || anyhow::Ok(connect(&url).await?)).await?;
     let version = std::fs::read_to_string(data.join("PG_VERSION")).unwrap_or_default();
