@@ -42,6 +42,10 @@ impl Problem {
     pub(crate) fn unavailable(error: impl std::error::Error + 'static) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, telemetry::chain(&error))
     }
+
+    pub(crate) fn unreadable(source: &str, cause: Self) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot read {source}: {}", cause.error))
+    }
 }
 
 /// Runs `read`, which loads the data for one section of a page. Gives up after `PANEL_TIMEOUT`, so that a server that
@@ -61,10 +65,10 @@ pub(crate) async fn panel_within<T, E: Into<Problem>>(
 ) -> Result<T> {
     let cause = match tokio::time::timeout(limit, read).await {
         Ok(Ok(data)) => return Ok(data),
-        Ok(Err(error)) => error.into().error,
-        Err(_) => format!("no answer within {limit:?}"),
+        Ok(Err(error)) => error.into(),
+        Err(_) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("no answer within {limit:?}")),
     };
-    Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("Cannot read {source}: {cause}")))
+    Err(Problem::unreadable(source, cause))
 }
 
 impl From<operations::Error> for Problem {

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 
 use crate::{
     Database, Databases, Error, Result,
-    dead_letters::{Queue, REDRIVE_BATCH, Subscription, all_subscriptions, envelope, position},
+    dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, envelope, position},
     failures,
 };
 
@@ -129,7 +129,11 @@ async fn resolve(
         true if action == Action::Republish => {
             return Err(invalid("action: a dead letter cannot be republished"));
         }
-        true => all_subscriptions(databases, kafka).await?,
+        // Every database must be readable, because any of them could hold another inbox of the same consumer.
+        true => {
+            dead_letters::subscriptions(databases, &dead_letters::topics(kafka).await?, Filter::default())
+                .await?
+        }
         false => Vec::new(),
     };
     let resolve_one = |((kind, source), ids): ((Kind, &str), BTreeSet<String>)| match kind {

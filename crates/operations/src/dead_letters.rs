@@ -20,6 +20,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of dead letters to pass to one [`Queue::redrive`]. If the process crashes during that call, the
 /// next redrive may send all of them again.
 pub const REDRIVE_BATCH: usize = 500;
+/// [`discover`] stops after this many errors, because each one can cost a timeout or a new connection.
+const MAX_DISCOVERY_ERRORS: usize = 5;
 
 /// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
 /// instead of scanning the table.
@@ -64,9 +66,16 @@ pub async fn topics(kafka: &KafkaOptions) -> Result<Vec<String>> {
     Ok(all.into_keys().filter(|topic| topic.ends_with(".dlq")).collect())
 }
 
-/// Every subscription in `databases` that has a dead letter topic.
-pub async fn all_subscriptions(databases: &Databases, kafka: &KafkaOptions) -> Result<Vec<Subscription>> {
-    subscriptions(databases, &topics(kafka).await?, Filter::default()).await
+/// The result of [`discover`].
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Discovery {
+    /// The subscriptions that have a dead letter topic.
+    pub subscriptions: Vec<Subscription>,
+    /// The database and name of each consumer that has an inbox. This is empty for the shop, whose consumers are fixed.
+    pub inboxes: Vec<(Database, String)>,
+    /// Why databases could not be read. The other two lists are complete only if this one is empty.
+    pub errors: Vec<Error>,
 }
 
 /// Returns the subscriptions that the dead letter [`topics`] belong to. Includes only topics that match `filter` and
@@ -76,17 +85,35 @@ pub async fn subscriptions(
     topics: &[String],
     filter: Filter<'_>,
 ) -> Result<Vec<Subscription>> {
-    let (mut found, mut pool) = (Vec::new(), Pool::default());
+    let Discovery { subscriptions, errors, .. } = discover(databases, topics, filter).await;
+    errors.into_iter().next().map_or(Ok(subscriptions), Err)
+}
+
+/// Finds the consumers in `databases`, and their [`subscriptions`]. A database that cannot be read is skipped.
+pub async fn discover(databases: &Databases, topics: &[String], filter: Filter<'_>) -> Discovery {
+    let (mut found, mut pool) = (Discovery::default(), Pool::default());
     for database in databases.all() {
         let consumers = match databases {
-            Databases::Shop(_) => vec![database.name.clone()],
-            Databases::Own(all) => consumers(&mut pool, database, filter, all.len() == 1).await?,
+            Databases::Shop(_) => Ok(vec![database.name.clone()]),
+            Databases::Own(all) => consumers(&mut pool, database, filter, all.len() == 1).await,
         };
+        let consumers = consumers.unwrap_or_else(|error| {
+            found.errors.push(error);
+            // All schemas of an unreachable database give the same error.
+            found.errors.dedup_by_key(|error| telemetry::chain(error));
+            Vec::new()
+        });
+        if found.errors.len() == MAX_DISCOVERY_ERRORS {
+            break;
+        }
         for consumer in consumers.iter().filter(|name| filter.consumer.is_none_or(|only| only == *name)) {
+            if !databases.is_shop() {
+                found.inboxes.push((database.clone(), consumer.clone()));
+            }
             for name in topics.iter().filter(|name| filter.topic.is_none_or(|only| only == *name)) {
                 let Some(topic) = name.strip_suffix(&topic::dead_letter("", consumer)) else { continue };
                 if !databases.is_shop() || shop::CONSUMERS.contains(&(topic, consumer)) {
-                    found.push(Subscription {
+                    found.subscriptions.push(Subscription {
                         database: database.clone(),
                         topic: topic.to_owned(),
                         consumer: consumer.clone(),
@@ -97,19 +124,10 @@ pub async fn subscriptions(
     }
     // List the shop's subscriptions in the order of `shop::CONSUMERS`, which is the order that earlier releases
     // printed.
-    found.sort_by_key(|one| shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer)));
-    Ok(found)
-}
-
-/// Returns a (database, consumer) pair for every consumer that has inbox rows in one of `databases`. Returns an empty
-/// list for the shop, whose consumers are fixed.
-pub async fn inbox_consumers(databases: &Databases) -> Result<Vec<(Database, String)>> {
-    let (mut found, mut pool) = (Vec::new(), Pool::default());
-    for database in databases.all().iter().filter(|_| !databases.is_shop()) {
-        let names = consumers(&mut pool, database, Filter::default(), false).await?;
-        found.extend(names.into_iter().map(|name| (database.clone(), name)));
-    }
-    Ok(found)
+    found
+        .subscriptions
+        .sort_by_key(|one| shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer)));
+    found
 }
 
 /// Returns the subset of `topics` in which the Kafka consumer group `name` has committed an offset.

@@ -91,3 +91,34 @@ async fn brewctl_and_the_console_show_a_consumer_whose_database_has_an_inbox_but
     let page = testkit::until("the consumer's card", page).await;
     assert!(page.contains(producer.name()) && !page.contains(consumer.name()), "{page}");
 }
+
+#[tokio::test]
+async fn an_unreachable_database_does_not_hide_the_consumers_of_other_databases() {
+    let (database, kafka) = (
+        testkit::database([outbox::migrations("loans"), inbox::migrations()].concat()).await,
+        testkit::kafka(),
+    );
+    let topic = testkit::topic(&kafka, None).await;
+    database
+        .execute(&format!(
+            "select outbox_append('Dune', '{topic}', '{{}}');
+             select inbox_accept('reachable', event_id::text) from outbox"
+        ))
+        .await;
+    let down = format!("postgres://user@{}/archive", testkit::free_address());
+
+    let find = ["outbox", "find", "Dune", "--url", &database.url, "--inbox-url", &down];
+    let found = run_to_end(BREW, &find, &[("KAFKA_BROKERS", &kafka.brokers)]).await;
+    assert!(String::from_utf8_lossy(&found.stdout).contains("reachable: applied"), "{found:?}");
+    assert!(
+        !found.status.success() && String::from_utf8_lossy(&found.stderr).contains("archive"),
+        "{found:?}"
+    );
+
+    let console = Console::start(&database.url, &kafka.brokers, &["--inbox-url", &down]).await;
+    let page = async || Some(console.page("/").await).filter(|page| page.contains("<h3>reachable"));
+    let page = testkit::until("the consumer's card", page).await;
+    assert!(
+        page.contains("Cannot read the list of consumers") && page.contains("consumers not fully checked")
+    );
+}

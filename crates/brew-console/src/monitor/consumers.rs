@@ -9,7 +9,7 @@ use std::{
 
 use futures::future::join_all;
 use messaging::{Group, admin};
-use operations::dead_letters::{Subscription, all_subscriptions, consumed_topics, inbox_consumers};
+use operations::dead_letters::{Discovery, Filter, Subscription, consumed_topics, discover, topics};
 use telemetry::catalogue::CONSUMER_EVENTS;
 use url::Url;
 
@@ -71,14 +71,15 @@ struct Watched {
 
 impl Reader {
     pub(super) async fn read(&mut self, options: &Options) -> Consumers {
-        let mut found = Consumers::default();
         let limit = PANEL_TIMEOUT + TIMEOUT_PER_DATABASE * options.databases.all().len() as u32;
-        if let Err(problem) =
-            panel_within(limit, "the consumer groups in Kafka", self.read_lags(options)).await
-        {
-            self.consumers.values_mut().for_each(|watched| watched.consumer.lag_history.record(None));
-            return Consumers { problems: vec![problem], ..found };
-        }
+        let mut found =
+            match panel_within(limit, "the consumer groups in Kafka", self.read_lags(options)).await {
+                Ok(problems) => Consumers { problems, ..Consumers::default() },
+                Err(problem) => {
+                    self.consumers.values_mut().for_each(|watched| watched.consumer.lag_history.record(None));
+                    return Consumers { problems: vec![problem], ..Consumers::default() };
+                }
+            };
         let mut metrics = String::new();
         for scraped in join_all(self.admin_ports.iter().map(scrape)).await {
             match scraped {
@@ -109,12 +110,14 @@ impl Reader {
         found
     }
 
-    async fn read_lags(&mut self, options: &Options) -> Result<()> {
-        let (began, (shortest, longest)) = (Instant::now(), DISCOVERY_INTERVAL);
+    /// Returns a problem for each database whose consumers could not be listed.
+    async fn read_lags(&mut self, options: &Options) -> Result<Vec<Problem>> {
+        let (began, (shortest, longest), mut problems) = (Instant::now(), DISCOVERY_INTERVAL, Vec::new());
         if self.next_discovery.is_none_or(|due| due <= began) {
-            self.discover(options).await?;
-            self.next_discovery =
-                Some(began + (began.elapsed() * DISCOVERY_PAUSE_FACTOR).clamp(shortest, longest));
+            problems = self.discover(options).await?;
+            let pause = (began.elapsed() * DISCOVERY_PAUSE_FACTOR).clamp(shortest, longest);
+            // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
+            self.next_discovery = problems.is_empty().then_some(began + pause);
         }
         for Watched { consumer, group, waiting, .. } in self.consumers.values_mut() {
             let topics = &consumer.topics;
@@ -137,19 +140,20 @@ impl Reader {
             consumer.is_stopped = longest_wait >= STUCK_AFTER
                 || !longest_wait.is_zero() && !group.is_stable(&consumer.name).await?;
         }
-        Ok(())
+        Ok(problems)
     }
 
-    async fn discover(&mut self, options: &Options) -> Result<()> {
+    async fn discover(&mut self, options: &Options) -> Result<Vec<Problem>> {
+        let Discovery { subscriptions, inboxes: mut others, errors, .. } =
+            discover(&options.databases, &topics(&options.kafka).await?, Filter::default()).await;
         let mut by_name = BTreeMap::<_, (Vec<String>, Vec<Subscription>)>::new();
-        for one in all_subscriptions(&options.databases, &options.kafka).await? {
+        for one in subscriptions {
             let (topics, subscriptions) = by_name.entry(one.consumer.clone()).or_default();
             topics.push(one.topic.clone());
             subscriptions.push(one);
         }
         // The loop above finds only consumers that have a dead letter topic. Find the other consumers in the inbox
         // tables, and infer their topics from their committed offsets.
-        let mut others = inbox_consumers(&options.databases).await?;
         others.retain(|(_, name)| !by_name.contains_key(name));
         if !others.is_empty() {
             let topics: Vec<String> =
@@ -168,6 +172,10 @@ impl Reader {
             let consumer = Consumer { name: name.clone(), topics, ..consumer };
             self.consumers.insert(name, Watched { consumer, subscriptions, group, waiting });
         }
+        // A consumer that was not found again may be in a database that is down. Its lag is still known from Kafka.
+        if !errors.is_empty() {
+            self.consumers.append(&mut known);
+        }
         for url in &options.metrics[self.admin_ports.len()..] {
             let builder = telemetry::proxy::client_for(url.as_str());
             // Build the HTTP client on a blocking thread, because it reads the system's certificates.
@@ -176,7 +184,10 @@ impl Reader {
             let url = url.join("metrics").map_err(Problem::unavailable)?;
             self.admin_ports.push((url, client.map_err(Problem::unavailable)?));
         }
-        Ok(())
+        Ok(errors
+            .into_iter()
+            .map(|error| Problem::unreadable("the list of consumers", error.into()))
+            .collect())
     }
 }
 

@@ -86,7 +86,7 @@ impl QueueSelector {
         }
         if queues.is_empty() {
             // A dead letter topic is optional, so it is not an error if a selected consumer has none.
-            let mut known = dead_letters::inbox_consumers(&databases).await?;
+            let mut known = dead_letters::discover(&databases, &topics, Filter::default()).await.inboxes;
             known
                 .retain(|(_, name)| self.topic.is_none() && self.of.as_ref().is_none_or(|only| only == name));
             for (_, name) in &known {

@@ -127,8 +127,12 @@ async fn search(
             with_timeout("Kafka", records::add(kafka, &mut search)).await?;
             with_timeout("consumers", verdicts::add(databases, kafka, &mut search.events)).await
         };
-        let problem = followed.await.err();
-        search.problems.extend(problem);
+        match followed.await {
+            Ok(skipped) => search
+                .problems
+                .extend(skipped.iter().map(|error| format!("consumers: {}", telemetry::chain(error)))),
+            Err(problem) => search.problems.push(problem),
+        }
     }
     search
 }

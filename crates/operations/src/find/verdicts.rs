@@ -8,8 +8,8 @@ use tokio_postgres::types::Type;
 
 use super::{Event, Verdict};
 use crate::{
-    Databases, Result,
-    dead_letters::{self, Queue, Subscription},
+    Databases, Error, Result,
+    dead_letters::{self, Discovery, Filter, Queue, Subscription},
 };
 
 /// The evidence that a consumer reads a topic.
@@ -45,16 +45,22 @@ const IN_INBOX: &str = "
        and consumer = $3
      limit 1";
 
-pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mut [Event]) -> Result<()> {
-    let subscriptions = dead_letters::all_subscriptions(databases, kafka).await?;
+/// Adds each consumer's outcome to `events`. Returns an error for each database or consumer that was skipped.
+pub(super) async fn add(
+    databases: &Databases,
+    kafka: &KafkaOptions,
+    events: &mut [Event],
+) -> Result<Vec<Error>> {
+    let Discovery { subscriptions, inboxes, mut errors } =
+        dead_letters::discover(databases, &dead_letters::topics(kafka).await?, Filter::default()).await;
     for subscription in &subscriptions {
-        add_verdicts(subscription, Evidence::DeadLetters(kafka), events).await?;
+        errors.extend(add_verdicts(subscription, Evidence::DeadLetters(kafka), events).await.err());
     }
     // A consumer without a dead letter topic is recognised by its inbox and its committed offsets.
     let topics: BTreeSet<&String> =
         events.iter().map(|event| &event.topic).filter(|name| topic::is_name(name)).collect();
     let topics: Vec<String> = topics.into_iter().cloned().collect();
-    for (database, consumer) in dead_letters::inbox_consumers(databases).await? {
+    for (database, consumer) in inboxes {
         let is_new = |topic: &&String| {
             !subscriptions.iter().any(|one| one.consumer == consumer && one.topic == **topic)
         };
@@ -63,10 +69,10 @@ pub(super) async fn add(databases: &Databases, kafka: &KafkaOptions, events: &mu
         for topic in others {
             let evidence = if consumed.contains(&topic) { Evidence::Offsets } else { Evidence::InboxOnly };
             let subscription = Subscription { database: database.clone(), topic, consumer: consumer.clone() };
-            add_verdicts(&subscription, evidence, events).await?;
+            errors.extend(add_verdicts(&subscription, evidence, events).await.err());
         }
     }
-    Ok(())
+    Ok(errors)
 }
 
 /// Finds what the subscription's consumer did with each event of the subscription's topic, and adds that outcome to the
