@@ -238,3 +238,47 @@ async fn tail_prints_a_row_that_commits_after_one_with_a_higher_id() {
     slow_writer.batch_execute("commit").await.unwrap();
     assert_eq!(next().await, "late");
 }
+
+/// The byte 0x81 alone is invalid in UTF-8.
+#[tokio::test]
+async fn find_shows_a_row_that_was_parked_because_postgres_cannot_convert_it_to_utf8() {
+    let database = testkit::database_encoded("sql_ascii", outbox::migrations("loans")).await;
+    let rows = r"
+        insert into outbox (aggregate_id, topic, payload, headers)
+        select aggregate, 'loans', to_jsonb(bad), jsonb_build_object('note', bad)
+          from convert_from('\x81', 'sql_ascii') bad, unnest(array['Dune', bad]) aggregate";
+    database.execute(rows).await;
+    testkit::drain(&database.url, &testkit::kafka()).await;
+    for (id, aggregate) in [(1, "Dune"), (2, r"\201")] {
+        let found: Value =
+            serde_json::from_str(&brew(&database, &format!("outbox find {id} --json")).await).unwrap();
+        let event = &found["events"][0];
+        assert_eq!((&event["aggregate_id"], &event["state"]), (&json!(aggregate), &json!("parked")));
+    }
+}
+
+#[tokio::test]
+async fn find_explains_a_pending_row_to_a_role_that_cannot_write() {
+    let database = testkit::database(outbox::migrations("loans")).await;
+    let (topic, name) = (testkit::topic(&testkit::kafka(), None).await, database.name());
+    database
+        .execute(&format!(
+            "select outbox_append('Dune', '{topic}', '{{}}');
+             create role {name}_select login password 'p' in role pg_read_all_data;
+             create role {name}_read_only login password 'p' in role pg_read_all_data, pg_write_all_data;
+             alter role {name}_read_only set default_transaction_read_only = on"
+        ))
+        .await;
+    let publisher = database.client().await;
+    for (statement, reason) in [
+        ("begin", "No publisher has locked"),
+        ("select from outbox_shard for update", "A publisher has locked"),
+    ] {
+        publisher.batch_execute(statement).await.unwrap();
+        for role in ["select", "read_only"] {
+            let find = format!("outbox find Dune --url {}?user={name}_{role}&password=p", database.url);
+            let found = brew(&database, &find).await;
+            assert!(found.contains(reason), "{role}: {found}");
+        }
+    }
+}

@@ -22,7 +22,7 @@ pub struct Explanation {
     pub age_ms: i64,
     /// The Postgres processes that may have locked the row's shard, or `None` if it is not locked. The list has every
     /// process that holds any shard lock. A process's client address is included if the current database role may see
-    /// it.
+    /// it. A read-only session cannot test the row's shard, so it gets the list if any shard is locked.
     pub held_by: Option<String>,
     /// Who paused the outbox and why, or `None` if the outbox is not paused.
     pub paused: Option<String>,
@@ -56,15 +56,11 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
     let blocking_id: Option<i64> = row.try_get("blocking_id")?;
     let own_error: Option<String> = row.try_get("last_error")?;
     let block_reason: Option<String> = row.try_get("block_reason")?;
-    // Test whether the shard is locked by trying to lock it. This does not delay publishers, because the query skips a
-    // locked shard, and the rollback releases the lock at once.
-    let tx = database::session::begin(client).await?;
-    let try_lock = "select from outbox_shard where shard = $1 for update skip locked";
-    let held_by = match tx.query_opt(try_lock, &[&shard]).await? {
-        Some(_) => None,
-        None => tx.query_one(include_str!("../../sql/shard_holders.sql"), &[]).await?.try_get(0)?,
+    let held_by = if is("may_lock_shard")? && is_unlocked(client, shard).await? {
+        None
+    } else {
+        client.query_one(include_str!("../../sql/shard_holders.sql"), &[]).await?.try_get(0)?
     };
-    tx.rollback().await?;
     Ok(Some(Explanation {
         outbox_id,
         aggregate_id: row.try_get("aggregate_id")?,
@@ -79,6 +75,16 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
         last_error: own_error.or(block_reason.filter(|_| is_waiting)),
         next_try_in_ms: if is_waiting { row.try_get("next_try_in_ms")? } else { None },
     }))
+}
+
+/// Tests whether a shard is free by trying to lock it. This does not delay publishers, because the query skips a locked
+/// shard, and the rollback releases the lock at once.
+async fn is_unlocked(client: &mut Client, shard: i16) -> Result<bool, Error> {
+    let tx = database::session::begin(client).await?;
+    let try_lock = "select from outbox_shard where shard = $1 for update skip locked";
+    let locked_here = tx.query_opt(try_lock, &[&shard]).await?;
+    tx.rollback().await?;
+    Ok(locked_here.is_some())
 }
 
 impl Explanation {
