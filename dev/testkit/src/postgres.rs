@@ -10,7 +10,7 @@ use database::Migration;
 use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
 use sea_orm::DatabaseConnection;
 use tokio::{process::Command, sync::OnceCell};
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, types::Type};
 use uuid::Uuid;
 
 /// SQL that creates the publisher's replication slot for the current database.
@@ -41,9 +41,6 @@ const DEFINITIONS: &str = r"
     select regexp_replace(pg_get_functiondef(oid), ' *--[^\n]*\n', '', 'g')
       from pg_proc where pronamespace = 'public'::regnamespace";
 
-/// A test database's comment is this text, followed by the id of the process that created the database.
-const CREATED_BY: &str = "Brew test process ";
-
 /// A migrated database that belongs to one test.
 pub struct TestDatabase {
     /// The connection URL.
@@ -63,7 +60,7 @@ pub async fn database_encoded(encoding: &str, migrations: Vec<Migration>) -> Tes
     create(&shared_server().await, &format!("encoding {encoding} locale 'C'"), migrations).await
 }
 
-/// Returns the URL of the server that all tests share. The first call in a process frees that server's disk space.
+/// Returns the URL of the server that all tests share. The first call in a process drops abandoned test databases.
 async fn shared_server() -> String {
     static CLEANED: OnceCell<()> = OnceCell::const_new();
     let server = crate::variable("BREW_TEST_POSTGRES");
@@ -75,18 +72,26 @@ async fn shared_server() -> String {
 /// and would otherwise retain the WAL of all later tests.
 async fn drop_abandoned_databases(server: &str) {
     let admin = connect(server).await;
-    let list = format!(
-        "select quote_ident(datname), pid::integer
-           from pg_database, substring(shobj_description(oid, 'pg_database') from '^{CREATED_BY}([0-9]+)$') pid
-          where pid is not null"
-    );
-    for row in admin.query_typed(&list, &[]).await.unwrap() {
+    let Some(prefix) = comment_prefix() else { return };
+    let list = "
+        select datname::text, substr(comment, length($1) + 1)::integer
+          from pg_database, shobj_description(oid, 'pg_database') comment
+         where datname ~ '^test_[0-9a-f]{32}$' and starts_with(comment, $1)";
+    for row in admin.query_typed(list, &[(&prefix, Type::TEXT)]).await.unwrap() {
         if kill(Pid::from_raw(row.get(1)), None) == Err(Errno::ESRCH) {
             let drop = format!("drop database if exists {} with (force)", row.get::<_, &str>(0));
             // This fails while a replication slot is still in use. The next test binary then tries again.
             let _retried_later = admin.batch_execute(&drop).await;
         }
     }
+}
+
+/// A test database's comment is this text, followed by the id of the process that created the database. The text names
+/// the machine and the container, because others may share the server. It is `None` on systems other than Linux.
+fn comment_prefix() -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
+    Some(format!("Brew test on {} in {}, process ", boot.trim(), namespace.display()))
 }
 
 pub(crate) async fn database_on(server: &str, migrations: Vec<Migration>) -> TestDatabase {
@@ -100,7 +105,8 @@ async fn create(server: &str, options: &str, migrations: Vec<Migration>) -> Test
     let defaults = format!(
         "alter database {name} set default_transaction_isolation = 'repeatable read';
          alter database {name} set timezone = 'Pacific/Chatham';
-         comment on database {name} is '{CREATED_BY}{}'",
+         comment on database {name} is '{}{}'",
+        comment_prefix().unwrap_or_default(),
         std::process::id()
     );
     admin.batch_execute(&defaults).await.unwrap();
