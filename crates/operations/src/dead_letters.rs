@@ -22,6 +22,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const REDRIVE_BATCH: usize = 500;
 /// [`discover`] stops after this many errors, because each one can cost a timeout or a new connection.
 const MAX_DISCOVERY_ERRORS: usize = 5;
+/// How long [`discover`] waits for one database. It exceeds the connect timeout, whose error [`Pool`] remembers.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
 /// instead of scanning the table.
@@ -78,42 +80,28 @@ pub struct Discovery {
     pub errors: Vec<Error>,
 }
 
-/// Returns the subscriptions that the dead letter [`topics`] belong to. Includes only topics that match `filter` and
-/// are named `<topic>.<consumer>.dlq` for a consumer in `databases`.
-pub async fn subscriptions(
-    databases: &Databases,
-    topics: &[String],
-    filter: Filter<'_>,
-) -> Result<Vec<Subscription>> {
-    let Discovery { subscriptions, errors, .. } = discover(databases, topics, filter).await;
-    errors.into_iter().next().map_or(Ok(subscriptions), Err)
-}
-
-/// Finds the consumers in `databases`, and their [`subscriptions`]. A database that cannot be read is skipped.
-pub async fn discover(databases: &Databases, topics: &[String], filter: Filter<'_>) -> Discovery {
-    let (mut found, mut pool) = (Discovery::default(), Pool::default());
-    for database in databases.all() {
+impl Discovery {
+    /// Adds the consumers and subscriptions of `database`, which is one of `databases`.
+    async fn add(
+        &mut self,
+        pool: &mut Pool,
+        databases: &Databases,
+        database: &Database,
+        topics: &[String],
+        filter: Filter<'_>,
+    ) -> Result<()> {
         let consumers = match databases {
-            Databases::Shop(_) => Ok(vec![database.name.clone()]),
-            Databases::Own(all) => consumers(&mut pool, database, filter, all.len() == 1).await,
+            Databases::Shop(_) => vec![database.name.clone()],
+            Databases::Own(all) => consumers(pool, database, filter, all.len() == 1).await?,
         };
-        let consumers = consumers.unwrap_or_else(|error| {
-            found.errors.push(error);
-            // All schemas of an unreachable database give the same error.
-            found.errors.dedup_by_key(|error| telemetry::chain(error));
-            Vec::new()
-        });
-        if found.errors.len() == MAX_DISCOVERY_ERRORS {
-            break;
-        }
         for consumer in consumers.iter().filter(|name| filter.consumer.is_none_or(|only| only == *name)) {
             if !databases.is_shop() {
-                found.inboxes.push((database.clone(), consumer.clone()));
+                self.inboxes.push((database.clone(), consumer.clone()));
             }
             for name in topics.iter().filter(|name| filter.topic.is_none_or(|only| only == *name)) {
                 let Some(topic) = name.strip_suffix(&topic::dead_letter("", consumer)) else { continue };
                 if !databases.is_shop() || shop::CONSUMERS.contains(&(topic, consumer)) {
-                    found.subscriptions.push(Subscription {
+                    self.subscriptions.push(Subscription {
                         database: database.clone(),
                         topic: topic.to_owned(),
                         consumer: consumer.clone(),
@@ -121,12 +109,46 @@ pub async fn discover(databases: &Databases, topics: &[String], filter: Filter<'
                 }
             }
         }
+        // List the shop's subscriptions in the order of `shop::CONSUMERS`, which is the order that earlier releases
+        // printed.
+        self.subscriptions.sort_by_key(|one| {
+            shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer))
+        });
+        Ok(())
     }
-    // List the shop's subscriptions in the order of `shop::CONSUMERS`, which is the order that earlier releases
-    // printed.
-    found
-        .subscriptions
-        .sort_by_key(|one| shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer)));
+}
+
+/// Returns the subscriptions that the dead letter [`topics`] belong to. Includes only topics that match `filter` and
+/// are named `<topic>.<consumer>.dlq` for a consumer in `databases`.
+pub async fn subscriptions(
+    databases: &Databases,
+    topics: &[String],
+    filter: Filter<'_>,
+) -> Result<Vec<Subscription>> {
+    let (mut found, mut pool) = (Discovery::default(), Pool::default());
+    for database in databases.all() {
+        found.add(&mut pool, databases, database, topics, filter).await?;
+    }
+    Ok(found.subscriptions)
+}
+
+/// Finds all consumers in `databases`, and their [`subscriptions`]. A database that fails or does not answer is skipped.
+pub async fn discover(databases: &Databases, topics: &[String]) -> Discovery {
+    let (mut found, mut pool) = (Discovery::default(), Pool::default());
+    for (index, database) in databases.all().iter().enumerate() {
+        if found.errors.len() == MAX_DISCOVERY_ERRORS {
+            let left = databases.all().len() - index;
+            found.errors.push(Error::Unfinished(format!("{left} more database(s) were not searched")));
+            break;
+        }
+        let add = found.add(&mut pool, databases, database, topics, Filter::default());
+        let added = tokio::time::timeout(DISCOVERY_TIMEOUT, add).await.unwrap_or_else(|_| {
+            Err(Error::Unfinished(format!("{} gave no answer within {DISCOVERY_TIMEOUT:?}", database.name)))
+        });
+        found.errors.extend(added.err());
+        // All schemas of an unreachable database give the same error.
+        found.errors.dedup_by_key(|error| telemetry::chain(error));
+    }
     found
 }
 

@@ -105,9 +105,13 @@ async fn an_unreachable_database_does_not_hide_the_consumers_of_other_databases(
              select inbox_accept('reachable', event_id::text) from outbox"
         ))
         .await;
-    let down = format!("postgres://user@{}/archive", testkit::free_address());
+    // This server accepts connections, but never answers.
+    let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let frozen_url = format!("postgres://user@{}/frozen", frozen.local_addr().unwrap());
+    let down_url = format!("postgres://user@{}/archive", testkit::free_address());
+    let inboxes = ["--inbox-url", &down_url, "--inbox-url", &frozen_url];
 
-    let find = ["outbox", "find", "Dune", "--url", &database.url, "--inbox-url", &down];
+    let find = [&["outbox", "find", "Dune", "--url", &database.url], &inboxes[..]].concat();
     let found = run_to_end(BREW, &find, &[("KAFKA_BROKERS", &kafka.brokers)]).await;
     assert!(String::from_utf8_lossy(&found.stdout).contains("reachable: applied"), "{found:?}");
     assert!(
@@ -115,10 +119,11 @@ async fn an_unreachable_database_does_not_hide_the_consumers_of_other_databases(
         "{found:?}"
     );
 
-    let console = Console::start(&database.url, &kafka.brokers, &["--inbox-url", &down]).await;
+    let console = Console::start(&database.url, &kafka.brokers, &inboxes).await;
     let page = async || Some(console.page("/").await).filter(|page| page.contains("<h3>reachable"));
     let page = testkit::until("the consumer's card", page).await;
     assert!(
-        page.contains("Cannot read the list of consumers") && page.contains("consumers not fully checked")
+        page.matches("Cannot read the list of consumers").count() == 2
+            && page.contains("consumers not fully checked")
     );
 }

@@ -9,7 +9,7 @@ use std::{
 
 use futures::future::join_all;
 use messaging::{Group, admin};
-use operations::dead_letters::{Discovery, Filter, Subscription, consumed_topics, discover, topics};
+use operations::dead_letters::{Discovery, Subscription, consumed_topics, discover, topics};
 use telemetry::catalogue::CONSUMER_EVENTS;
 use url::Url;
 
@@ -110,7 +110,7 @@ impl Reader {
         found
     }
 
-    /// Returns a problem for each database whose consumers could not be listed.
+    /// Returns the reasons why the list of consumers is incomplete.
     async fn read_lags(&mut self, options: &Options) -> Result<Vec<Problem>> {
         let (began, (shortest, longest), mut problems) = (Instant::now(), DISCOVERY_INTERVAL, Vec::new());
         if self.next_discovery.is_none_or(|due| due <= began) {
@@ -145,7 +145,7 @@ impl Reader {
 
     async fn discover(&mut self, options: &Options) -> Result<Vec<Problem>> {
         let Discovery { subscriptions, inboxes: mut others, errors, .. } =
-            discover(&options.databases, &topics(&options.kafka).await?, Filter::default()).await;
+            discover(&options.databases, &topics(&options.kafka).await?).await;
         let mut by_name = BTreeMap::<_, (Vec<String>, Vec<Subscription>)>::new();
         for one in subscriptions {
             let (topics, subscriptions) = by_name.entry(one.consumer.clone()).or_default();

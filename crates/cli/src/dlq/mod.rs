@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use cli_common::output::{note, printable};
 use operations::{
     Database, Databases,
-    dead_letters::{self, Filter, Queue},
+    dead_letters::{self, Discovery, Filter, Queue},
 };
 
 use crate::target::Target;
@@ -86,7 +86,11 @@ impl QueueSelector {
         }
         if queues.is_empty() {
             // A dead letter topic is optional, so it is not an error if a selected consumer has none.
-            let mut known = dead_letters::discover(&databases, &topics, Filter::default()).await.inboxes;
+            let Discovery { inboxes: mut known, errors, .. } =
+                dead_letters::discover(&databases, &topics).await;
+            if let Some(error) = errors.into_iter().next() {
+                return Err(error.into());
+            }
             known
                 .retain(|(_, name)| self.topic.is_none() && self.of.as_ref().is_none_or(|only| only == name));
             for (_, name) in &known {

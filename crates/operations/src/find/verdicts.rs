@@ -9,7 +9,8 @@ use tokio_postgres::types::Type;
 use super::{Event, Verdict};
 use crate::{
     Databases, Error, Result,
-    dead_letters::{self, Discovery, Filter, Queue, Subscription},
+    dead_letters::{self, Discovery, Queue, Subscription},
+    error::Context,
 };
 
 /// The evidence that a consumer reads a topic.
@@ -45,16 +46,17 @@ const IN_INBOX: &str = "
        and consumer = $3
      limit 1";
 
-/// Adds each consumer's outcome to `events`. Returns an error for each database or consumer that was skipped.
+/// Adds each consumer's outcome to `events`. Returns the reasons why databases or consumers were skipped.
 pub(super) async fn add(
     databases: &Databases,
     kafka: &KafkaOptions,
     events: &mut [Event],
 ) -> Result<Vec<Error>> {
     let Discovery { subscriptions, inboxes, mut errors } =
-        dead_letters::discover(databases, &dead_letters::topics(kafka).await?, Filter::default()).await;
+        dead_letters::discover(databases, &dead_letters::topics(kafka).await?).await;
     for subscription in &subscriptions {
-        errors.extend(add_verdicts(subscription, Evidence::DeadLetters(kafka), events).await.err());
+        let added = add_verdicts(subscription, Evidence::DeadLetters(kafka), events).await;
+        errors.extend(added.context(describe(subscription)).err());
     }
     // A consumer without a dead letter topic is recognised by its inbox and its committed offsets.
     let topics: BTreeSet<&String> =
@@ -69,10 +71,15 @@ pub(super) async fn add(
         for topic in others {
             let evidence = if consumed.contains(&topic) { Evidence::Offsets } else { Evidence::InboxOnly };
             let subscription = Subscription { database: database.clone(), topic, consumer: consumer.clone() };
-            errors.extend(add_verdicts(&subscription, evidence, events).await.err());
+            let added = add_verdicts(&subscription, evidence, events).await;
+            errors.extend(added.context(describe(&subscription)).err());
         }
     }
     Ok(errors)
+}
+
+fn describe(subscription: &Subscription) -> String {
+    format!("{} in {}", subscription.consumer, subscription.database.name)
 }
 
 /// Finds what the subscription's consumer did with each event of the subscription's topic, and adds that outcome to the
