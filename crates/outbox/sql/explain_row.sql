@@ -1,12 +1,16 @@
 -- Returns the state of the row with id $1, the outbox_blocked entry of its aggregate, and who has paused the outbox.
 -- rows_ahead counts at most 100,000 rows. The aggregate id and topic of an unreadable row are escaped, because they may
 -- not be valid UTF-8.
+-- shard_is_locked is set only for a session that may not try to lock the shard. A row lock stores the locker's
+-- transaction id in xmax. The column is null on a standby, whose pg_locks omits the primary's transactions.
 select case when unreadable and b.aggregate_id is null
             then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end as aggregate_id,
        case when unreadable then encode(convert_to(o.topic, 'SQL_ASCII'), 'escape') else o.topic end as topic,
        o.shard, o.last_error,
-       has_any_column_privilege('outbox_shard', 'update')
-           and not current_setting('transaction_read_only')::boolean as may_lock_shard,
+       case when pg_is_in_recovery() then null
+            when current_setting('transaction_read_only')::boolean or not has_any_column_privilege('outbox_shard', 'update')
+            then exists (select from outbox_shard s join pg_locks l on l.transactionid = s.xmax where s.shard = o.shard)
+       end as shard_is_locked,
        o.published_at is not null as published, o.parked_at is not null as parked,
        o.discarded_at is not null as discarded, o.attempts > 0 or o.held as retrying,
        (extract(epoch from clock_timestamp() - coalesce(o.published_at, o.discarded_at, o.parked_at, o.created_at))
@@ -22,7 +26,7 @@ select case when unreadable and b.aggregate_id is null
                 limit 100000) earlier) as rows_ahead
   from outbox o
  cross join outbox_control c
- cross join starts_with(o.last_error, 'the row cannot be read') as unreadable
+ cross join lateral (select o.published_at is null and starts_with(o.last_error, 'the row cannot be read') as unreadable) failure
   left join outbox_blocked b on b.aggregate_id = o.aggregate_id
  where o.id = $1
  -- Rows can share an id after the sequence was set back. Prefer a parked row, and then an unpublished row.

@@ -255,6 +255,17 @@ async fn find_shows_a_row_that_was_parked_because_postgres_cannot_convert_it_to_
         let event = &found["events"][0];
         assert_eq!((&event["aggregate_id"], &event["state"]), (&json!(aggregate), &json!("parked")));
     }
+
+    // A repaired row keeps its last error after it is published, and must be shown in full.
+    database
+        .execute("update outbox set payload = '7', headers = '{}', parked_at = null, published_at = now() where id = 1")
+        .await;
+    let found: Value = serde_json::from_str(&brew(&database, "outbox find 1 --json").await).unwrap();
+    let listed: Value = serde_json::from_str(&brew(&database, "outbox list --json").await).unwrap();
+    assert_eq!(
+        (&found["events"][0]["payload"], &listed["events"][1]["payload_preview"]),
+        (&json!("7"), &json!("7"))
+    );
 }
 
 #[tokio::test]
@@ -271,8 +282,12 @@ async fn find_explains_a_pending_row_to_a_role_that_cannot_write() {
         .await;
     let publisher = database.client().await;
     for (statement, reason) in [
-        ("begin", "No publisher has locked"),
+        (
+            "begin; select from outbox_shard where shard <> (select shard from outbox) for update",
+            "No publisher has locked",
+        ),
         ("select from outbox_shard for update", "A publisher has locked"),
+        ("commit", "No publisher has locked"),
     ] {
         publisher.batch_execute(statement).await.unwrap();
         for role in ["select", "read_only"] {

@@ -14,7 +14,7 @@ select id, event_id, created_at, state, blocked_by, headers ? 'outbox-binary-con
          where id <= $1
          order by id desc
          limit $2) recent,
-       lateral (select starts_with(last_error, 'the row cannot be read') as unreadable,
+       lateral (select published_at is null and starts_with(last_error, 'the row cannot be read') as unreadable,
                        case when published_at is not null then 'published'
                             when parked_at is not null then 'parked'
                             when discarded_at is not null then 'discarded'

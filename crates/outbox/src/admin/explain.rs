@@ -22,7 +22,7 @@ pub struct Explanation {
     pub age_ms: i64,
     /// The Postgres processes that may have locked the row's shard, or `None` if it is not locked. The list has every
     /// process that holds any shard lock. A process's client address is included if the current database role may see
-    /// it. A read-only session cannot test the row's shard, so it gets the list if any shard is locked.
+    /// it.
     pub held_by: Option<String>,
     /// Who paused the outbox and why, or `None` if the outbox is not paused.
     pub paused: Option<String>,
@@ -56,10 +56,13 @@ pub async fn explain(client: &mut Client, outbox_id: i64) -> Result<Option<Expla
     let blocking_id: Option<i64> = row.try_get("blocking_id")?;
     let own_error: Option<String> = row.try_get("last_error")?;
     let block_reason: Option<String> = row.try_get("block_reason")?;
-    let held_by = if is("may_lock_shard")? && is_unlocked(client, shard).await? {
-        None
-    } else {
-        client.query_one(include_str!("../../sql/shard_holders.sql"), &[]).await?.try_get(0)?
+    let is_locked = match row.try_get("shard_is_locked")? {
+        Some(is_locked) => is_locked,
+        None => !is_unlocked(client, shard).await?,
+    };
+    let held_by = match is_locked {
+        true => client.query_one(include_str!("../../sql/shard_holders.sql"), &[]).await?.try_get(0)?,
+        false => None,
     };
     Ok(Some(Explanation {
         outbox_id,
