@@ -6,6 +6,7 @@ use std::{
 };
 
 use events::{Envelope, EventId, Place, header, topic};
+use futures::future::join_all;
 use inbox::Action;
 use messaging::{DeadLetter, Group, KafkaOptions};
 use outbox::Decider;
@@ -20,9 +21,9 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of dead letters to pass to one [`Queue::redrive`]. If the process crashes during that call, the
 /// next redrive may send all of them again.
 pub const REDRIVE_BATCH: usize = 500;
-/// [`discover`] stops after this many errors, because each one can cost a timeout or a new connection.
+/// [`discover`] leaves a database after errors in this many schemas, because each error costs a new connection.
 const MAX_DISCOVERY_ERRORS: usize = 5;
-/// How long [`discover`] waits for one database. It exceeds the connect timeout, whose error [`Pool`] remembers.
+/// How long [`discover`] waits for one schema. The connect timeout is shorter, so that its clearer error is reported.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Lists the names of the consumers that use a database's inbox. The recursive query reads one index entry per consumer
@@ -132,21 +133,37 @@ pub async fn subscriptions(
     Ok(found.subscriptions)
 }
 
-/// Finds all consumers in `databases`, and their [`subscriptions`]. A database that fails or does not answer is skipped.
+/// Finds all consumers in `databases`, and their [`subscriptions`]. The databases are searched concurrently, so that
+/// one that fails or does not answer hides no other.
 pub async fn discover(databases: &Databases, topics: &[String]) -> Discovery {
-    let (mut found, mut pool) = (Discovery::default(), Pool::default());
-    for (index, database) in databases.all().iter().enumerate() {
-        if found.errors.len() == MAX_DISCOVERY_ERRORS {
-            let left = databases.all().len() - index;
-            found.errors.push(Error::Unfinished(format!("{left} more database(s) were not searched")));
+    // The shop's consumers are known without a connection. They stay in one group, which keeps them sorted.
+    let groups = databases.all().chunk_by(|a, b| databases.is_shop() || Pool::shares_connection(a, b));
+    let mut all = Discovery::default();
+    for found in join_all(groups.map(|schemas| discover_in(schemas, databases, topics))).await {
+        all.subscriptions.extend(found.subscriptions);
+        all.inboxes.extend(found.inboxes);
+        all.errors.extend(found.errors);
+    }
+    all
+}
+
+/// Searches the `schemas` of one database in turn. It stops after a timeout, or after [`MAX_DISCOVERY_ERRORS`] errors.
+async fn discover_in(schemas: &[Database], databases: &Databases, topics: &[String]) -> Discovery {
+    let (mut found, mut pool, mut timed_out) = (Discovery::default(), Pool::default(), false);
+    for (index, schema) in schemas.iter().enumerate() {
+        if timed_out || found.errors.len() == MAX_DISCOVERY_ERRORS {
+            let message =
+                format!("{} more schema(s) of that database were not searched", schemas.len() - index);
+            found.errors.push(Error::Unfinished(message));
             break;
         }
-        let add = found.add(&mut pool, databases, database, topics, Filter::default());
+        let add = found.add(&mut pool, databases, schema, topics, Filter::default());
         let added = tokio::time::timeout(DISCOVERY_TIMEOUT, add).await.unwrap_or_else(|_| {
-            Err(Error::Unfinished(format!("{} gave no answer within {DISCOVERY_TIMEOUT:?}", database.name)))
+            timed_out = true;
+            Err(Error::Unfinished(format!("{} gave no answer within {DISCOVERY_TIMEOUT:?}", schema.name)))
         });
         found.errors.extend(added.err());
-        // All schemas of an unreachable database give the same error.
+        // After a failed connection, the pool returns the same error for the following schemas.
         found.errors.dedup_by_key(|error| telemetry::chain(error));
     }
     found

@@ -48,6 +48,11 @@ impl Pool {
         })
     }
 
+    /// Whether `a` and `b` differ at most in their schema.
+    pub(crate) fn shares_connection(a: &Database, b: &Database) -> bool {
+        matches!((key_and_schema(a), key_and_schema(b)), (Ok((a, _)), Ok((b, _))) if a == b)
+    }
+
     /// Keeps `client`, which came from [`Self::take`] for the same `database`.
     pub fn give_back(&mut self, database: &Database, client: Client) {
         if let Ok((key, schema)) = key_and_schema(database) {

@@ -107,9 +107,10 @@ async fn an_unreachable_database_does_not_hide_the_consumers_of_other_databases(
         .await;
     // This server accepts connections, but never answers.
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let frozen_url = format!("postgres://user@{}/frozen", frozen.local_addr().unwrap());
-    let down_url = format!("postgres://user@{}/archive", testkit::free_address());
-    let inboxes = ["--inbox-url", &down_url, "--inbox-url", &frozen_url];
+    let frozen_url = |path| format!("postgres://user@{}/{path}", frozen.local_addr().unwrap());
+    let mut urls = ["a", "b", "c?schema=one", "c?schema=two"].map(frozen_url).to_vec();
+    urls.push(format!("postgres://user@{}/archive", testkit::free_address()));
+    let inboxes: Vec<&str> = urls.iter().flat_map(|url| ["--inbox-url", url]).collect();
 
     let find = [&["outbox", "find", "Dune", "--url", &database.url], &inboxes[..]].concat();
     let found = run_to_end(BREW, &find, &[("KAFKA_BROKERS", &kafka.brokers)]).await;
@@ -123,7 +124,8 @@ async fn an_unreachable_database_does_not_hide_the_consumers_of_other_databases(
     let page = async || Some(console.page("/").await).filter(|page| page.contains("<h3>reachable"));
     let page = testkit::until("the consumer's card", page).await;
     assert!(
-        page.matches("Cannot read the list of consumers").count() == 2
+        page.matches("Cannot read the list of consumers").count() == 5
+            && page.contains("1 more schema(s) of that database were not searched")
             && page.contains("consumers not fully checked")
     );
 }
