@@ -1,8 +1,9 @@
 -- Returns the state of the row with id $1, the outbox_blocked entry of its aggregate, and who has paused the outbox.
 -- rows_ahead counts at most 100,000 rows. The aggregate id and topic of an unreadable row are escaped, because they may
--- not be valid UTF-8.
--- shard_is_locked is set only for a session that may not try to lock the shard. A row lock stores the locker's
--- transaction id in xmax. The column is null on a standby, whose pg_locks omits the primary's transactions.
+-- not be valid UTF-8. An aggregate id that is in outbox_blocked is readable.
+-- shard_is_locked is set for a session that is read-only or lacks UPDATE on outbox_shard. It relies on a row lock
+-- storing the locker's transaction id in xmax. Otherwise it is null, and the caller tries to lock the shard. That fails
+-- on a standby, which cannot see the primary's locks.
 select case when unreadable and b.aggregate_id is null
             then encode(convert_to(o.aggregate_id, 'SQL_ASCII'), 'escape') else o.aggregate_id end as aggregate_id,
        case when unreadable then encode(convert_to(o.topic, 'SQL_ASCII'), 'escape') else o.topic end as topic,

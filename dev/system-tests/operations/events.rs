@@ -246,10 +246,12 @@ async fn find_shows_a_row_that_was_parked_because_postgres_cannot_convert_it_to_
     let rows = r"
         insert into outbox (aggregate_id, topic, payload, headers)
         select aggregate, 'loans', to_jsonb(bad), jsonb_build_object('note', bad)
-          from convert_from('\x81', 'sql_ascii') bad, unnest(array['Dune', bad]) aggregate";
+          from convert_from('\x81', 'sql_ascii') bad, unnest(array['Zoë', bad]) aggregate";
     database.execute(rows).await;
     testkit::drain(&database.url, &testkit::kafka()).await;
-    for (id, aggregate) in [(1, "Dune"), (2, r"\201")] {
+    let listed: Value = serde_json::from_str(&brew(&database, "outbox list --json").await).unwrap();
+    for (id, aggregate) in [(1, "Zoë"), (2, r"\201")] {
+        assert_eq!(listed["events"][2 - id]["aggregate_id"], aggregate);
         let found: Value =
             serde_json::from_str(&brew(&database, &format!("outbox find {id} --json")).await).unwrap();
         let event = &found["events"][0];

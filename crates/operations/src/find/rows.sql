@@ -2,6 +2,7 @@
 -- at least $4 are scanned. An older row is found only through an index. Indexes cover the id, the parked rows, and the
 -- rows that wait behind a failed row of their aggregate. The text of an unreadable row is escaped or left out, because
 -- it may not be valid UTF-8.
+-- An aggregate id that is in outbox_blocked is readable.
 with matches as (
     select id, created_at from outbox where id >= $4 and (aggregate_id = $1 or event_id = $3)
      union
@@ -13,7 +14,8 @@ with matches as (
      order by id desc
      limit $5)
 select id, created_at, event_id, attempts::integer, last_error, published_at is not null as published,
-       case when unreadable then encode(convert_to(aggregate_id, 'SQL_ASCII'), 'escape') else aggregate_id end as aggregate_id,
+       case when unreadable and not exists (select from outbox_blocked b where b.aggregate_id = outbox.aggregate_id)
+            then encode(convert_to(aggregate_id, 'SQL_ASCII'), 'escape') else aggregate_id end as aggregate_id,
        case when unreadable then encode(convert_to(topic, 'SQL_ASCII'), 'escape') else topic end as topic,
        case when unreadable then 'unknown' else coalesce(event_type, payload ->> 'type', 'unknown') end as event_type,
        case when unreadable then '' else left(payload::text, 10000) end as payload,

@@ -1,8 +1,10 @@
 -- Reads at most $2 rows with ids up to $1, highest first, and returns the first $9 that match the filters: the
 -- state ($3), topic ($4), type ($5), aggregate ($6) and range of creation times ($7 and $8). A null filter matches
 -- every row. The text of an unreadable row is escaped or left out, because it may not be valid UTF-8.
+-- An aggregate id that is in outbox_blocked is readable.
 select id, event_id, created_at, state, blocked_by, headers ? 'outbox-binary-content-type' as is_binary,
-       case when unreadable then encode(convert_to(aggregate_id, 'SQL_ASCII'), 'escape') else aggregate_id end as aggregate_id,
+       case when unreadable and not exists (select from outbox_blocked b where b.aggregate_id = recent.aggregate_id)
+            then encode(convert_to(aggregate_id, 'SQL_ASCII'), 'escape') else aggregate_id end as aggregate_id,
        case when unreadable then encode(convert_to(topic, 'SQL_ASCII'), 'escape') else topic end as topic,
        case when unreadable then 'unknown' else coalesce(event_type, payload ->> 'type', 'unknown') end as event_type,
        case when unreadable then '' else left(payload::text, 200) end as payload

@@ -11,7 +11,8 @@ use tokio_postgres::{Client, Error as DbError, types::ToSql};
 use super::{FetchedRow, RowKey};
 use crate::statements::{Query, Statements};
 
-/// The prefix of an unreadable row's `last_error`. `parked.sql` recognises such rows by this prefix.
+/// The prefix of an unreadable row's `last_error`. The queries that show rows to operators recognise such rows by this
+/// prefix. Search the `.sql` files for it.
 const UNREADABLE: &str = "the row cannot be read";
 
 /// Runs the fetches of one claim.
