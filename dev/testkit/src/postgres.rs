@@ -1,4 +1,4 @@
-//! Creates a database for one test. The next test binary that uses the same server drops it.
+//! Creates a database for one test. On Linux, the next test binary of the same machine or container drops it.
 //!
 //! The database has two unusual defaults: repeatable read isolation, and a time zone 12:45 ahead of UTC. They expose
 //! code that relies on the usual defaults. The connections of the code under test inherit the unusual ones.

@@ -1,5 +1,7 @@
 //! Test databases must not accumulate on the shared Postgres server.
 
+#![cfg(target_os = "linux")]
+
 use tokio::process::Command;
 
 /// If this variable is set, the test only creates a database, and in it a replication slot of this name.
