@@ -110,12 +110,15 @@ impl Discovery {
                 }
             }
         }
-        // List the shop's subscriptions in the order of `shop::CONSUMERS`, which is the order that earlier releases
-        // printed.
+        Ok(())
+    }
+
+    /// Puts the shop's subscriptions in the order of `shop::CONSUMERS`. Earlier releases printed them in that order.
+    fn sorted(mut self) -> Self {
         self.subscriptions.sort_by_key(|one| {
             shop::CONSUMERS.iter().position(|known| *known == (&one.topic, &one.consumer))
         });
-        Ok(())
+        self
     }
 }
 
@@ -130,21 +133,20 @@ pub async fn subscriptions(
     for database in databases.all() {
         found.add(&mut pool, databases, database, topics, filter).await?;
     }
-    Ok(found.subscriptions)
+    Ok(found.sorted().subscriptions)
 }
 
-/// Finds all consumers in `databases`, and their [`subscriptions`]. The databases are searched concurrently, so that
-/// one that fails or does not answer hides no other.
+/// Finds all consumers in `databases`, and their [`subscriptions`]. It searches the databases concurrently.
+/// If a database fails or does not answer, the result still has the consumers of the other databases.
 pub async fn discover(databases: &Databases, topics: &[String]) -> Discovery {
-    // The shop's consumers are known without a connection. They stay in one group, which keeps them sorted.
-    let groups = databases.all().chunk_by(|a, b| databases.is_shop() || Pool::shares_connection(a, b));
+    let groups = databases.all().chunk_by(Pool::shares_connection);
     let mut all = Discovery::default();
     for found in join_all(groups.map(|schemas| discover_in(schemas, databases, topics))).await {
         all.subscriptions.extend(found.subscriptions);
         all.inboxes.extend(found.inboxes);
         all.errors.extend(found.errors);
     }
-    all
+    all.sorted()
 }
 
 /// Searches the `schemas` of one database in turn. It stops after a timeout, or after [`MAX_DISCOVERY_ERRORS`] errors.
@@ -273,8 +275,8 @@ impl Queue {
         self.letters.extract_if(.., |letter| is_selected(letter)).collect()
     }
 
-    /// Sends `letters` back to their original topics. Each one that Kafka acks is recorded as redriven in the
-    /// consumer's database.
+    /// Sends `letters` back to their original topics. After Kafka acknowledges a record, the consumer's database
+    /// stores the redrive.
     pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
         let all: Vec<&DeadLetter> = letters.iter().collect();
         let outcome = messaging::redrive(&self.kafka, &all, TIMEOUT).await?;
@@ -301,7 +303,7 @@ impl Queue {
         let mut expired =
             inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
         // Read the dead letter topic after the inbox, and include dead letters that were already redriven. Otherwise a
-        // dead letter whose redrive is in progress could be mistaken for one that Kafka has deleted.
+        // dead letter could appear to be deleted from Kafka while its redrive is in progress.
         let stored = messaging::dead_letters(&self.kafka, &self.topic, &BTreeSet::new(), TIMEOUT).await?;
         expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
         Ok(expired)
