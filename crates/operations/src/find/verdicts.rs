@@ -55,8 +55,7 @@ pub(super) async fn add(
     let Discovery { subscriptions, inboxes, mut errors } =
         dead_letters::discover(databases, &dead_letters::topics(kafka).await?).await;
     for subscription in &subscriptions {
-        let added = add_verdicts(subscription, Evidence::DeadLetters(kafka), events).await;
-        errors.extend(added.context(describe(subscription)).err());
+        errors.extend(add_or_skip(subscription, Evidence::DeadLetters(kafka), events).await);
     }
     // A consumer without a dead letter topic is recognised by its inbox and its committed offsets.
     let topics: BTreeSet<&String> =
@@ -71,19 +70,23 @@ pub(super) async fn add(
         for topic in others {
             let evidence = if consumed.contains(&topic) { Evidence::Offsets } else { Evidence::InboxOnly };
             let subscription = Subscription { database: database.clone(), topic, consumer: consumer.clone() };
-            let added = add_verdicts(&subscription, evidence, events).await;
-            errors.extend(added.context(describe(&subscription)).err());
+            errors.extend(add_or_skip(&subscription, evidence, events).await);
         }
     }
     Ok(errors)
 }
 
-fn describe(subscription: &Subscription) -> String {
-    format!("{} in {}", subscription.consumer, subscription.database.name)
+/// Calls [`add_verdicts`]. If that fails, returns an error that names the consumer and its database.
+async fn add_or_skip(
+    subscription: &Subscription,
+    evidence: Evidence<'_>,
+    events: &mut [Event],
+) -> Option<Error> {
+    let added = add_verdicts(subscription, evidence, events).await;
+    added.context(format!("{} in {}", subscription.consumer, subscription.database.name)).err()
 }
 
-/// Finds what the subscription's consumer did with each event of the subscription's topic, and adds that outcome to the
-/// event.
+/// Adds the consumer's outcome to each event of the subscription's topic.
 async fn add_verdicts(
     subscription: &Subscription,
     evidence: Evidence<'_>,
