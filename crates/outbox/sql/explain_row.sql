@@ -1,4 +1,4 @@
--- Returns the state of the row with id $1, the outbox_blocked entry of its aggregate, and who has paused the outbox.
+-- Returns the state of the row with id $1. Also returns its aggregate's outbox_blocked entry and the outbox's pause.
 -- rows_ahead counts at most 100,000 rows. The aggregate id and topic of an unreadable row are escaped, because they may
 -- not be valid UTF-8. An aggregate id that is in outbox_blocked is readable.
 -- shard_is_locked is set for a session that is read-only or lacks UPDATE on outbox_shard. It relies on a row lock

@@ -68,7 +68,7 @@ pub(crate) struct QueueSelector {
 }
 
 impl QueueSelector {
-    /// Reads the dead letters in the selected topics, except those that have been redriven or discarded.
+    /// Reads the selected dead letter topics. Skips the records that an operator has redriven or discarded.
     async fn open(&self) -> anyhow::Result<Vec<Queue>> {
         let databases = match (&self.url, &self.source) {
             (Some(url), _) => Databases::Own(vec![Database::at(url).context("--url")?]),

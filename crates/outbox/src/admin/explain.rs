@@ -24,7 +24,7 @@ pub struct Explanation {
     /// process that holds any shard lock. A process's client address is included if the current database role may see
     /// it.
     pub held_by: Option<String>,
-    /// Who paused the outbox and why, or `None` if the outbox is not paused.
+    /// The author of the pause and the reason for it. It is `None` unless the outbox is paused.
     pub paused: Option<String>,
     /// The id of the earlier row that blocks this row's aggregate, if there is one.
     pub waits_for: Option<i64>,
