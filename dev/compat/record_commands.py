@@ -21,6 +21,8 @@ SAMPLES = {
     "BACKLOG": "2000",
     "BATCH_SIZE": "100",
     "CONFIG": "settings.toml",
+    "ID": "1",
+    "LIMIT": "10",
     "LINES": "latte=2",
     "MS": "10",
     "OF": "inventory-service",

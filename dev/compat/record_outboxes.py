@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any
 
 from confluent_kafka import Consumer, TopicPartition
@@ -24,14 +25,24 @@ OLD_TABLE = """
     create table outbox (id bigserial primary key, aggregate_id text not null, topic text not null,
                          payload jsonb not null, created_at timestamptz not null default now(),
                          published_at timestamptz)"""
+CONNECTOR = """
+    table.include.list = public.events
+    key.converter = org.apache.kafka.connect.storage.StringConverter
+    value.converter = org.apache.kafka.connect.json.JsonConverter
+    value.converter.schemas.enable = false
+    transforms = outbox
+    transforms.outbox.type = io.debezium.transforms.outbox.EventRouter
+    transforms.outbox.route.topic.replacement = ${routedByValue}
+    transforms.outbox.table.expand.json.payload = true
+    transforms.outbox.table.fields.additional.placement = type:header:kind"""
 
 
 class Outbox:
-    def __init__(self, shop: Shop, binaries: Path, name: str) -> None:
+    def __init__(self, shop: Shop, binaries: Path, release: str, name: str) -> None:
         self.shop = shop
         self.binaries = binaries
-        self.name = f"compat-{name}"
-        self.topic = f"compat.{name}"
+        self.name = f"compat-{release}-{name}"
+        self.topic = f"compat-{release}.{name}"
         self.url = shop.database_url(name)
         self.env = {"DATABASE_URL": self.url, "KAFKA_BROKERS": shop.brokers, "USER": "operator"}
         self.env["BREW__ADMIN__ADDRESS"] = "127.0.0.1:0"
@@ -46,6 +57,10 @@ class Outbox:
 
     def migrate(self, options: str = "") -> None:
         self.run(PUBLISHER, f"migrate --name {self.name} {options}")
+
+    def bridge(self, *arguments: str) -> None:
+        self.env["DATABASE_URL"] += "?schema=box"
+        run(self.binaries / PUBLISHER, "bridge", "--name", self.name, *arguments, env=self.env)
 
     def append(self, count: int, aggregate: str = "'cup-' || n % 2") -> None:
         self.sql(f"""
@@ -111,6 +126,49 @@ def append_bytes(outbox: Outbox) -> None:
     outbox.sql(events)
 
 
+def bridge_polled_table(outbox: Outbox) -> None:
+    """The key and the type contain parentheses, which a later release must not mistake for the template's."""
+    insert = "insert into events (cup, size) values ('cup-1', 1)"
+    outbox.sql(f"create table events (id serial primary key, cup text, size integer, sent_at timestamptz); {insert}")
+    outbox.bridge(
+        *("--table", "events", "--key", "(cup)::text", "--topic", f"'{outbox.topic}'", "--id", "id"),
+        *("--payload", "jsonb_build_object('size', events.size)", "--type", "'cup.(filled'"),
+        *("--pending", "sent_at is null", "--order-by", "id", "--done", "sent_at = now()"),
+    )
+    outbox.drain()
+    outbox.sql(insert)
+
+
+def bridge_debezium_table(outbox: Outbox) -> None:
+    outbox.sql("""
+        create table events (id uuid primary key default gen_random_uuid(), aggregatetype text not null,
+                             aggregateid text not null, type text not null, payload jsonb)""")
+    with NamedTemporaryFile("w", encoding="utf-8") as connector:
+        connector.write(CONNECTOR)
+        connector.flush()
+        outbox.bridge("--debezium", connector.name)
+    insert = f"""insert into events values (default, '{outbox.topic}', 'cup-1', 'filled', '{{"size": 1}}')"""
+    outbox.sql(insert)
+    outbox.drain()
+    outbox.sql(insert)
+
+
+def append_as_tenant(outbox: Outbox) -> None:
+    outbox.sql("create schema tenant_a")
+    outbox.env["DATABASE_URL"] += "?schema=tenant_*"
+    outbox.run(PUBLISHER, "migrate")
+    append = f"select tenant_a.outbox_append('cup-1', '{outbox.topic}', '{{}}')"
+    outbox.sql(append)
+    outbox.drain()
+    outbox.sql(append)
+
+
+def accept_and_append(outbox: Outbox) -> None:
+    outbox.migrate("--inbox")
+    outbox.sql("select inbox_accept_batch('cups', '{cup-1, 0b9f6c1e-5d0a-4c57-9f43-2a6e8d1b7c30}')")
+    outbox.append(2)
+
+
 def read_committed(brokers: str, topic: str, partitions: int) -> Iterator[dict[str, object]]:
     settings = {"bootstrap.servers": brokers, "group.id": "fixtures", "enable.partition.eof": "true"}
     with closing(Consumer(settings)) as client:
@@ -133,11 +191,15 @@ def main(binaries: Path, logs: Path, fixtures: Path) -> None:
         "exactly-once": crash_after_kafka_commit,
         "adopted": adopt,
         "binary": append_bytes,
+        "bridge": bridge_polled_table,
+        "debezium": bridge_debezium_table,
+        "tenant": append_as_tenant,
+        "inbox": accept_and_append,
     }
     with ExitStack() as cleanup:
         shop = Shop(cleanup, logs)
         for name, scenario in scenarios.items():
-            outbox = Outbox(shop, binaries, name)
+            outbox = Outbox(shop, binaries, fixtures.name, name)
             scenario(outbox)
             (fixtures / f"outboxes/{name}.sql").write_text(dump_database(outbox.url), encoding="utf-8")
             progress = read_committed(shop.brokers, f"brew.progress.{outbox.name}", PROGRESS_PARTITIONS)

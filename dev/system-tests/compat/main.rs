@@ -23,7 +23,7 @@ use tokio::{
 };
 
 /// The released commits, oldest first. Each has a folder of fixtures.
-const RELEASES: [&str; 2] = ["f8d4d0e", "b08a9ce"];
+const RELEASES: [&str; 3] = ["f8d4d0e", "b08a9ce", "e03927b"];
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns the path of a workspace binary. `make test` builds every binary into the same directory as the `brew`
