@@ -1,20 +1,22 @@
 //! Decides which databases and Kafka brokers an operator command connects to. The addresses come from environment
 //! variables, from a publisher's settings file, or from the locally running shop.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow};
 use cli_common::profile::{Addresses, Profile, shop_servers};
 use config::{Config, Environment, File, FileFormat};
 use database::ConnectionString;
+use futures::future::try_join_all;
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
-    shop::{DATABASES, SERVICES},
+    shop::{DATABASES, SERVICES, Servers},
 };
 use outbox::shared::outbox_outside_search_path;
 use secrecy::SecretString;
 use serde::Deserialize;
+use tokio_postgres::types::Type;
 
 #[derive(clap::Args)]
 pub(crate) struct Target {
@@ -62,22 +64,70 @@ pub(crate) async fn own_databases(
     Ok(Databases::Own(all))
 }
 
-/// Fails if the user seems to have left `?schema=` out of `DATABASE_URL`. The sign of this mistake is that some schema
-/// of the database has an outbox. The check always passes if the shop's databases are on the same server.
-async fn refuse_missing_schema(client: &tokio_postgres::Client) -> anyhow::Result<()> {
-    let has_shop = "select exists (select from pg_database where datname = 'order_service')";
-    if let Some(schema) = outbox_outside_search_path(client).await?
-        && !client.query_typed_one(has_shop, &[]).await?.try_get::<_, bool>(0)?
+/// Some tables of each of the shop's services, in the order of [`SERVICES`].
+const SHOP_TABLES: [&[&str]; 3] = [
+    &["menu", "orders", "order_lines"],
+    &["stock", "reservations", "reservation_lines"],
+    &["payments", "gateway_calls"],
+];
+
+/// What a database holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    /// The search path has no outbox and no inbox.
+    NoBrewTables,
+    /// The outbox or inbox of a user's own application.
+    Own,
+    /// The tables of the shop's service at this position in [`SERVICES`], in the database of that name.
+    Shop(usize),
+}
+
+async fn contents(client: &tokio_postgres::Client) -> anyhow::Result<Contents> {
+    let sql = "
+        select current_database()::text as name,
+               to_regclass('outbox_shard') is not null or to_regclass('processed_outbox_ids') is not null as has_brew,
+               array(select name from unnest($1::text[]) name where to_regclass(name) is not null) as tables";
+    let row = client.query_typed_one(sql, &[(&SHOP_TABLES.concat(), Type::TEXT_ARRAY)]).await?;
+    if !row.try_get::<_, bool>("has_brew")? {
+        return Ok(Contents::NoBrewTables);
+    }
+    let name: &str = row.try_get("name")?;
+    let tables: Vec<&str> = row.try_get("tables")?;
+    let is_service = |service: &usize| {
+        DATABASES[*service] == name && SHOP_TABLES[*service].iter().all(|table| tables.contains(table))
+    };
+    Ok((0..SERVICES.len()).find(is_service).map_or(Contents::Own, Contents::Shop))
+}
+
+/// Fails if a database that has one of the shop's names belongs to another application. A database that cannot be
+/// reached passes, because the command reports that if it needs the database.
+async fn refuse_foreign_database(servers: &Servers, name: &str) -> anyhow::Result<()> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let url = servers.database_url(name)?;
+    let read = async { contents(&operations::connect(&url).await?).await };
+    if !servers.overrides.contains_key(name)
+        && let Ok(Ok(Contents::Own)) = tokio::time::timeout(TIMEOUT, read).await
     {
-        anyhow::bail!("there is no outbox in the search path; add ?schema={schema} to DATABASE_URL");
+        anyhow::bail!(
+            "DATABASE_URL has no outbox or inbox, and the database {name} is not the shop's; correct DATABASE_URL"
+        );
     }
     Ok(())
 }
 
+/// Returns the shop's databases, starting with that of the service at position `default` in [`SERVICES`].
+fn shop_databases(servers: &Servers, default: usize) -> anyhow::Result<Vec<Database>> {
+    let database = |(name, database): (&str, _)| {
+        anyhow::Ok(Database { name: name.to_owned(), url: servers.database_url(database)? })
+    };
+    let mut all = SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<Vec<_>>>()?;
+    all[..=default].rotate_right(1);
+    Ok(all)
+}
+
 impl Target {
     /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists. If the file
-    /// lists none, `DATABASE_URL` is used. Without `--config`, the default is the shop's databases. But if
-    /// `DATABASE_URL` points to a different database that has Brew's tables, that database is returned instead.
+    /// lists none, `DATABASE_URL` is used. Without `--config`, `DATABASE_URL` decides, or else the local shop.
     pub(crate) async fn databases(&self) -> anyhow::Result<Databases> {
         if self.config.is_some() {
             let sources = self.settings()?.sources.into_iter().filter(|(name, _)| name != "_");
@@ -97,29 +147,44 @@ impl Target {
             }
             return own_databases(all).await;
         }
-        if let Ok(url) = std::env::var("DATABASE_URL") {
-            if ConnectionString::schema_pattern(&url).is_some() {
-                return own_databases([Database::at(&url)?]).await;
-            }
-            let is_own = "
-                select (to_regclass('outbox_shard') is not null or to_regclass('processed_outbox_ids') is not null)
-                       and current_database() not in ('order_service', 'inventory_service', 'payment_service')";
-            match operations::connect(&url).await {
-                Ok(client) if client.query_typed_one(is_own, &[]).await?.try_get(0)? => {
-                    return Ok(Databases::Own(vec![Database::at(&url)?]));
+        match std::env::var("DATABASE_URL") {
+            Ok(url) => self.databases_at(&url).await,
+            Err(_) => Ok(Databases::Shop(shop_databases(&shop_servers(&self.profile)?, 0)?)),
+        }
+    }
+
+    /// Returns the database at `url` if it has Brew's tables. If it is one of the shop's, the shop's other databases
+    /// follow it. A database without Brew's tables only tells which server has the shop.
+    async fn databases_at(&self, url: &str) -> anyhow::Result<Databases> {
+        if ConnectionString::schema_pattern(url).is_some() {
+            return own_databases([Database::at(url)?]).await;
+        }
+        let has_addresses = Addresses::find(&self.profile)?.is_some();
+        match operations::connect(url).await {
+            Ok(client) => match contents(&client).await? {
+                Contents::Shop(service) if has_addresses => {
+                    let mut all = shop_databases(&shop_servers(&self.profile)?, service)?;
+                    if Addresses::from_environment().is_none() {
+                        url.clone_into(&mut all[0].url);
+                    }
+                    return Ok(Databases::Shop(all));
                 }
-                Ok(client) => refuse_missing_schema(&client).await?,
-                Err(error) if Addresses::find(&self.profile)?.is_none() => {
-                    return Err(error).context("cannot connect to DATABASE_URL");
+                Contents::Shop(_) | Contents::Own => return Ok(Databases::Own(vec![Database::at(url)?])),
+                Contents::NoBrewTables => {
+                    if let Some(schema) = outbox_outside_search_path(&client).await? {
+                        anyhow::bail!(
+                            "there is no outbox in the search path; add ?schema={schema} to DATABASE_URL"
+                        );
+                    }
                 }
-                Err(_) => {}
-            }
+            },
+            Err(error) if !has_addresses => return Err(error).context("cannot connect to DATABASE_URL"),
+            Err(_) => {}
         }
         let servers = shop_servers(&self.profile)?;
-        let database = |(name, database): (&str, _)| {
-            Ok(Database { name: name.to_owned(), url: servers.database_url(database)? })
-        };
-        Ok(Databases::Shop(SERVICES.into_iter().zip(DATABASES).map(database).collect::<anyhow::Result<_>>()?))
+        try_join_all(DATABASES[..SERVICES.len()].iter().map(|name| refuse_foreign_database(&servers, name)))
+            .await?;
+        Ok(Databases::Shop(shop_databases(&servers, 0)?))
     }
 
     /// Returns the Kafka options. With `--config`, the brokers come from that file, or else from `KAFKA_BROKERS`.

@@ -70,7 +70,7 @@ impl Databases {
         matches!(self, Self::Shop(_))
     }
 
-    /// Returns the database called `name`. If `name` is `None`, the default is order-service's database for the shop.
+    /// Returns the database called `name`. If `name` is `None`, the default is the shop's first database.
     /// Any other application has a default only if it has a single database. `option` is the command-line option or
     /// form field that supplies `name`. Only error messages use `option`.
     pub fn select(&self, name: Option<&str>, option: &str) -> Result<Database> {

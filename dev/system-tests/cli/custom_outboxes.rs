@@ -118,3 +118,29 @@ async fn brewctl_suggests_adding_the_outbox_schema_to_a_database_url_that_lacks_
     let error = brew("outbox status", &[("DATABASE_URL", &database.url)]).await.unwrap_err();
     assert!(error.contains("add ?schema=box to DATABASE_URL"), "{error}");
 }
+
+#[tokio::test]
+async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_the_shop() {
+    let Some(server) = testkit::Server::if_any().await else { return };
+    let plain = server.database(Vec::new()).await;
+    let mut databases = Vec::new();
+    for name in ["order_service", "payment_service"] {
+        plain.execute(&format!("create database {name}")).await;
+        let database = testkit::TestDatabase { url: plain.url.replace(plain.name(), name) };
+        outbox::install(&database.client().await, &outbox::migrations("own"), None).await.unwrap();
+        databases.push(database);
+    }
+    let [orders, payments] = &databases[..] else { unreachable!() };
+    let brokers = testkit::kafka().brokers;
+    let run =
+        async |command, url: &str| brew(command, &[("DATABASE_URL", url), ("KAFKA_BROKERS", &brokers)]).await;
+    let paused = "select count(paused_at) from outbox_control";
+
+    assert!(run("outbox pause", &plain.url).await.unwrap_err().contains("order_service is not the shop's"));
+    for tables in ["", "create table payments (); create table gateway_calls ()"] {
+        payments.execute(tables).await;
+        run("outbox pause", &payments.url).await.unwrap();
+        assert_eq!([orders.number(paused).await, payments.number(paused).await], [0, 1], "{tables}");
+        run("outbox resume", &payments.url).await.unwrap();
+    }
+}
