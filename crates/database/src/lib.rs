@@ -8,6 +8,8 @@ mod decider;
 mod failure;
 mod gate;
 mod gauge;
+#[doc(hidden)]
+pub mod internal;
 mod migrate;
 mod primary;
 pub mod session;
@@ -17,10 +19,12 @@ use std::{collections::BTreeMap, pin::Pin, time::Duration};
 use opentelemetry::{KeyValue, global, metrics::AsyncInstrument};
 use sea_orm::{
     ConnAcquireErr, ConnectOptions, Database, DatabaseConnection, DbErr, RuntimeErr,
-    sqlx::{self, ConnectOptions as _, Connection, PgConnection, postgres::PgConnectOptions},
+    sqlx::{self, ConnectOptions as _, Connection, PgConnection, Row, postgres::PgConnectOptions},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
+
+use internal::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema};
 
 pub use compat::*;
 pub use connection_string::{ConnectionString, ConnectionStringError};
@@ -121,6 +125,7 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
     let servers = urls.iter().map(|url| url.parse().map(adjust).map_err(|_| Error::Url));
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
     let needs_primary = parsed.needs_primary();
+    let schema = WantedSchema::of(&parsed);
     if let Some(mut password) = parsed.rotating_password() {
         let unreadable = |error: credentials::Error| RuntimeErr::Internal(error.to_string());
         password.secret().await.map_err(unreadable).map_err(DbErr::Conn)?;
@@ -141,8 +146,9 @@ async fn open(options: &Options, settings: BTreeMap<&str, &str>) -> Result<Datab
         .map_sqlx_postgres_opts(adjust)
         .map_sqlx_postgres_pool_opts(move |pool| {
             let configure = configure.clone();
+            let schema = schema.clone();
             pool.after_connect(move |connection, _| {
-                Box::pin(prepare(connection, configure.clone(), needs_primary))
+                Box::pin(prepare(connection, configure.clone(), needs_primary, schema.clone()))
             })
             .after_release(move |connection, _| Box::pin(responds(connection, needs_primary)))
         })
@@ -160,11 +166,22 @@ fn adjust(server: PgConnectOptions) -> PgConnectOptions {
     server.extra_float_digits(None).application_name(&name).disable_statement_logging()
 }
 
-/// Prepares a new connection by running `sql`. If `needs_primary` is set, first checks that the server accepts writes.
-/// If either step fails, the pool closes the connection and opens another.
-async fn prepare(connection: &mut PgConnection, sql: String, needs_primary: bool) -> Result<(), sqlx::Error> {
+/// Prepares a new connection by running `sql`. First checks that the session has reached `schema`, and with
+/// `needs_primary` that the server accepts writes. If a step fails, the pool closes the connection and opens another.
+async fn prepare(
+    connection: &mut PgConnection,
+    sql: String,
+    needs_primary: bool,
+    schema: Option<WantedSchema>,
+) -> Result<(), sqlx::Error> {
     if needs_primary {
         primary::require(&mut *connection).await?;
+    }
+    if let Some(schema) = schema {
+        let state = sqlx::Executor::fetch_one(&mut *connection, SCHEMA_STATE).await?;
+        if !schema.is_reached(state.try_get(0)?, state.try_get(1)?) {
+            return Err(sqlx::Error::Configuration(format!("the connection must {UNREACHED_SCHEMA}").into()));
+        }
     }
     sqlx::Executor::execute(connection, sqlx::AssertSqlSafe(sql)).await.map(drop)
 }

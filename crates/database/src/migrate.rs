@@ -12,7 +12,7 @@ use sea_orm_migration::{
 use secrecy::ExposeSecret;
 use tokio::time::Instant;
 
-use crate::{ConnectionString, Error, Failure, Options, failure, open, session};
+use crate::{ConnectionString, Error, Failure, Options, SCHEMA_STATE, WantedSchema, failure, open, session};
 
 /// A schema change and the SQL that reverts it.
 #[derive(Debug, Clone)]
@@ -108,7 +108,9 @@ pub async fn migrate_and_grant(
 ) -> Result<(), Error> {
     let db = open(options, session::SETTINGS.into()).await?;
     let url: ConnectionString = options.url.expose_secret().parse().map_err(|_| Error::Url)?;
-    if let Some(schema) = url.get("schema") {
+    let state = db.query_one_raw(Statement::from_string(DbBackend::Postgres, SCHEMA_STATE)).await?;
+    let current: Option<String> = state.map(|row| row.try_get_by_index(0)).transpose()?.flatten();
+    if let Some(schema) = WantedSchema::resolve(&url, current.as_deref()) {
         create_schema(&db, schema, &migrations).await?;
     }
     migrate_with_retries(&db, migrations, grants).await?;

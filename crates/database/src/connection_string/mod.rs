@@ -4,6 +4,7 @@
 //! It follows [libpq](https://www.postgresql.org/docs/current/libpq-connect.html), and also accepts the URL schemes and
 //! parameter names of Prisma, JDBC, SQLAlchemy and sqlx. No error or warning quotes a secret.
 
+pub(crate) mod schema;
 mod syntax;
 
 use std::{collections::BTreeMap, str::FromStr};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use tokio_postgres::config::TargetSessionAttrs;
 
 use ConnectionStringError::Malformed;
+use schema::{AS_WRITTEN, WantedSchema};
 
 const MAX_BYTES: usize = 64 * 1024;
 
@@ -35,8 +37,8 @@ const TOKIO_POSTGRES_ONLY: [&str; 10] = [
     "tcp_user_timeout",
 ];
 const SQLX_ONLY: [&str; 1] = ["statement-cache-capacity"];
-const INTERPRETED: [&str; 6] =
-    ["gssencmode", "password_command", "password_file", "pgbouncer", "schema", "ssl"];
+const INTERPRETED: [&str; 7] =
+    ["gssencmode", "password_command", "password_file", "pgbouncer", "schema", AS_WRITTEN, "ssl"];
 
 /// The environment variable that supplies each parameter if the connection string does not set it.
 const VARIABLES: [(&str, &str); 9] = [
@@ -255,7 +257,17 @@ impl ConnectionString {
             "ssl-ca" | "ssl-root-cert" => "sslrootcert",
             "ssl-cert" => "sslcert",
             "ssl-key" => "sslkey",
-            "currentSchema" => "schema",
+            "currentSchema" => {
+                self.add("schema", schema::first_of_path(&value))?;
+                if self.get("schema") == Some(&value) {
+                    return Ok(());
+                }
+                AS_WRITTEN
+            }
+            "schema" if !value.is_empty() => {
+                self.0.remove(AS_WRITTEN);
+                name
+            }
             "keepalives_count" => "keepalives_retries",
             "gssencmode" if value == "require" => {
                 return Err(Malformed("not have gssencmode=require; use sslmode"));
@@ -320,8 +332,7 @@ impl ConnectionString {
     /// that schema followed by `further_schemas`. Poolers reject start-up options. Nothing is appended for
     /// `schema=public`, so that this value works through a pooler.
     fn options_with_search_path(&self, further_schemas: &str) -> Option<String> {
-        let schema = self.search_path_schema();
-        let path = schema.map(|schema| format!("\"{}\"{further_schemas}", schema.replace('"', "\"\"")));
+        let path = WantedSchema::of(self).map(|schema| schema.search_path() + further_schemas);
         let options = self.get("options").map(str::to_owned).into_iter();
         options
             .chain(path.map(|path| startup_option("search_path", &path)))
@@ -362,6 +373,8 @@ mod tests {
             ("postgres://u:p@h?application_name=a@b", "host", "h"),
             (" postgresql+psycopg://u@h/d \n", "dbname", "d"),
             ("jdbc:postgresql://h/d?currentSchema=app", "schema", "app"),
+            ("jdbc:postgresql://h/d?currentSchema=App,public", "schema", "app"),
+            ("jdbc:postgresql://h/d?currentSchema=%22$user%22,%20%22A,b%22", "schema", "A,b"),
             ("postgres://[::1]:5,two:6/d", "host", "::1,two"),
             ("postgres://%2Frun%2Fpg/d", "host", "/run/pg"),
             (r"host = h password='it\'s a b' dbname=d", "password", "it's a b"),

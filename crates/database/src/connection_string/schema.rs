@@ -1,0 +1,67 @@
+//! The schema that a connection string names, and the check that a session has reached it.
+
+use super::ConnectionString;
+
+/// The parameter that keeps a JDBC `currentSchema` whole. Version 1.1.0 took that text as the name of one schema, so an
+/// outbox may be installed under it.
+pub(super) const AS_WRITTEN: &str = "schema_as_written";
+
+/// The query whose two columns are the arguments of [`WantedSchema::is_reached`].
+pub const SCHEMA_STATE: &str = "select current_schema::text, current_setting('search_path')";
+
+/// Completes the sentence "the connection must ...".
+pub const UNREACHED_SCHEMA: &str = "reach the schema that its URL names, but a pooler has ignored the search_path. \
+    Connect to Postgres directly, or set the search_path of the role";
+
+/// Returns the first schema of JDBC's `currentSchema`, which is a whole `search_path`.
+pub(super) fn first_of_path(path: &str) -> String {
+    let mut is_quoted = false;
+    let entries = path.split(|character| {
+        is_quoted ^= character == '"';
+        character == ',' && !is_quoted
+    });
+    let name = |entry: &str| match entry.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None if entry.contains('*') => entry.to_owned(),
+        None => entry.to_ascii_lowercase(),
+    };
+    entries.map(str::trim).map(name).find(|name| !["", "$user"].contains(&&**name)).unwrap_or_default()
+}
+
+/// The schemas that a connection string can mean. The first one that exists holds Brew's tables. If none exists, the
+/// last one is created.
+#[derive(Debug, Clone)]
+pub struct WantedSchema(Vec<String>);
+
+impl WantedSchema {
+    /// Returns `None` if `url` leaves the login's search path unchanged.
+    #[must_use]
+    pub fn of(url: &ConnectionString) -> Option<Self> {
+        let names = match url.get(AS_WRITTEN) {
+            Some(written) => vec![written, url.get("schema").unwrap_or("public")],
+            None => vec![url.search_path_schema()?],
+        };
+        Some(Self(names.into_iter().map(str::to_owned).collect()))
+    }
+
+    /// Returns the schema in which to install. `current` is the session's `current_schema`.
+    #[must_use]
+    pub fn resolve<'u>(url: &'u ConnectionString, current: Option<&str>) -> Option<&'u str> {
+        url.get(AS_WRITTEN).filter(|written| Some(*written) == current).or(url.get("schema"))
+    }
+
+    pub(super) fn search_path(&self) -> String {
+        self.0.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect::<Vec<_>>().join(",")
+    }
+
+    /// Whether a session with this `current_schema` and `search_path` uses the schema, which need not exist yet. A
+    /// pattern needs no schema of its own.
+    #[must_use]
+    pub fn is_reached(&self, current: Option<&str>, search_path: &str) -> bool {
+        search_path.starts_with(&self.search_path())
+            || self
+                .0
+                .iter()
+                .any(|name| Some(name.as_str()) == current || name == search_path || name.contains('*'))
+    }
+}
