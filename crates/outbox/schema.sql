@@ -1,6 +1,6 @@
 -- The current outbox schema. Install an outbox with the migrations, and not with this file. A test checks that both
--- give the same schema. The `migrate` command runs this file only to restore objects that another tool has dropped (see
--- sql/repair.sql).
+-- give the same schema. The `migrate` command runs this file only to restore objects that another tool has dropped or
+-- changed (see sql/repair.sql).
 -- Unlike this file, the migrations also insert the rows of outbox_shard (64), outbox_lane (4) and each one-row table.
 -- The daily partitions, `outbox_YYYYMMDD`, are created by the migrations and by the publisher.
 
@@ -166,8 +166,56 @@ create table if not exists outbox_stream (
     swept_epochs bigint  not null default 0
 );
 
--- In each function's search_path, the first entry stands for the schema that holds the outbox. sql/repair.sql replaces
--- that entry with the actual schema.
+-- A function must use the tables of its own schema, also after that schema is renamed or copied. PL/pgSQL resolves
+-- names at run time, and a pinned search_path holds the schema's old name. Each public function therefore has an
+-- SQL-standard body, which Postgres stores with OIDs. It passes its schema's current name, `home`, to a helper whose
+-- name ends with `_in`. The helper's SET clause restores the caller's search_path afterwards. No body refers to a
+-- table by its OID, because that dependency would make DROP TABLE fail in other tools, such as `pg_restore --clean`.
+
+create or replace function outbox_append_in(
+    home text, aggregate_id text, topic text, payload jsonb, event_type text, headers jsonb
+) returns bigint language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    new_id bigint;
+    wrong text;
+    locked boolean;
+    writer xid8;
+    -- "$user" and public follow, for triggers that the owner of the database has added to the outbox.
+    path text := set_config('search_path', home || ', "$user", public, pg_temp', true);
+begin
+    -- PL/pgSQL prepares an expression in every transaction that reaches it, so each message has its own branch.
+    if length(aggregate_id) not between 1 and 255 then
+        wrong := format('aggregate_id must have 1 to 255 characters, and has %s', length(aggregate_id));
+    elsif length(topic) not between 1 and 249 or topic ~ '[^a-zA-Z0-9._-]' then
+        wrong := format('topic must be 1 to 249 of a-z, A-Z, 0-9, dot, underscore and hyphen, and is "%s"', topic);
+    elsif jsonb_typeof(headers) not in ('object', 'null') then
+        wrong := format('headers must be an object, and are of type %s', jsonb_typeof(headers));
+    elsif pg_column_size(headers) > 16384 then
+        wrong := format('headers must have at most 16384 bytes, and have %s', pg_column_size(headers));
+    end if;
+    if wrong is not null then
+        raise exception using errcode = 'check_violation', message = 'outbox_append: ' || wrong;
+    end if;
+    if jsonb_typeof(payload) = 'string' and payload #>> '{}' ~ '^\s*[{[]' then
+        raise warning 'outbox_append: the payload is a string that contains JSON, so it was probably encoded twice';
+    end if;
+    -- These are assignments because PERFORM would run each call as a separate query.
+    -- The cast to regclass fails if the table is missing, so the insert cannot reach an outbox later in the path.
+    locked := pg_advisory_xact_lock_shared(4711003, (home || '.outbox')::regclass::oid::int) is not null;
+    locked := pg_advisory_xact_lock(hashtextextended(aggregate_id, 1)) is not null;
+    writer := pg_current_xact_id();
+    insert into outbox (aggregate_id, topic, payload, event_type, headers)
+    values (aggregate_id, topic, payload,
+            -- Go and several ORMs send '' and JSON null for a missing value.
+            nullif(event_type, ''), coalesce(nullif(headers, 'null'), '{}'))
+    returning id into new_id;
+    return new_id;
+end
+$$;
+
+-- Returns the quoted name of the schema that holds these functions.
+create or replace function outbox_schema() returns text language sql stable
+return (pg_identify_object('pg_proc'::regclass, 'outbox_append_in'::regproc, 0)).schema;
 
 -- Appends an event. It locks the aggregate before it takes an id from the sequence, so an aggregate's ids are in commit
 -- order.
@@ -177,69 +225,34 @@ create or replace function outbox_append(
     payload jsonb,
     event_type text default null,
     headers jsonb default '{}'
-) returns bigint language plpgsql
-set search_path = public, "$user", public, pg_temp as $$
-declare
-    new_id bigint;
-    wrong text;
-    locked boolean;
-    writer xid8;
-begin
-    -- PL/pgSQL prepares an expression in every transaction that reaches it, so each message has its own branch.
-    if length(outbox_append.aggregate_id) not between 1 and 255 then
-        wrong := format('aggregate_id must have 1 to 255 characters, and has %s', length(outbox_append.aggregate_id));
-    elsif length(outbox_append.topic) not between 1 and 249 or outbox_append.topic ~ '[^a-zA-Z0-9._-]' then
-        wrong := format('topic must be 1 to 249 of a-z, A-Z, 0-9, dot, underscore and hyphen, and is "%s"',
-                        outbox_append.topic);
-    elsif jsonb_typeof(outbox_append.headers) not in ('object', 'null') then
-        wrong := format('headers must be an object, and are of type %s', jsonb_typeof(outbox_append.headers));
-    elsif pg_column_size(outbox_append.headers) > 16384 then
-        wrong := format('headers must have at most 16384 bytes, and have %s', pg_column_size(outbox_append.headers));
-    end if;
-    if wrong is not null then
-        raise exception using errcode = 'check_violation', message = 'outbox_append: ' || wrong;
-    end if;
-    if jsonb_typeof(outbox_append.payload) = 'string' and outbox_append.payload #>> '{}' ~ '^\s*[{[]' then
-        raise warning 'outbox_append: the payload is a string that contains JSON, so it was probably encoded twice';
-    end if;
-    -- These are assignments because PERFORM would run each call as a separate query.
-    locked := pg_advisory_xact_lock_shared(4711003, 'outbox'::regclass::oid::int) is not null;
-    locked := pg_advisory_xact_lock(hashtextextended(outbox_append.aggregate_id, 1)) is not null;
-    writer := pg_current_xact_id();
-    insert into outbox (aggregate_id, topic, payload, event_type, headers)
-    values (outbox_append.aggregate_id, outbox_append.topic, outbox_append.payload,
-            -- Go and several ORMs send '' and JSON null for a missing value.
-            nullif(outbox_append.event_type, ''), coalesce(nullif(outbox_append.headers, 'null'), '{}'))
-    returning id into new_id;
-    return new_id;
-end
-$$;
+) returns bigint language sql
+return outbox_append_in(outbox_schema(), aggregate_id, topic, payload, event_type, headers);
 
 -- Takes a single advisory lock that covers all aggregates and lasts until the transaction ends. The caller can then add
 -- any number of events with a plain INSERT, and each aggregate's ids stay in commit order.
 create or replace function outbox_lock_all_aggregates() returns void language sql
-set search_path = public, "$user", public, pg_temp as $$
-    select pg_advisory_xact_lock(4711003, 'outbox'::regclass::oid::int)
+return pg_advisory_xact_lock(4711003, (outbox_schema() || '.outbox')::regclass::oid::int);
+
+create or replace function outbox_binary_enabled_in(home text) returns boolean language plpgsql stable
+set search_path = pg_catalog, pg_temp as $$
+declare
+    is_enabled boolean;
+begin
+    execute format('select binary_payloads from %s.outbox_control', home::regnamespace) into is_enabled;
+    return is_enabled;
+end
 $$;
 
 -- Returns whether binary payloads are enabled. It is SECURITY DEFINER, because writers cannot read outbox_control.
 create or replace function outbox_binary_enabled() returns boolean language sql stable security definer
-set search_path = public, pg_temp as $$
-    select binary_payloads from outbox_control
-$$;
+set search_path = pg_catalog, pg_temp
+return outbox_binary_enabled_in(outbox_schema());
 
--- Appends an event with a binary payload, or a tombstone if the payload is null. The row stores the bytes as a base64
--- string, which the publisher decodes.
-create or replace function outbox_append_bytes(
-    aggregate_id text,
-    topic text,
-    payload bytea,
-    content_type text default null,
-    event_type text default null,
-    headers jsonb default '{}'
-) returns bigint language plpgsql
-set search_path = public, "$user", public, pg_temp as $$
+create or replace function outbox_append_bytes_in(
+    home text, aggregate_id text, topic text, payload bytea, content_type text, event_type text, headers jsonb
+) returns bigint language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
+    perform set_config('search_path', home || ', pg_temp', true);
     if not outbox_binary_enabled() then
         raise exception using errcode = 'object_not_in_prerequisite_state',
             message = 'outbox_append_bytes: binary payloads and tombstones are not enabled',
@@ -256,38 +269,50 @@ begin
 end
 $$;
 
--- Sets the name of the outbox. New rows store this name in their `source` column.
-create or replace function outbox_set_source(name text) returns void language plpgsql
-set search_path = public, "$user", public, pg_temp as $$
+-- Appends an event with a binary payload, or a tombstone if the payload is null. The row stores the bytes as a base64
+-- string, which the publisher decodes.
+create or replace function outbox_append_bytes(
+    aggregate_id text,
+    topic text,
+    payload bytea,
+    content_type text default null,
+    event_type text default null,
+    headers jsonb default '{}'
+) returns bigint language sql
+return outbox_append_bytes_in(outbox_schema(), aggregate_id, topic, payload, content_type, event_type, headers);
+
+create or replace function outbox_set_source_in(home text, name text) returns void language plpgsql
+set search_path = pg_catalog, pg_temp as $$
 begin
     if name !~ '^[a-z][a-z0-9-]{0,62}$' then
         raise exception 'outbox source % must match [a-z][a-z0-9-]{0,62}', quote_literal(name);
     end if;
-    execute format('alter table outbox alter column source set default %L', name);
+    execute format('alter table %s.outbox alter column source set default %L', home::regnamespace, name);
 end
 $$;
 
+-- Sets the name of the outbox. New rows store this name in their `source` column.
+create or replace function outbox_set_source(name text) returns void language sql
+return outbox_set_source_in(outbox_schema(), name);
+
 -- Returns the name of the outbox. New rows store this name in their `source` column.
 create or replace function outbox_source_name() returns text language sql stable
-set search_path = public, "$user", public, pg_temp as $$
-    select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)
-      from pg_attrdef d
-      join pg_attribute a on a.attrelid = d.adrelid and a.attnum = d.adnum
-     where d.adrelid = 'outbox'::regclass and a.attname = 'source'
-$$;
+return (select split_part(pg_get_expr(d.adbin, d.adrelid), '''', 2)
+          from pg_attrdef d
+          join pg_attribute a on a.attrelid = d.adrelid and a.attnum = d.adnum
+         where d.adrelid = (outbox_schema() || '.outbox')::regclass and a.attname = 'source');
 
--- A helper for migrations. Runs ALTER TABLE with `change` on the outbox, and on any daily table that is not yet
--- attached as a partition.
-create or replace function outbox_alter(change text) returns void language plpgsql
-set search_path = public, "$user", public, pg_temp as $$
+create or replace function outbox_alter_in(home text, change text) returns void language plpgsql
+set search_path = pg_catalog, pg_temp as $$
 declare
     part regclass;
 begin
+    perform set_config('search_path', home || ', "$user", public, pg_temp', true);
     for part in
-        select 'outbox'::regclass
+        select (home || '.outbox')::regclass
          union all
         select c.oid from pg_class c
-         where c.relnamespace = (select relnamespace from pg_class where oid = 'outbox'::regclass)
+         where c.relnamespace = home::regnamespace
            and c.relname ~ '^outbox_[0-9]{8}$' and c.relkind = 'r' and not c.relispartition
     loop
         execute format('alter table %s %s', part, change);
@@ -295,10 +320,20 @@ begin
 end
 $$;
 
+-- A helper for migrations. Runs ALTER TABLE with `change` on the outbox, and on any daily table that is not yet
+-- attached as a partition.
+create or replace function outbox_alter(change text) returns void language sql
+return outbox_alter_in(outbox_schema(), change);
+
+-- The helpers run with their caller's privileges, so granting them gives no access to the tables.
+grant execute on function outbox_schema, outbox_append_in, outbox_append_bytes_in, outbox_binary_enabled_in,
+    outbox_set_source_in, outbox_alter_in to public;
+
 -- When an aggregate is unblocked, adds its held rows to outbox_recalled, so that publishers fetch them again.
 create or replace function outbox_recall_waiting() returns trigger language plpgsql
-set search_path = public, "$user", public, pg_temp as $$
+set search_path = pg_catalog, pg_temp as $$
 begin
+    perform set_config('search_path', format('%I, pg_temp', tg_table_schema), true);
     insert into outbox_recalled (shard, id, created_at)
     select shard, id, created_at from outbox where aggregate_id = old.aggregate_id and held
         on conflict do nothing;
@@ -308,8 +343,9 @@ $$;
 
 -- Discards the watermarks after TRUNCATE.
 create or replace function outbox_begin_anew() returns trigger language plpgsql
-set search_path = public, "$user", public, pg_temp as $$
+set search_path = pg_catalog, pg_temp as $$
 begin
+    perform set_config('search_path', format('%I, pg_temp', tg_table_schema), true);
     delete from outbox_recalled;
     update outbox_bound set low = 0, life = life + 1;
     return null;

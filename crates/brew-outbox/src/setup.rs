@@ -22,9 +22,11 @@ const RETENTION_MS: i64 = 7 * 24 * 3600 * 1000;
 /// Returns an error if the URL or the name is invalid, or if the database reports an error. The database is unchanged
 /// in that case.
 pub async fn migrate(url: &str, name: &str) -> Result<(), Error> {
-    let parsed: database::ConnectionString = url.parse()?;
+    url.parse::<database::ConnectionString>()?;
     let migrations = [outbox::migrations(name), inbox::migrations()].concat();
-    Ok(outbox::install(&outbox::connect_to_primary(url).await?, &migrations, parsed.get("schema")).await?)
+    let client = outbox::connect_to_primary(url).await?;
+    let schema = outbox::internal::own_schema(&client, url).await?;
+    Ok(outbox::install(&client, &migrations, schema.as_deref()).await?)
 }
 
 /// Creates a topic unless it exists. The topic gets `kafka.partitions` partitions and a week's retention. Its

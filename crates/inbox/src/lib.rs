@@ -14,7 +14,8 @@
 //!
 //! [`run_pruner`] deletes the ids of events that can no longer be redelivered.
 //!
-//! Consumers in other languages use the same table through the SQL functions of `migrations/0005_sql_inbox.up.sql`.
+//! Consumers in other languages use the same table through the SQL functions that `migrations/0005_sql_inbox.up.sql`
+//! describes.
 
 mod blocked;
 mod compat;
@@ -138,9 +139,10 @@ pub fn is_blocked_reason(reason: &str) -> bool {
 #[must_use]
 pub fn migrations() -> Vec<Migration> {
     // Add `if not exists` to the migrations, so that they can run again on a database that was created from a
-    // schema-only dump. Such a database has the tables but no migration history.
+    // schema-only dump. Such a database has the tables but no migration history. A repair also runs them again.
     let repeatable = |migration: Migration| {
         let up = migration.up.replace("create table ", "create table if not exists ");
+        let up = up.replace("drop constraint ", "drop constraint if exists ");
         Migration { up: up.replace("create index ", "create index if not exists "), ..migration }
     };
     [
@@ -173,6 +175,15 @@ pub fn migrations() -> Vec<Migration> {
             "inbox_0006_create_offsets",
             include_str!("../migrations/0006_create_offsets.up.sql"),
             include_str!("../migrations/0006_create_offsets.down.sql"),
+        ),
+        Migration::new(
+            "inbox_0007_follow_the_schema",
+            include_str!("../migrations/0007_follow_the_schema.up.sql"),
+            // Reverting restores the functions of migration 0005.
+            concat!(
+                include_str!("../migrations/0005_sql_inbox.up.sql"),
+                include_str!("../migrations/0007_follow_the_schema.down.sql")
+            ),
         ),
     ]
     .map(repeatable)

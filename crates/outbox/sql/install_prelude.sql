@@ -1,8 +1,10 @@
     callers_path text := current_setting('search_path');
     callers_lock_timeout text := current_setting('lock_timeout');
     applied text[] := '{}';
+    applied_before text[];
     history text := 'seaql_migrations';
     record_version text;
+    compare_sql constant text := :compare;
 begin
 -- Every process that migrates this database takes this lock, so migrations run one at a time.
 perform pg_advisory_xact_lock(4711001);

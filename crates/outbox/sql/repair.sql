@@ -1,6 +1,6 @@
 
--- Restores the objects and rows that another tool has removed from an outbox. It works for every released version of
--- the outbox, and does not change any event.
+-- Restores the objects and rows that another tool has removed from an outbox or changed. It works for every released
+-- version of the outbox.
 -- A repair produces the current schema, so it records every outbox migration as applied.
 -- src/install/repair.rs replaces the placeholders that start with a colon.
 declare
@@ -10,14 +10,31 @@ declare
         quote_ident(current_schema)::regnamespace);
     version integer := (select count(*) from unnest(applied) name where name = any (:migrations));
     had_table boolean := to_regclass('outbox') is not null and not (:is_foreign_table);
-    had_sequence boolean := to_regclass('outbox_id_seq') is not null;
     is_damaged boolean := version = 0 and (had_table or to_regproc('outbox_set_source') is not null);
     fixed record;
     is_short boolean;
+    is_behind boolean;
+    lacks_column boolean := false;
     migration text;
+    expected constant text := :expected;
+    drift record;
+    newest record;
+    last_source text;
 begin
     if version > 0 then
-        execute 'select exists (' || :missing_objects || ')' into is_damaged using version;
+        for drift in execute compare_sql using expected, applied loop
+            is_damaged := is_damaged or drift.repair is not null;
+            lacks_column := lacks_column or drift.name like 'outbox.%' and drift.kind = 'column' and drift.change = 'is missing';
+            -- Move a table back first. The steps below would replace it with an empty one.
+            if drift.is_moved then
+                execute drift.repair;
+                had_table := to_regclass('outbox') is not null;
+            end if;
+        end loop;
+    end if;
+    if had_table and not is_damaged and has_table_privilege('outbox', 'select')
+       and has_sequence_privilege(to_regclass('outbox_id_seq'), 'select') then
+        execute :sequence_is_behind into is_damaged;
     end if;
     for fixed in select * from (values :fixed_rows) tables (name, size) loop
         if has_table_privilege(to_regclass(fixed.name), 'select') then
@@ -26,7 +43,8 @@ begin
         end if;
     end loop;
 
-    if is_damaged then
+    -- Only an operator knows whether a missing column was renamed or dropped, and the repair needs every column.
+    if is_damaged and not lacks_column then
         perform set_config('search_path', home::text, true);
         if had_table then
             lock table outbox in access exclusive mode;
@@ -43,16 +61,37 @@ begin
             add constraint outbox_decisions_action
                 check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
                                   'enable-binary', 'prune-adopted', 'rename')) not valid;
-        execute replace(:schema, 'search_path = public,', format('search_path = %s,', home));
+        execute :schema;
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then
             execute :set_source;
             -- Reset each lane's Kafka offset. A lane is a group of shards for exactly-once delivery. The offsets refer
             -- to a topic that is named after the outbox, and the outbox may now have another name.
             update outbox_lane set progress_offset = 0;
-        elsif not had_sequence then
-            alter table outbox
-                alter column id set default case when pg_current_xact_id() is not null then nextval('outbox_id_seq') end;
+        elsif outbox_source_name() is null and exists (select from outbox) then
+            select source into last_source from outbox order by id desc limit 1;
+            perform outbox_set_source(last_source);
+        elsif outbox_source_name() is null then
+            execute :set_source;
+        end if;
+        for drift in execute compare_sql using expected, :migrations loop
+            if drift.repair <> '' then
+                execute drift.repair;
+            end if;
+        end loop;
+
+        -- If the sequence is behind, an aggregate's new rows would overtake its older pending rows. Give those new
+        -- rows higher ids. Other rows keep their ids, because a consumer may already know them.
+        execute :sequence_is_behind into is_behind;
+        if is_behind then
+            select id, created_at into newest from outbox order by id desc limit 1;
+            update outbox o set id = id + newest.id
+             where created_at > newest.created_at and id <= (select last_value from outbox_id_seq)
+               and num_nonnulls(published_at, parked_at, discarded_at) = 0
+               and (id, created_at) not in (select outbox_id, created_at from outbox_blocked
+                                             union all select id, created_at from outbox_recalled)
+               and aggregate_id in (select aggregate_id from outbox
+                                     where created_at <= newest.created_at and published_at is null and discarded_at is null);
             perform setval('outbox_id_seq', max(id)) from outbox;
         end if;
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
-use tokio_postgres::types::Type;
+use tokio_postgres::{Client, types::Type};
 
 use crate::{
     Claim, Error, Leader, Mode, NewEvent, Progress, Session, StartedStream, StreamStart, StreamStatus,
+    install::{applied_migrations, drift::OUTBOX},
     lane::to_micros,
 };
 
@@ -277,4 +278,21 @@ impl Claim<'_> {
     pub fn moves_others(&self) -> bool {
         self.updates_blocks()
     }
+}
+
+/// Lists the missing tables, functions and triggers of the outbox, such as `table outbox_shard`.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
+    const MIGRATIONS_OF_FIRST_RELEASE: usize = 13;
+    let mut applied = applied_migrations(client).await?;
+    applied.extend(OUTBOX.migrations().into_iter().take(MIGRATIONS_OF_FIRST_RELEASE));
+    let drift = OUTBOX.compare(client, &applied).await?;
+    let name = |object: &str| match object.split_once(' ')? {
+        ("table" | "sequence" | "function", _) => Some(object.to_owned()),
+        ("trigger", name) => Some(format!("trigger {}", name.split_once('.')?.1)),
+        _ => None,
+    };
+    Ok(drift.iter().filter(|one| one.is_missing()).filter_map(|one| name(&one.object)).collect())
 }

@@ -2,19 +2,33 @@
 
 use std::time::Duration;
 
+use database::{
+    ConnectionString,
+    internal::{SCHEMA_STATE, UNREACHED_SCHEMA, WantedSchema},
+};
 use postgres_native_tls::TlsStream;
 use tokio_postgres::{Client, Config, Connection, Socket, config::TargetSessionAttrs};
 
 use crate::{Error, SessionOptions, tls};
 
 const OLDEST_POSTGRES: u32 = 14;
+/// The `application_name` by which a running publisher is recognised.
+pub(crate) const RELAY: &str = "brew-relay";
 
 /// Connects to the primary server with the timeouts that a relay uses. The connection ends when the client is dropped.
 ///
 /// # Errors
 /// Returns an error if the URL is invalid, or the server is unreachable, read-only or older than Postgres 14.
 pub async fn connect(options: &SessionOptions) -> Result<Client, Error> {
-    let (client, connection) = connect_undriven(options).await?;
+    connect_as(options, RELAY).await
+}
+
+/// Connects like [`connect`], with another `application_name`, which must start with `brew`.
+///
+/// # Errors
+/// Returns the same errors as [`connect`].
+pub async fn connect_as(options: &SessionOptions, application: &str) -> Result<Client, Error> {
+    let (client, connection) = connect_undriven(options, application).await?;
     tokio::spawn(drive(connection));
     Ok(client)
 }
@@ -49,6 +63,7 @@ pub(crate) async fn drive(connection: Connection<Socket, TlsStream<Socket>>) {
 /// Like [`connect`], but spawns no task for the connection. The caller must poll the returned `Connection`.
 pub(crate) async fn connect_undriven(
     options: &SessionOptions,
+    application: &str,
 ) -> Result<(Client, Connection<Socket, TlsStream<Socket>>), Error> {
     let connecting = connect_to(&options.url, |config| {
         config
@@ -58,7 +73,7 @@ pub(crate) async fn connect_undriven(
             .keepalives_retries(3)
             .tcp_user_timeout(options.keepalive)
             .target_session_attrs(TargetSessionAttrs::ReadWrite)
-            .application_name("brew-relay");
+            .application_name(application);
     });
     // tokio-postgres applies its timeout to each address of each host, and only until the socket is connected.
     // Authentication could hang indefinitely without this overall limit.
@@ -84,7 +99,8 @@ fn check_version(connection: &Connection<Socket, TlsStream<Socket>>) -> Result<(
 /// applies Brew's session settings. Behind a pooler, it does not.
 ///
 /// # Errors
-/// Returns an error if the URL is invalid, or the server is unreachable or refuses the connection.
+/// Returns an error if the URL is invalid, if the server is unreachable or refuses the connection, or if a
+/// pooler has ignored the URL's schema.
 pub async fn connect_to(
     url: &str,
     set: impl FnOnce(&mut Config),
@@ -92,12 +108,35 @@ pub async fn connect_to(
     let (mut config, tls) = tls::parse_url(url).await?;
     set(&mut config);
     let (client, mut connection) = config.connect(tls::connector(&tls).await?).await?;
-    let settings = database::session::session_sql();
+    let configure = async {
+        check_schema(&client, url).await?;
+        Ok::<_, Error>(configure_session(&client, &database::session::session_sql()).await?)
+    };
     tokio::select! {
-        configured = configure_session(&client, &settings) => configured?,
+        configured = configure => configured?,
         ended = &mut connection => return Err(ended.err().map_or(Error::StreamEnded, Error::from)),
     };
     Ok((client, connection))
+}
+
+/// Fails if the session would use another schema than `url` names, and so possibly another outbox.
+async fn check_schema(client: &Client, url: &str) -> Result<(), Error> {
+    let Some(schema) = url.parse().ok().as_ref().and_then(WantedSchema::of) else { return Ok(()) };
+    let state = client.query_typed_one(SCHEMA_STATE, &[]).await?;
+    match schema.is_reached(state.try_get(0)?, state.try_get(1)?) {
+        true => Ok(()),
+        false => Err(Error::Invalid { field: "the connection", rule: UNREACHED_SCHEMA }),
+    }
+}
+
+/// Returns the schema in which `url` installs an outbox. `client` must be connected to `url`.
+///
+/// # Errors
+/// Returns an error if the query fails.
+pub async fn own_schema(client: &Client, url: &str) -> Result<Option<String>, Error> {
+    let Ok(url) = url.parse::<ConnectionString>() else { return Ok(None) };
+    let state = client.query_typed_one(SCHEMA_STATE, &[]).await?;
+    Ok(WantedSchema::resolve(&url, state.try_get(0)?).map(str::to_owned))
 }
 
 /// Whether the client is connected directly to Postgres, and not through a pooler.

@@ -16,6 +16,8 @@ mod claim;
 mod compat;
 mod connection;
 mod install;
+#[doc(hidden)]
+pub mod internal;
 mod lane;
 mod maintenance;
 mod replicas;
@@ -51,7 +53,7 @@ pub use install::{
     adopt, grant_roles_sql, hidden_tables, install, install_sql,
     migrations::migrations,
     missing_migrations,
-    repair::{check_fixed_rows, has_foreign_table, is_inbox_only, missing_objects},
+    repair::{check_fixed_rows, has_foreign_table, is_inbox_only},
 };
 pub use lane::{CaughtUp, LANES, Progress, lane_of};
 pub use maintenance::{MaintenanceOptions, MaintenanceReport, maintain_partitions};

@@ -109,6 +109,12 @@ impl Session {
         Self::prepare(shared::connect(options).await?, options, true).await
     }
 
+    /// Starts a session on `client`, which must be connected to the URL of `options`.
+    #[doc(hidden)]
+    pub async fn on(client: Client, options: &SessionOptions) -> Result<Self, Error> {
+        Self::prepare(client, options, false).await
+    }
+
     async fn prepare(client: Client, options: &SessionOptions, is_shared: bool) -> Result<Self, Error> {
         let names_pooler =
             options.url.parse().is_ok_and(|url: database::ConnectionString| url.names_pooler());

@@ -82,7 +82,7 @@ pub async fn notify(
 /// # Errors
 /// Returns an error if the connection fails.
 pub async fn listen(options: &SessionOptions, wake: &Wake) -> Result<(), Error> {
-    let (client, mut connection) = connection::connect_undriven(options).await?;
+    let (client, mut connection) = connection::connect_undriven(options, connection::RELAY).await?;
     let mut messages = stream::poll_fn(move |context| connection.poll_message(context));
     let receive = async {
         while let Some(message) = messages.try_next().await? {

@@ -1,5 +1,5 @@
-//! Loads outboxes in which version 1.0.0 left pending rows. The current publisher must publish those rows, and send the
-//! same records that version 1.0.0 sent for them.
+//! Loads outboxes in which an earlier release left pending rows. The current publisher must publish those rows, and
+//! send the same records that the release sent for them.
 
 use std::time::Duration;
 
@@ -10,7 +10,16 @@ use tokio::time::Instant;
 
 use crate::{Brew, binary, brokers, fixture};
 
-const RELEASE: &str = "b08a9ce";
+/// A release that has fixtures of outboxes.
+#[derive(Clone, Copy)]
+struct Release {
+    commit: &'static str,
+    /// The start of the names of its topics and outboxes.
+    prefix: &'static str,
+}
+
+const V1_0: Release = Release { commit: "b08a9ce", prefix: "compat" };
+const V1_1: Release = Release { commit: "e03927b", prefix: "compat-e03927b" };
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
@@ -18,7 +27,7 @@ struct Records {
     progress: Vec<Stored>,
     /// The records that the topic held when the database was dumped.
     at_dump: Vec<Stored>,
-    /// The records that the topic held after version 1.0.0 had published the remaining rows.
+    /// The records that the topic held after the release had published the remaining rows.
     drained: Vec<Stored>,
 }
 
@@ -50,19 +59,26 @@ async fn produce(topic: &str, records: &[Stored]) {
 }
 
 /// Loads the fixture `name`, migrates it and publishes its pending rows. Asserts that the topic then holds the same
-/// records as with version 1.0.0, and returns the database.
-async fn finish(name: &str, delivery: &str) -> TestDatabase {
-    let (database, mut brew) = (testkit::database(Vec::new()).await, Brew::new());
-    database.execute(&fixture(RELEASE, &format!("outboxes/{name}.sql"))).await;
-    let records: Records = serde_json::from_str(&fixture(RELEASE, &format!("outboxes/{name}.json"))).unwrap();
-    let topic = format!("compat.{name}");
-    brew.env.insert("DATABASE_URL", database.url.clone());
-    brew.run(&format!("topics --topic {topic} --outbox compat-{name}")).await;
+/// records as with the release, and returns the database.
+async fn finish(Release { commit, prefix }: Release, name: &str) -> TestDatabase {
+    let database = testkit::database(Vec::new()).await;
+    let mut brew = Brew::new();
+    database.execute(&fixture(commit, &format!("outboxes/{name}.sql"))).await;
+    let records: Records = serde_json::from_str(&fixture(commit, &format!("outboxes/{name}.json"))).unwrap();
+    let topic = format!("{prefix}.{name}");
+    let url = match name {
+        "bridge" | "debezium" => format!("{}?schema=box", database.url),
+        "tenant" => format!("{}?schema=tenant_*", database.url),
+        _ => database.url.clone(),
+    };
+    brew.env.insert("DATABASE_URL", url.clone());
+    brew.run(&format!("topics --topic {topic} --outbox {prefix}-{name}")).await;
     produce(&topic, &records.at_dump).await;
-    produce(&format!("brew.progress.compat-{name}"), &records.progress).await;
+    produce(&format!("brew.progress.{prefix}-{name}"), &records.progress).await;
 
+    let delivery = if name == "exactly-once" { name } else { "at-least-once" };
     let env = [
-        ("DATABASE_URL", database.url.as_str()),
+        ("DATABASE_URL", url.as_str()),
         ("KAFKA_BROKERS", &brokers()),
         ("BREW__SOURCES__DEFAULT__DELIVERY", delivery),
     ];
@@ -78,30 +94,82 @@ async fn finish(name: &str, delivery: &str) -> TestDatabase {
     });
     assert!(records.drained.len() > records.at_dump.len());
     assert_eq!(sent.collect::<Vec<_>>(), records.drained);
-    assert_eq!(database.number("select count(*) - count(published_at) from outbox").await, 0);
+    assert_eq!(brew.json("outbox status").await[0]["pending"], 0);
     database
 }
 
 #[tokio::test]
 async fn outbox_in_cdc_mode_stays_in_cdc_mode_after_the_upgrade() {
-    let database = finish("cdc", "at-least-once").await;
-    assert_eq!(database.number("select count(*) from outbox_shard where streamed").await, 64);
+    for release in [V1_0, V1_1] {
+        let database = finish(release, "cdc").await;
+        assert_eq!(database.number("select count(*) from outbox_shard where streamed").await, 64);
+    }
 }
 
 /// The old release sent a batch to Kafka, but did not mark its rows as published.
 #[tokio::test]
 async fn exactly_once_publisher_sends_no_duplicates_after_the_upgrade() {
-    finish("exactly-once", "exactly-once").await;
+    for release in [V1_0, V1_1] {
+        finish(release, "exactly-once").await;
+    }
 }
 
 #[tokio::test]
 async fn outbox_converted_from_an_existing_table_keeps_its_old_rows_after_the_upgrade() {
-    let database = finish("adopted", "at-least-once").await;
-    assert_eq!(database.number("select keep_through_id from outbox_control").await, 6);
-    assert_eq!(database.number("select count(*) from outbox").await, 8);
+    for release in [V1_0, V1_1] {
+        let database = finish(release, "adopted").await;
+        assert_eq!(database.number("select keep_through_id from outbox_control").await, 6);
+        assert_eq!(database.number("select count(*) from outbox").await, 8);
+    }
 }
 
 #[tokio::test]
 async fn binary_payloads_and_tombstones_are_sent_with_the_same_bytes_after_the_upgrade() {
-    finish("binary", "at-least-once").await;
+    for release in [V1_0, V1_1] {
+        finish(release, "binary").await;
+    }
+}
+
+/// The new row has the same values as the fixture's last one, apart from its id.
+#[tokio::test]
+async fn bridge_maps_a_new_row_as_before_the_upgrade() {
+    for (name, insert) in [
+        ("bridge", "insert into public.events (cup, size) values ('cup-1', 1)"),
+        (
+            "debezium",
+            "insert into public.events select gen_random_uuid(), aggregatetype, aggregateid, type, payload
+               from public.events limit 1",
+        ),
+    ] {
+        let database = finish(V1_1, name).await;
+        database.execute(insert).await;
+        let shapes = "select count(distinct (aggregate_id, topic, payload, event_type, source, headers - 'id')) from box.outbox";
+        assert_eq!(database.number(shapes).await, 1, "{name}");
+        assert_eq!(
+            database.number("select count(distinct headers -> 'id') from box.outbox").await,
+            3,
+            "{name}"
+        );
+        assert_eq!(
+            database.number("select count(*) from pg_proc where proname ~ '^bridge_.*_map$'").await,
+            0
+        );
+    }
+}
+
+#[tokio::test]
+async fn tenant_keeps_its_name_after_the_upgrade() {
+    let database = finish(V1_1, "tenant").await;
+    database.execute("select tenant_a.outbox_append('cup-1', 'cups', '{}')").await;
+    assert_eq!(
+        database.number("select count(*) from tenant_a.outbox where source = 'default-tenant-a'").await,
+        3
+    );
+}
+
+#[tokio::test]
+async fn sql_inbox_still_knows_its_events_after_the_upgrade() {
+    let database = finish(V1_1, "inbox").await;
+    let accept = "select count(*) from inbox_accept_batch('cups', '{cup-1, 0b9f6c1e-5d0a-4c57-9f43-2a6e8d1b7c30, cup-2}')";
+    assert_eq!(database.number(accept).await, 1);
 }

@@ -10,6 +10,7 @@ mod bridge;
 mod doctor;
 mod error;
 mod migrate;
+mod names;
 mod output;
 mod publish;
 mod setup_cdc;

@@ -17,6 +17,7 @@ async fn main() -> anyhow::Result<()> {
     // Run `doctor` before the settings are loaded. It loads them itself, so that it can list invalid settings in its
     // report.
     if let Some(Command::Doctor { topic, json }) = &args.command {
+        runtime::fault::arm_from_env()?;
         let problems = doctor(args.config.as_deref(), topic, *json).await;
         anyhow::ensure!(problems == 0, "{problems} problem(s) found");
         return Ok(());

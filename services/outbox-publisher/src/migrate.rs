@@ -1,20 +1,24 @@
-//! `outbox-publisher migrate` and `await-schema`: create, adopt or wait for the outbox tables of every source.
+//! `outbox-publisher migrate` and `await-schema`: create, adopt, repair or wait for the outbox tables of every source.
 
 use std::time::Duration;
 
 use database::{ConnectionString, Migration};
-use outbox::{adopt::Table, shared::Schemas};
+use outbox::{
+    adopt::Table,
+    internal::{self, RepairedBridge, shell_word},
+    shared::Schemas,
+};
 use secrecy::ExposeSecret;
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
 use crate::{
     error::Error,
+    names,
     output::print_line,
     settings::{Settings, SourceSettings},
 };
 
-const MAX_NAME_LENGTH: usize = 63;
 const SCHEMA_POLL: Duration = Duration::from_millis(500);
 const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 
@@ -22,6 +26,11 @@ const SCHEMA_WAIT: Duration = Duration::from_secs(300);
 /// cannot detect how the table's writers get their ids.
 const ID_WARNING: &str = "writers must leave `id` to the column's default. A writer that calls nextval first, as JPA's \
     GenerationType.SEQUENCE does, is not supported: its events would be sent late and out of order";
+
+/// An installed inbox is upgraded and repaired even without `--inbox`, if it is this login's.
+const OWNS_INBOX: &str = "
+    select exists (select from pg_class where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
+           or exists (select from pg_proc where oid = to_regproc('inbox_accept') and pg_has_role(proowner, 'usage'))";
 
 pub(crate) const HIDDEN_TABLE_FIX: &str =
     "if the application uses that role, give Brew another schema, or set the role's search_path";
@@ -31,6 +40,9 @@ pub(crate) const HIDDEN_TABLE_FIX: &str =
 #[non_exhaustive]
 pub struct MigrateOptions {
     /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
+    ///
+    /// If another outbox of the database has the default name, or if a pattern matches several schemas, a number is
+    /// appended.
     #[arg(long)]
     pub name: Option<String>,
     /// Take over an existing table `outbox (id, aggregate_id, topic, payload, created_at, published_at)`.
@@ -45,6 +57,12 @@ pub struct MigrateOptions {
     /// With --inbox, create only the inbox. Use this for a service that consumes events but publishes none.
     #[arg(long, requires = "inbox", conflicts_with_all = ["adopt", "name"])]
     pub no_outbox: bool,
+    /// Grant this role what the publisher needs. Use this if the publisher has another login than `migrate`.
+    ///
+    /// With upkeep.enabled, the role also becomes the owner of the table outbox, so that it can maintain the partitions.
+    /// This login must then be a member of the role.
+    #[arg(long, value_name = "ROLE", conflicts_with = "no_outbox")]
+    pub publisher_role: Option<String>,
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -55,16 +73,27 @@ pub struct MigrateOptions {
 }
 
 impl MigrateOptions {
-    fn outbox_name(&self, source: &str) -> String {
-        let valid = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-        self.name.clone().unwrap_or_else(|| source.chars().take(MAX_NAME_LENGTH).map(valid).collect())
-    }
-
-    pub(crate) fn migrations(&self, source: &str) -> Vec<Migration> {
-        let mut all = if self.no_outbox { Vec::new() } else { outbox::migrations(&self.outbox_name(source)) };
-        all.extend(inbox::migrations().into_iter().filter(|_| self.inbox));
+    fn migrations(&self, outbox_name: &str, has_inbox: bool) -> Vec<Migration> {
+        let mut all = if self.no_outbox { Vec::new() } else { outbox::migrations(outbox_name) };
+        all.extend(inbox::migrations().into_iter().filter(|_| self.inbox || has_inbox));
         all
     }
+}
+
+/// Returns the name that the outbox of the source `source` gets if it is new. A name that was `given` is changed only
+/// for a tenant, because all tenants of a pattern get the same `--name`.
+pub(crate) async fn new_outbox_name(
+    client: &Client,
+    source: &str,
+    given: Option<&str>,
+) -> Result<String, outbox::Error> {
+    let wanted = given.map_or_else(|| names::derive(source), str::to_owned);
+    let is_tenant = source.contains('/');
+    let is_installed = "select to_regclass('outbox_default') is not null";
+    if given.is_some() && !is_tenant || client.query_typed_one(is_installed, &[]).await?.try_get(0)? {
+        return Ok(wanted);
+    }
+    Ok(names::unused(&wanted, &names::outboxes(client).await?))
 }
 
 /// Migrates the outbox of every source to this version's schema. A new outbox gets the name `name`.
@@ -85,8 +114,14 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
         if let Some((name, _)) = first.filter(|(_, source)| source.is_pattern()) {
             return Err(Error::of_source(name, "--sql needs one schema, not a pattern"));
         }
-        let migrations = options.migrations(first.map_or(crate::settings::DEFAULT_SOURCE, |(name, _)| name));
-        print_line(outbox::install_sql(&migrations, first.and_then(|(_, source)| schema(source)).as_deref()));
+        let source = first.map_or(crate::settings::DEFAULT_SOURCE, |(name, _)| name);
+        let migrations =
+            options.migrations(&options.name.clone().unwrap_or_else(|| names::derive(source)), false);
+        let schema = first.and_then(|(_, source)| schema(source));
+        print_line(outbox::install_sql(&migrations, schema.as_deref()));
+        if let Some(role) = &options.publisher_role {
+            print_line(internal::grant_publisher_sql(role, schema.as_deref(), settings.upkeep.enabled));
+        }
         return Ok(());
     }
     settings.validate()?;
@@ -122,15 +157,18 @@ async fn migrate_source(
     source: &SourceSettings,
     options: &MigrateOptions,
 ) -> Result<Vec<String>, outbox::Error> {
-    let client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
+    let url = settings.direct_session(source).url;
+    let mut client = outbox::connect_to_primary(&url).await?;
     if !options.no_outbox {
         warn_of_hidden_tables(&client, source).await?;
     }
-    let migrations = options.migrations(name);
+    let outbox_name = new_outbox_name(&client, name, options.name.as_deref()).await?;
+    let migrations =
+        options.migrations(&outbox_name, client.query_typed_one(OWNS_INBOX, &[]).await?.try_get(0)?);
     if options.adopt {
         let (found, verb) = match options.dry_run {
             true => (outbox::adopt::inspect(&client).await?, "would adopt"),
-            false => (outbox::adopt::adopt(&client, &options.outbox_name(name)).await?, "adopted"),
+            false => (outbox::adopt::adopt(&client, &outbox_name).await?, "adopted"),
         };
         match found {
             Table::Unsuitable(mut differences) => {
@@ -145,14 +183,45 @@ async fn migrate_source(
             _ => print_line(format_args!("{name}: the outbox is already Brew's")),
         }
     }
+    let mut drift = internal::drift(&client).await?;
+    drift.retain(|drift| !drift.object.starts_with("migration "));
     if options.dry_run {
         let missing = outbox::missing_migrations(&client, &migrations).await?;
         print_line(format_args!("{name}: would apply {} migration(s)", missing.len()));
-    } else {
-        outbox::install(&client, &migrations, schema(source).as_deref()).await?;
-        print_line(format_args!("{name}: the schema is up to date"));
+        drift.iter().for_each(|drift| print_line(format_args!("{name}: {drift}; fix: {}", drift.fix)));
+        return Ok(Vec::new());
     }
+    let schema = internal::own_schema(&client, &url).await?;
+    outbox::install(&client, &migrations, schema.as_deref()).await?;
+    if let Some(role) = &options.publisher_role {
+        internal::grant_publisher(&client, role, settings.upkeep.enabled).await?;
+        print_line(format_args!("{name}: the role {role} can publish"));
+    }
+    repair_bridges(&mut client, name).await?;
+    let remaining = internal::drift(&client).await?;
+    for repaired in drift.iter().filter(|drift| !drift.is_of_bridge() && !remaining.contains(drift)) {
+        print_line(format_args!("{name}: repaired: {repaired}"));
+    }
+    for drift in &remaining {
+        print_line(format_args!("{name}: warning: {drift}; fix: {}", drift.fix));
+    }
+    print_line(format_args!("{name}: the schema is up to date"));
     Ok(Vec::new())
+}
+
+/// A bridge that cannot be repaired is only reported, so that it does not stop a deployment. `doctor` still fails.
+async fn repair_bridges(client: &mut Client, name: &str) -> Result<(), outbox::Error> {
+    for RepairedBridge { table, problem, result } in internal::repair_bridges(client).await? {
+        print_line(match result {
+            Ok(_) => format!("{name}: repaired the bridge of {table}: {problem}"),
+            Err(error) => format!(
+                "{name}: warning: cannot repair the bridge of {table}: {}; use a login that owns both the table and \
+                 the outbox",
+                telemetry::chain(&error)
+            ),
+        });
+    }
+    Ok(())
 }
 
 /// Prints a warning for each hidden application table. A table is hidden if a Brew table with the same name comes
@@ -171,15 +240,10 @@ pub(crate) async fn warn_of_hidden_tables(
 /// Returns a message that suggests a `bridge` command. `words` are the command's arguments, which this function quotes
 /// for a POSIX shell.
 fn suggest(words: &[String]) -> String {
-    let quote = |word: &String| match word {
-        _ if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) => word.clone(),
-        _ if !word.contains(['"', '$', '`', '\\', '!']) => format!("\"{word}\""),
-        _ => format!("'{}'", word.replace('\'', r"'\''")),
-    };
     format!(
         "a bridge can publish from a table of any shape; add ?schema=brew to the database URL, check these guessed \
          values, and run:\n    outbox-publisher bridge {} --dry-run",
-        words.iter().map(quote).collect::<Vec<_>>().join(" ")
+        words.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" ")
     )
 }
 

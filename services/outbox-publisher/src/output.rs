@@ -1,8 +1,13 @@
-//! Prints command results to standard output.
+//! Prints a command's results and progress.
 
 use std::{fmt::Display, io::Write};
 
 /// Prints a line and ignores write errors, so that a closed pipe does not stop the publisher.
 pub(crate) fn print_line(text: impl Display) {
     let _ignored = writeln!(std::io::stdout().lock(), "{text}");
+}
+
+/// Prints a line to standard error, so that it does not mix with the results.
+pub(crate) fn print_progress(text: impl Display) {
+    let _ignored = writeln!(std::io::stderr().lock(), "{text}");
 }

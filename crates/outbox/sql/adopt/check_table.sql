@@ -48,7 +48,7 @@ select format('the function %s exists', p.oid::regprocedure)
 select 'the functions of an earlier Brew outbox remain; run: drop function ' || string_agg(p.oid::regprocedure::text, ', ')
   from pg_proc p, old
  where pronamespace = relnamespace and to_regproc('outbox_set_source') is not null
-   and proname ~ '^outbox_(append(_bytes)?|alter|begin_anew|binary_enabled|can_be_read|check_size|lock_all_aggregates|recall_waiting|set_source|source_name)$'
+   and proname = any (:functions)
 having count(*) > 0
  union all
 select 'the primary key is not id'

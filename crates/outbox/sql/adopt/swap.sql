@@ -49,9 +49,7 @@ begin
         select format('alter table %s set schema %s', oid::regclass, home)
           from pg_class where relnamespace = 'brew_adopt'::regnamespace and relkind in ('r', 'p')
          union all
-        select concat('alter function ' || oid::regprocedure || ' set '
-            || replace(proconfig[1], 'brew_adopt', home::text) || ';',
-                      format('alter function %s set schema %s', oid::regprocedure, home))
+        select format('alter function %s set schema %s', oid::regprocedure, home)
           from pg_proc where pronamespace = 'brew_adopt'::regnamespace)
     loop
         execute statement;

@@ -1,14 +1,23 @@
 -- Waits for the transactions that are writing to the application's table, copies the last pending rows and creates the
 -- trigger. New writers wait until this transaction ends, so every row is either copied or seen by the trigger.
+declare
+    outdated name;
 begin
     lock table {table} in share row exclusive mode;
-    perform {function}_copy(null);
+    perform {copy};
+    for outdated in
+        select tgname from pg_trigger t
+         where tgrelid = {table_literal}::regclass and (tgname = 'brew_bridge' or tgfoid = {function_literal}::regproc)
+           and not (tgfoid = {function_literal}::regproc and {is_current})
+    loop
+        execute format('drop trigger %I on %s', outdated, {table_literal});
+    end loop;
     if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge') then
         -- A deferred trigger takes the outbox id from the sequence at commit, when the writer holds all its locks.
         -- Transactions that lock the same row therefore get their ids in commit order. Brew's trigger needs no lock of
         -- its own for this.
         create constraint trigger brew_bridge after insert on {table} deferrable initially deferred
-            for each row execute function {function}();
+            for each row when ({condition}) execute function {function}();
     end if;
     -- Fire the trigger also in sessions with session_replication_role = replica.
     alter table {table} enable always trigger brew_bridge;

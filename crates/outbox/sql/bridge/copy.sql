@@ -8,15 +8,7 @@ declare
     brew_still_pending boolean;
     brew_copied bigint := 0;
 begin
-    -- Copy nothing if the bridge has no --done option. Also copy nothing if the trigger is already enabled, because the
-    -- trigger may have appended some of the pending rows. An appended row stays pending if --done failed, or if --done
-    -- was added to the mapping later.
-    if not {has_done} or (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
-                           where tgfoid = (select tgfoid from pg_trigger
-                                            where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge')) then
-        return 0;
-    end if;
-    if current_setting('transaction_isolation') <> 'read committed' then
+{check_caller}{check_table}    if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'copying the pending rows needs the isolation level read committed';
     end if;
     -- Rows with equal sort keys are copied in physical order, which is usually the order of insertion.
@@ -27,7 +19,7 @@ begin
         brew_table := brew_next.tableoid;
         brew_ctid := brew_next.ctid;
         insert into {schema}.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-        select * from {function}_map(brew_next.brew_source);
+        select * from {function}_event(brew_next.brew_source, {schema_literal});
         {done};
         if not found or brew_still_pending then
             raise exception '--done must make --pending false';

@@ -1,6 +1,6 @@
 -- Stores the table's name, and the columns that the mapping mentions, in a comment on the trigger function. The
--- `doctor` command compares the stored values with the catalog. For safety, `doctor` never runs or parses the mapping,
--- because the table's owner can change that SQL.
+-- `doctor` command compares the stored values with the catalog. It cannot let Postgres parse the mapping instead,
+-- because the table's owner can change that SQL, and parsing can run code.
 declare
     words text[] := array(
         select coalesce(replace(word[1], '""', '"'), lower(word[2]))

@@ -13,7 +13,7 @@ begin
     execute format('grant usage %s on schema %s to %s', case when not could_create then ', create' end, home, owner);
     for item in
         select oid::regprocedure as name from pg_proc
-         where pronamespace = home and proname in ('{name}', '{name}_map', '{name}_map_saved', '{name}_copy')
+         where pronamespace = home and proname in ({names})
     loop
         execute format('alter function %s owner to %s', item.name, owner);
         -- Revoke access from PUBLIC, and from any role that received it through default privileges.
@@ -21,6 +21,8 @@ begin
             select concat_ws(', ', 'public', string_agg(grantee::regrole::text, ', '))
               from pg_proc, aclexplode(proacl) where oid = item.name and grantee not in (0, owner)));
     end loop;
+    -- `doctor` calls this function with the publisher's login.
+    execute format('grant execute on function %s.{name}_pending to public', home);
     if not could_create then
         execute format('revoke create on schema %s from %s', home, owner);
     end if;

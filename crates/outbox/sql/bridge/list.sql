@@ -1,15 +1,38 @@
--- Lists the bridges of the outbox in the search path, with the state of their triggers and tables. A bridge's trigger
--- function stays in Brew's schema even if its trigger or its table is dropped.
-select format('%s.%I', pronamespace::regnamespace, proname) as function, obj_description(p.oid, 'pg_proc') as comment,
+-- Lists the bridges of the outbox in the search path, with the state of their functions, triggers and tables. A bridge's
+-- trigger function stays in Brew's schema even if its trigger or its table is dropped.
+with home as materialized (
+    select relnamespace as home from pg_class where oid = to_regclass('outbox_shard')),
+functions as materialized (
+    select oid, proname, proowner, prorettype, prosrc, prosecdef, proconfig
+      from pg_proc
+     where proname between 'bridge_' and 'bridgf' and pronamespace = (select home from home))
+select p.proname::text as name, quote_ident((select nspname from pg_namespace where oid = home)) as schema,
+       obj_description(p.oid, 'pg_proc') as comment,
+       (select jsonb_object_agg(substr(f.proname, length(p.proname) + 1), jsonb_build_object(
+                   'body', f.prosrc, 'is_definer', f.prosecdef, 'settings', coalesce(f.proconfig, '{}'),
+                   'has_same_owner', f.proowner = p.proowner and has_function_privilege(p.proowner, f.oid, 'execute')))
+          from functions f where starts_with(f.proname, p.proname)) as functions,
        quote_ident(nspname) || '.' || quote_ident(relname) as table,
-       exists (select from pg_trigger where tgfoid = p.oid and tgenabled in ('D', 'R')) as is_disabled,
-       relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid) as has_children,
-       relowner <> proowner as has_other_owner,
+       states && '{D, R}' as is_disabled,
+       states && '{O}' as skips_replica_sessions,
+       coalesce(:is_current, false) as is_current,
+       coalesce(relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid), false) as has_children,
+       coalesce(relowner <> p.proowner, false) as has_other_owner,
+       coalesce(pg_has_role(relowner, p.proowner, 'member'), false) as is_trusted,
+       coalesce(has_schema_privilege(p.proowner, home, 'usage')
+                and has_table_privilege(p.proowner, to_regclass('outbox'), 'insert')
+                and has_sequence_privilege(p.proowner, to_regclass('outbox_id_seq'), 'usage')
+                and has_function_privilege(p.proowner, to_regproc('outbox_binary_enabled'), 'execute'), false) as can_append,
        (select jsonb_object_agg(attname, typcategory)
-          from pg_attribute join pg_type t on t.oid = atttypid where attrelid = c.oid) as columns
-  from pg_proc p
-  left join (pg_trigger join pg_class c on c.oid = tgrelid join pg_namespace n on n.oid = relnamespace)
-         on tgfoid = p.oid and tgparentid = 0
- where pronamespace = (select relnamespace from pg_class where oid = to_regclass('outbox_shard'))
-   and proname ~ '^bridge_[a-z0-9_]*_[0-9a-f]{8}$' and prorettype = 'trigger'::regtype
- order by function
+          from pg_attribute join pg_type t on t.oid = atttypid where attrelid = c.oid) as columns,
+       p.proowner as owner
+  from functions p
+ cross join home
+  left join (pg_trigger t join pg_class c on c.oid = tgrelid join pg_namespace n on n.oid = relnamespace)
+         on tgfoid = p.oid and tgparentid = 0 and relpersistence <> 't'
+  -- The trigger of a partitioned table has a copy on each partition.
+ cross join lateral (select array(select tgenabled::text from pg_trigger
+                                   where tgfoid = p.oid and c.oid in (select tgrelid union select relid from pg_partition_ancestors(tgrelid)))
+                            as states) copies
+ where p.proname ~ '^bridge_[a-z0-9_]*_[0-9a-f]{8}$' and p.prorettype = 'trigger'::regtype
+ order by name, "table"

@@ -1,20 +1,47 @@
 -- The body of a bridge's trigger function. It runs once for each inserted row, when the writer's transaction commits.
+-- `migrate` and `doctor` read the next line.
+-- Generated from: {definition}
 declare
     brew_table oid := tg_relid;
-    brew_ctid tid := new.ctid;
+    brew_ctid tid;
+    brew_home text;
+    brew_is_trusted boolean;
+    brew_is_mapped boolean;
     brew_appended bigint;
     brew_still_pending boolean;
+    brew_key text;
+    brew_topic text;
+    brew_payload jsonb;
+    brew_event_id uuid;
+    brew_event_type text;
+    brew_headers jsonb;
+    {map_variables}
 begin
-    -- Ignore rows that arrive through logical replication, because their source database has already published them.
-    if current_setting('session_replication_role') = 'replica' then
-        perform from pg_stat_subscription where pid = pg_backend_pid();
-        if found then
-            return null;
-        end if;
+    -- Find this function's schema through the trigger, because another schema may have taken its name.
+    select (select (pg_identify_object('pg_proc'::regclass, tgfoid, 0)).schema
+              from pg_trigger where tgrelid = tg_relid and tgname = tg_name),
+           (select pg_has_role(relowner, current_user, 'member') from pg_class where oid = tg_relid)
+      into brew_home, brew_is_trusted;
+    -- A role with EXECUTE could attach this function to its own table, whose column types run that role's code. So the
+    -- table's owner must already have this function's privileges. The exception keeps writers working after ALTER TABLE
+    -- OWNER: the table has the bridged name, its owner could not have attached the function, and no superuser is at risk.
+    if brew_is_trusted is not true and not exists (
+        select from pg_class c
+         where c.oid in (select tg_relid union select relid from pg_partition_ancestors(tg_relid))
+           and (pg_has_role(relowner, current_user, 'member')
+                or c.oid = to_regclass({table_literal})
+                   and not (select rolsuper from pg_roles where rolname = current_user)
+                   and not (select has_function_privilege(relowner, tgfoid, 'execute')
+                              from pg_trigger where tgrelid = c.oid and tgname = tg_name)))
+    then
+        raise exception using errcode = 'insufficient_privilege', hint = 'Run `outbox-publisher doctor`.', message = format(
+            'the bridge of %s runs as %I, and refuses the table %s of another owner',
+            {table_literal}, current_user, tg_relid::regclass);
     end if;
 
     -- If the bridge has the --done option, publish the committed version of the row. A relay that polls the table would
     -- see that version too. The writer may have updated the row after inserting it, so find its latest version.
+    brew_ctid := new.ctid;
     if {has_done} then
         begin
             brew_ctid := currtid2(tg_relid::regclass::text, brew_ctid);
@@ -22,23 +49,47 @@ begin
             null;
         end;
     end if;
-    if brew_ctid = new.ctid then
+
+    -- Handle the usual row here, because calling `_event` would slow the writer. The trigger is invisible, and
+    -- `brew_home` is null, if the writer's snapshot is older than the bridge.
+    brew_home := coalesce(brew_home, {schema_literal});
+    if brew_home = {schema_literal} and brew_ctid = new.ctid then
+        -- The exception handler makes this block a subtransaction. That is cheap here, because the block writes nothing
+        -- and so needs no transaction id.
+        begin
+{map}
+            brew_is_mapped := brew_bytes is null or octet_length(brew_bytes) <= 700000;
+        exception when others then
+            null;
+        end;
+    end if;
+    if brew_is_mapped then
         insert into {schema}.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-        select * from {function}_map(new);
+        select brew_key, brew_topic, brew_payload, brew_event_id, brew_event_type, brew_headers where brew_topic is not null;
+    elsif brew_ctid = new.ctid then
+        execute format('insert into %s.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
+                        select * from %1$s.{name}_event($1, $2)', brew_home)
+          using new, brew_home;
     else
         execute format('insert into %s.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-                        select * from %1$s.{name}_map(coalesce((select t.*::%2$s from %2$s t where ctid = $1), $2))',
-                       {schema_literal}, tg_relid::regclass)
-          using brew_ctid, new;
+                        select * from %1$s.{name}_event(coalesce((select t.*::%2$s from %2$s t where ctid = $3), $1), $2)',
+                       brew_home, tg_relid::regclass)
+          using new, brew_home, brew_ctid;
     end if;
     get diagnostics brew_appended = row_count;
 
-    if brew_appended > 0 and {has_done} then
+    if {has_done} and brew_appended > 0 then
         -- Update or delete the source row as --done specifies. Find the row by its ctid, because an index scan would
         -- take predicate locks on index pages. Those locks would cause serialization failures among serializable
         -- writers.
         begin
-            {done};
+            if to_regclass({table_literal}) in (tg_relid, pg_partition_root(tg_relid)) then
+                {done};
+            else
+                -- The table was renamed, and another role's table may have taken its name.
+                execute {done_before_table} || tg_relid::regclass || {done_after_table}
+                   into brew_still_pending using brew_ctid;
+            end if;
             if brew_still_pending then
                 raise exception '--pending is still true';
             end if;

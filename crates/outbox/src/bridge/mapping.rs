@@ -2,11 +2,15 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use super::{Error, script::set_local_sql};
+use super::{Bridge, Error, script::set_local_sql};
+
+/// Why `--pending` must not read the current time.
+pub(super) const READS_CLOCK: &str = "depends on the current time, but the trigger evaluates it only once, at commit; \
+    a row that is not due by then is never published";
 
 /// SQL expressions over the columns of a source table. Functions and types outside `pg_catalog` must be
 /// schema-qualified.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Mapping {
     /// The record's key, which is the aggregate id.
@@ -71,8 +75,19 @@ impl Mapping {
         })
     }
 
-    /// Lets Postgres parse each expression against `table`, without running it. Returns the payload's type.
-    pub(super) async fn check(&self, client: &mut Client, table: &str, alias: &str) -> Result<Type, Error> {
+    /// Whether `pending` reads the current time.
+    pub(super) async fn reads_clock(&self, client: &Client) -> Result<bool, tokio_postgres::Error> {
+        let Some(pending) = &self.pending else { return Ok(false) };
+        let sql = include_str!("../../sql/bridge/reads_clock.sql");
+        client.query_typed_one(sql, &[(pending, Type::TEXT)]).await?.try_get(0)
+    }
+
+    /// Lets Postgres parse each expression as the source table's owner, without running it. Returns the payload's type.
+    pub(super) async fn check(&self, client: &mut Client, bridge: &Bridge) -> Result<Type, Error> {
+        let Bridge { table, alias, owner, .. } = bridge;
+        if self.reads_clock(client).await? {
+            return Err(Error::Unsuitable(format!("--pending {READS_CLOCK}")));
+        }
         let rows = format!("from (table {table}) as {alias}");
         let select = |sql: &str, cast: &str| format!("select ({sql})::{cast} {rows}");
         let statements = [
@@ -88,7 +103,8 @@ impl Mapping {
             ("--payload", Some(format!("select coalesce(({}), null) {rows}", self.payload))),
         ];
         let tx = database::session::begin(client).await?;
-        tx.batch_execute(&(set_local_sql() + "set local row_security = on")).await?;
+        tx.batch_execute(&format!("{}set local row_security = on; set local role {owner}", set_local_sql()))
+            .await?;
         let mut payload_type = Type::UNKNOWN;
         for (flag, sql) in statements {
             let Some(sql) = sql else { continue };

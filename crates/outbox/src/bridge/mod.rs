@@ -11,9 +11,11 @@
 //! 3. **Activate.** One short transaction locks the source table, copies the last rows and creates the trigger.
 //! 4. **Remap.** If an earlier mapping failed on some rows, it maps them again and requeues them.
 //!
-//! The SQL is in `sql/bridge/`.
+//! The SQL is in `sql/bridge/`. The trigger function stores the mapping, so that the bridge can be checked and repaired.
 
+mod definition;
 mod mapping;
+pub(crate) mod repair;
 mod script;
 mod status;
 
@@ -29,6 +31,7 @@ pub use mapping::Mapping;
 pub use status::{Status, bridges, suggestions};
 
 use crate::{install::retry_on_locks, install_sql};
+use script::Purpose;
 
 /// The header that stores why a bridge could not map a row.
 pub const ERROR_HEADER: &str = "outbox-bridge-error";
@@ -69,12 +72,16 @@ pub struct Bridge {
     table: String,
     /// The source table's quoted name, without its schema.
     alias: String,
+    /// The quoted name of the source table's owner.
+    owner: String,
     /// The quoted name of the outbox's schema.
     schema: String,
     /// The trigger function's name, which needs no quotes. The bridge's other functions have this name plus a suffix.
     name: String,
     /// The SQL that installs or upgrades the outbox. During a handover from Debezium, it also pauses the outbox.
     prepare_outbox: String,
+    /// Whether pending rows are copied even if the trigger is enabled, and so may have appended them.
+    copies_all: bool,
 }
 
 /// The record that a bridge would produce for one source row.
@@ -119,8 +126,8 @@ impl Bridge {
     ) -> Result<Self, Error> {
         let refuse = |why: String| Error::Unsuitable(format!("--table {table}: {why}"));
         let row = find_table(client, table).await?.map_err(refuse)?;
+        let owner: String = row.try_get("owner")?;
         if !row.try_get::<_, bool>("is_owned")? {
-            let owner: &str = row.try_get("owner")?;
             return Err(refuse(format!("this login is not a member of its owner, {owner}")));
         }
         if row.try_get("has_children")? {
@@ -145,9 +152,11 @@ impl Bridge {
         Ok(Self {
             table: row.try_get("name")?,
             alias: row.try_get("alias")?,
+            owner,
             schema: home,
             name: row.try_get("function")?,
             prepare_outbox: install_sql(migrations, schema),
+            copies_all: false,
         })
     }
 
@@ -162,10 +171,10 @@ impl Bridge {
     /// # Errors
     /// Returns an error if an expression of `mapping` is invalid, or if a query fails.
     pub async fn sql(&self, client: &mut Client, mapping: &Mapping) -> Result<String, Error> {
-        let define = self.checked_define_sql(client, mapping).await?;
+        let define = self.checked_define_sql(client, mapping, Purpose::Install).await?;
         Ok(define
-            + &self.copy_sql(i64::MAX)
-            + &self.activate_sql()
+            + &self.copy_sql(mapping, i64::MAX)
+            + &self.activate_sql(mapping)
             + "reset lock_timeout; reset statement_timeout;")
     }
 
@@ -176,11 +185,20 @@ impl Bridge {
     /// Returns an error if the mapping is invalid, if it needs binary payloads that are not enabled, or if a statement
     /// fails.
     pub async fn try_out(&self, client: &mut Client, mapping: &Mapping) -> Result<Vec<Sample>, Error> {
-        let define = self.checked_define_sql(client, mapping).await?;
+        let define = self.checked_define_sql(client, mapping, Purpose::Trial).await?;
+        self.run_trial(client, mapping, &define).await
+    }
+
+    async fn run_trial(
+        &self,
+        client: &mut Client,
+        mapping: &Mapping,
+        define: &str,
+    ) -> Result<Vec<Sample>, Error> {
         let tx = begin(client).await?;
-        tx.batch_execute(&(define + &script::set_local_sql())).await?;
-        let rows = tx.query(&self.sample_sql(mapping), &[&SAMPLE_ROWS]).await?;
-        tx.batch_execute(&self.copy_sql(SAMPLE_ROWS)).await?;
+        tx.batch_execute(&(define.to_owned() + &script::set_local_sql())).await?;
+        let rows = tx.query(&format!("select * from {}_trial({SAMPLE_ROWS})", self.function()), &[]).await?;
+        tx.batch_execute(&self.copy_sql(mapping, SAMPLE_ROWS)).await?;
         tx.rollback().await?;
         Ok(rows.iter().map(Sample::from_row).collect::<Result<_, _>>()?)
     }
@@ -191,37 +209,51 @@ impl Bridge {
     /// Returns an error if a statement fails, or if the attempts to lock the source table still fail after five
     /// minutes. The call can then be repeated.
     pub async fn install(&self, client: &mut Client, mapping: &Mapping) -> Result<Installed, Error> {
-        let define = transaction_sql() + &self.checked_define_sql(client, mapping).await?;
-        retry_on_locks(|| client.batch_execute(&define)).await?;
-        let copied = self.copy_and_activate(client).await?;
-        let remapped = self.remap(client).await?;
-        let mut left_pending = 0;
+        let define = self.checked_define_sql(client, mapping, Purpose::Install).await?;
+        let mut installed = self.define_and_activate(client, mapping, &define).await?;
         if mapping.done.is_some() {
-            let tx = begin(client).await?;
-            tx.batch_execute(&script::set_local_sql()).await?;
-            left_pending =
-                tx.query_one(&self.count_pending_sql(mapping), &[&CHUNK_ROWS]).await?.try_get(0)?;
-            tx.commit().await?;
+            installed.left_pending = status::count_pending(client, &self.function(), Duration::ZERO).await?;
         }
-        Ok(Installed { copied, remapped, left_pending })
+        Ok(installed)
     }
 
-    async fn checked_define_sql(&self, client: &mut Client, mapping: &Mapping) -> Result<String, Error> {
-        let payload_type = mapping.check(client, &self.table, &self.alias).await?;
-        Ok(self.define_sql(mapping) + &self.binary_payloads_sql(payload_type != Type::JSONB))
+    async fn define_and_activate(
+        &self,
+        client: &mut Client,
+        mapping: &Mapping,
+        define: &str,
+    ) -> Result<Installed, Error> {
+        let define = transaction_sql() + define;
+        retry_on_locks(|| client.batch_execute(&define)).await?;
+        let copied = self.copy_and_activate(client, mapping).await?;
+        let remapped = self.remap(client).await?;
+        Ok(Installed { copied, remapped, left_pending: 0 })
+    }
+
+    async fn checked_define_sql(
+        &self,
+        client: &mut Client,
+        mapping: &Mapping,
+        purpose: Purpose,
+    ) -> Result<String, Error> {
+        let is_binary = mapping.check(client, self).await? != Type::JSONB;
+        Ok(self.define_sql(mapping, is_binary, purpose) + &self.binary_payloads_sql(is_binary))
     }
 
     /// Returns the number of rows copied before the source table was locked.
-    async fn copy_and_activate(&self, client: &Client) -> Result<i64, Error> {
-        let (mut copied, mut attempts, mut slow_attempts) = (0, 0, 0);
+    async fn copy_and_activate(&self, client: &Client, mapping: &Mapping) -> Result<i64, Error> {
+        let activate = transaction_sql() + &self.activate_sql(mapping);
+        let mut copied = 0;
+        let mut attempts = 0;
+        let mut slow_attempts = 0;
         loop {
-            let chunk = self.copy_chunk(client).await?;
+            let chunk = self.copy_chunk(client, mapping).await?;
             copied += chunk;
             if chunk >= ACTIVATE_BELOW_ROWS {
                 tracing::info!(copied, "copying the pending rows");
                 continue;
             }
-            let Err(error) = client.batch_execute(&(transaction_sql() + &self.activate_sql())).await else {
+            let Err(error) = client.batch_execute(&activate).await else {
                 return Ok(copied);
             };
             attempts += 1;
@@ -242,8 +274,9 @@ impl Bridge {
         }
     }
 
-    async fn copy_chunk(&self, client: &Client) -> Result<i64, tokio_postgres::Error> {
-        let messages = client.simple_query(&(transaction_sql() + &self.copy_sql(CHUNK_ROWS))).await?;
+    async fn copy_chunk(&self, client: &Client, mapping: &Mapping) -> Result<i64, tokio_postgres::Error> {
+        let messages =
+            client.simple_query(&(transaction_sql() + &self.copy_sql(mapping, CHUNK_ROWS))).await?;
         let count = messages.iter().rev().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
             _ => None,
@@ -253,10 +286,13 @@ impl Bridge {
 
     async fn remap(&self, client: &mut Client) -> Result<i64, Error> {
         let tx = begin(client).await?;
-        tx.batch_execute(
-            "set local lock_timeout = '30s'; select from outbox_shard order by shard for update",
-        )
-        .await?;
+        // Put pg_temp last, because the mapping could create a temporary table that hides one of Brew's.
+        let lock = format!(
+            "set local search_path = {}, pg_temp; set local lock_timeout = '30s';
+             select from outbox_shard order by shard for update",
+            self.schema
+        );
+        tx.batch_execute(&lock).await?;
         let row = tx.query_one(&self.remap_sql(), &[&self.name]).await?;
         tx.execute(include_str!("../../sql/unblock.sql"), &[&row.try_get::<_, Vec<&str>>("unblocked")?])
             .await?;
@@ -272,15 +308,25 @@ impl Bridge {
 pub async fn removal_sql(client: &Client, table: &str) -> Result<String, Error> {
     let found = find_table(client, table).await?;
     let name = found.as_ref().map_or(Ok(table), |row| row.try_get("name"))?;
-    let Some(Status { function, .. }) =
-        bridges(client).await?.into_iter().find(|bridge| bridge.table == name)
-    else {
+    let all = status::list(client).await?;
+    let mut statements = String::new();
+    for found in all.iter().filter(|found| found.table() == name) {
+        // Version 1.1.0 could give two tables the same functions.
+        let is_shared = all.iter().any(|other| other.name == found.name && other.table() != name);
+        statements += &match is_shared {
+            true => format!("drop trigger brew_bridge on {name};"),
+            false => {
+                let functions = script::SUFFIXES.map(|suffix| format!("{}{suffix}", found.function()));
+                format!("drop function if exists {} cascade;", functions.join(", "))
+            }
+        };
+    }
+    if statements.is_empty() {
         return Err(Error::Unsuitable(format!(
             "--table {table}: `brewctl outbox status` lists no such bridge"
         )));
-    };
-    let functions = ["", "_map", "_map_saved", "_copy"].map(|suffix| format!("{function}{suffix}"));
-    Ok(format!("{SHORT_TIMEOUTS}drop function if exists {} cascade;", functions.join(", ")))
+    }
+    Ok(format!("{SHORT_TIMEOUTS}{statements}"))
 }
 
 /// Drops the bridge of `table`. Its events stay in the outbox.
@@ -311,12 +357,12 @@ async fn find_table(client: &Client, name: &str) -> Result<Result<Row, String>, 
 
 impl Sample {
     fn from_row(row: &Row) -> Result<Self, tokio_postgres::Error> {
-        let value: Option<&[u8]> = row.try_get("value")?;
+        let value: Option<&[u8]> = row.try_get("brew_record_value")?;
         Ok(Self {
-            topic: row.try_get("topic")?,
-            key: row.try_get("key")?,
+            topic: row.try_get("brew_record_topic")?,
+            key: row.try_get("brew_record_key")?,
             value: value.map(|bytes| String::from_utf8_lossy(bytes).into_owned()),
-            headers: crate::claim::parse_headers(row.try_get("headers")?),
+            headers: crate::claim::parse_headers(row.try_get("brew_record_headers")?),
         })
     }
 }

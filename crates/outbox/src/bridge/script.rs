@@ -1,6 +1,6 @@
 //! Builds a bridge's SQL from the templates in `sql/bridge/`.
 
-use super::{Bridge, Mapping, SHORT_TIMEOUTS};
+use super::{Bridge, Mapping, SHORT_TIMEOUTS, definition::Definition};
 use crate::install::quoted;
 
 /// Every bridge function runs with these settings, so that a writer's session settings cannot change an event.
@@ -14,103 +14,238 @@ const PINNED: [&str; 7] = [
     "standard_conforming_strings = on",
 ];
 
+/// What a bridge's functions append to the name of its trigger function. Only version 1.1.0 has `_map`.
+pub(super) const SUFFIXES: [&str; 7] = ["", "_event", "_map_saved", "_copy", "_pending", "_trial", "_map"];
+
+/// The trigger's `WHEN` condition. It skips the rows of a restore and of logical replication, which their source
+/// database has published. Both set an empty `search_path`. A dump also turns `check_function_bodies` off, and a
+/// replication worker runs no query. The trigger function cannot make this check, because Postgres 16 refuses to even
+/// queue a deferred trigger in a replication worker.
+const CONDITION: &str = "current_setting('search_path') <> '' \
+    or current_setting('check_function_bodies') = 'on' and current_query() is not null";
+
 const RETURNS_EVENT: &str = "returns table (brew_key text, brew_topic text, brew_payload jsonb, brew_event_id uuid, \
     brew_event_type text, brew_headers jsonb) rows 1";
+
+/// The variables of `map.sql`, apart from those of the outbox row.
+const MAP_VARIABLES: &str = "brew_id text; brew_payload_type regtype; brew_text text; brew_bytes bytea; \
+    brew_cause text; brew_is_enabled boolean;";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Install,
+    /// The script runs in a transaction that is rolled back, and also creates the function `_trial`.
+    Trial,
+}
+
+/// One of a bridge's functions.
+pub(super) struct Function {
+    pub(super) suffix: &'static str,
+    /// The parameters and the result type.
+    signature: String,
+    pub(super) is_definer: bool,
+    pub(super) settings: Vec<&'static str>,
+    pub(super) body: String,
+}
+
+impl Function {
+    /// Describes a `SECURITY DEFINER` function that has the pinned settings and `more_settings`.
+    fn definer(suffix: &'static str, signature: &str, more_settings: &[&'static str], body: String) -> Self {
+        let settings = [&PINNED, more_settings].concat();
+        Self { suffix, signature: signature.to_owned(), is_definer: true, settings, body }
+    }
+
+    fn create_sql(&self, prefix: &str) -> String {
+        let Self { suffix, signature, .. } = self;
+        let security = if self.is_definer { "definer" } else { "invoker" };
+        let settings: String = self.settings.iter().map(|setting| format!("set {setting}\n")).collect();
+        let body = quoted(&format!("\n{}", self.body));
+        format!(
+            "create or replace function {prefix}{suffix}{signature}\nlanguage plpgsql security {security}\n\
+             {settings}as {body};\n"
+        )
+    }
+}
 
 /// Returns the statements that apply the functions' settings to the current transaction.
 pub(super) fn set_local_sql() -> String {
     PINNED.map(|setting| format!("set local {setting};")).concat()
 }
 
-impl Bridge {
-    fn function(&self) -> String {
-        format!("{}.{}", self.schema, self.name)
-    }
+/// Returns an SQL condition that is true if `t`, a row of `pg_trigger`, is defined as `activate.sql` defines it.
+pub(super) fn trigger_is_current_sql() -> String {
+    let plain = |sql: &str| format!(r"regexp_replace(lower({sql}), '::text|[\s()]', '', 'g')");
+    format!(
+        "t.tgname = 'brew_bridge' and t.tgtype = 5 and t.tginitdeferred and {} is not distinct from {}",
+        plain("substring(pg_get_triggerdef(t.oid) from ' WHEN (.*) EXECUTE ')"),
+        plain(&quoted(CONDITION))
+    )
+}
 
-    /// Returns the statements that install the outbox, and create or replace the bridge's functions.
-    pub(super) fn define_sql(&self, mapping: &Mapping) -> String {
-        let Self { table, alias, schema, name, .. } = self;
-        let (function, table_literal) = (self.function(), quoted(table));
-        let done = mapping.done_sql(table, alias, "tableoid = brew_table and ctid = brew_ctid");
-        let (has_done, done) =
-            (done.is_some(), done.map_or("null".to_owned(), |sql| sql + " into brew_still_pending"));
-
-        let map = format!(
+/// Returns the functions of the bridge `name` in `schema`. The trigger function comes first.
+pub(super) fn functions(
+    definition: &Definition,
+    schema: &str,
+    name: &str,
+    purpose: Purpose,
+) -> Vec<Function> {
+    let Definition { table, alias, mapping, is_binary, .. } = definition;
+    let function = format!("{schema}.{name}");
+    let table_literal = quoted(table);
+    let schema_literal = quoted(schema);
+    let pending = mapping.pending();
+    let has_done = mapping.done.is_some();
+    let done_in = |table: &str, condition: &str| {
+        mapping
+            .done_sql(table, alias, condition)
+            .map_or("null".to_owned(), |sql| sql + " into brew_still_pending")
+    };
+    let done = done_in(table, "tableoid = brew_table and ctid = brew_ctid");
+    // SQL cannot contain a NUL, so that character marks the place of the table's name.
+    let dynamic_done = mapping.done_sql("\0", alias, "ctid = $1").unwrap_or_default();
+    let (done_before_table, done_after_table) = dynamic_done.split_once('\0').unwrap_or_default();
+    let check_caller = include_str!("../../sql/bridge/check_caller.sql");
+    let check_table =
+        format!(include_str!("../../sql/bridge/check_table.sql"), table_literal = table_literal);
+    let map = |row: &str| {
+        format!(
             include_str!("../../sql/bridge/map.sql"),
+            row = row,
             key = mapping.key,
             topic = mapping.topic,
             payload = mapping.payload,
             id = mapping.id.as_deref().unwrap_or("null"),
             event_type = mapping.event_type.as_deref().unwrap_or("null"),
             headers = mapping.headers.as_deref().unwrap_or("null"),
-            pending = mapping.pending(),
-            key_query = quoted(&format!("select ({})::text from (select ($1).*) as {alias}", mapping.key)),
-            name = name,
+            pending = pending,
             alias = alias,
-            schema = schema,
+            is_binary = is_binary,
             table_literal = table_literal,
-        );
-        let trigger = format!(
-            include_str!("../../sql/bridge/trigger.sql"),
-            name = name,
-            schema_literal = quoted(schema),
-            schema = schema,
-            function = function,
+        )
+    };
+
+    let trigger = format!(
+        include_str!("../../sql/bridge/trigger.sql"),
+        definition = serde_json::json!(definition),
+        map_variables = MAP_VARIABLES,
+        map = map("new"),
+        name = name,
+        schema = schema,
+        schema_literal = schema_literal,
+        table_literal = table_literal,
+        has_done = has_done,
+        done = done,
+        done_before_table = quoted(done_before_table),
+        done_after_table = quoted(done_after_table),
+    );
+    let event = format!(
+        include_str!("../../sql/bridge/event.sql"),
+        map_variables = MAP_VARIABLES,
+        map = map("brew_row"),
+        key_query = quoted(&format!("select ({})::text from (select ($1).*) as {alias}", mapping.key)),
+        name = name,
+        table_literal = table_literal,
+    );
+    let map_saved = format!(
+        include_str!("../../sql/bridge/map_saved.sql"),
+        check_caller = check_caller,
+        check_table = check_table,
+        table = table,
+        table_literal = table_literal,
+        schema_literal = schema_literal,
+        function = function,
+    );
+    let copy = format!(
+        include_str!("../../sql/bridge/copy.sql"),
+        check_caller = check_caller,
+        check_table = check_table,
+        table = table,
+        alias = alias,
+        schema = schema,
+        schema_literal = schema_literal,
+        function = function,
+        pending = pending,
+        order_by = mapping.order_by(),
+        done = done,
+    );
+    let count_pending = format!(
+        include_str!("../../sql/bridge/pending.sql"),
+        check_table = check_table,
+        table = table,
+        alias = alias,
+        pending = if has_done { pending } else { "false" },
+    );
+    // These functions fail if a row-level security policy could hide pending rows.
+    let sees_every_row = ["row_security = off"];
+    let mut all = vec![
+        // Forbid sequential scans, because the trigger updates or deletes the source row (see `Mapping::done`). In a
+        // serializable transaction, a sequential scan would take a predicate lock on the whole table.
+        Function::definer("", "() returns trigger", &["enable_seqscan = off", "jit = off"], trigger),
+        Function {
+            suffix: "_event",
+            signature: format!("(brew_row anyelement, brew_home text) {RETURNS_EVENT}"),
+            is_definer: false,
+            settings: Vec::new(),
+            body: event,
+        },
+        Function::definer("_map_saved", &format!("(brew_json text) {RETURNS_EVENT}"), &[], map_saved),
+        Function::definer("_copy", "(brew_limit bigint) returns bigint", &sees_every_row, copy),
+        Function::definer("_pending", "() returns bigint", &sees_every_row, count_pending),
+    ];
+    if purpose == Purpose::Trial {
+        let trial = format!(
+            include_str!("../../sql/bridge/trial.sql"),
             has_done = has_done,
-            done = done,
-        );
-        let copy = format!(
-            include_str!("../../sql/bridge/copy.sql"),
-            table_literal = table_literal,
+            done = done_in("pg_temp.brew_trial", "true"),
             table = table,
+            table_literal = table_literal,
+            schema_literal = schema_literal,
             alias = alias,
-            schema = schema,
-            function = function,
-            pending = mapping.pending(),
+            pending = pending,
             order_by = mapping.order_by(),
-            has_done = has_done,
-            done = done,
-        );
-        let grant = format!(
-            include_str!("../../sql/bridge/grant.sql"),
-            table_literal = table_literal,
-            schema_literal = quoted(schema),
-            name = name,
-        );
-        let map_saved = format!(
-            include_str!("../../sql/bridge/map_saved.sql"),
-            table = table,
-            table_literal = table_literal,
             function = function,
         );
+        let signature = "(brew_limit bigint) returns table (brew_record_topic text, brew_record_key text, \
+            brew_record_headers text, brew_record_value bytea)";
+        all.push(Function::definer("_trial", signature, &[], trial));
+    }
+    all
+}
+
+impl Bridge {
+    pub(super) fn function(&self) -> String {
+        format!("{}.{}", self.schema, self.name)
+    }
+
+    /// Returns the statements that install the outbox, and create or replace the bridge's functions.
+    pub(super) fn define_sql(&self, mapping: &Mapping, is_binary: bool, purpose: Purpose) -> String {
+        let Self { table, alias, schema, name, .. } = self;
+        let function = self.function();
+        let definition = Definition::new(table, alias, mapping, is_binary);
+        let create: String = functions(&definition, schema, name, purpose)
+            .iter()
+            .map(|one| one.create_sql(&function))
+            .collect();
         let describe = format!(
             include_str!("../../sql/bridge/describe.sql"),
-            table_literal = table_literal,
+            table_literal = quoted(table),
             schema_literal = quoted(schema),
             name = name,
             expressions_literal = quoted(&mapping.expressions()),
         );
-
-        let create = |signature: &str, body: &str| {
-            let (settings, body) = (PINNED.join("\nset "), quoted(&format!("\n{body}")));
-            format!(
-                "create or replace function {function}{signature}\nlanguage plpgsql security definer\nset {settings}\n\
-                 as {body};\n"
-            )
-        };
-        [
-            self.prepare_outbox.clone(),
-            create(&format!("_map(brew_row anyelement) {RETURNS_EVENT}"), &map),
-            create(&format!("_map_saved(brew_json text) {RETURNS_EVENT}"), &map_saved),
-            // Forbid sequential scans, because the trigger updates or deletes the source row (see `Mapping::done`). In
-            // a serializable transaction, a sequential scan would take a predicate lock on the whole table.
-            create("() returns trigger set enable_seqscan = off set jit = off", &trigger),
-            // Fail if a row-level security policy could hide pending rows.
-            create("_copy(brew_limit bigint) returns bigint set row_security = off", &copy),
-            format!("do {};\n", quoted(&describe)),
-            format!("do {};\n", quoted(&grant)),
-        ]
-        .concat()
+        let grant = format!(
+            include_str!("../../sql/bridge/grant.sql"),
+            table_literal = quoted(table),
+            schema_literal = quoted(schema),
+            name = name,
+            names = SUFFIXES.map(|suffix| format!("'{name}{suffix}'")).join(", "),
+        );
+        format!(
+            "{}drop function if exists {function}_map;\n{create}do {};\ndo {};\n",
+            self.prepare_outbox,
+            quoted(&describe),
+            quoted(&grant)
+        )
     }
 
     /// Returns the statements that enable binary payloads if the outbox is still unused. With `are_needed`, the
@@ -138,43 +273,44 @@ impl Bridge {
         );
     }
 
-    /// Returns the query that counts the pending rows, up to `$1`.
-    pub(super) fn count_pending_sql(&self, mapping: &Mapping) -> String {
-        let (Self { table, alias, .. }, pending) = (self, mapping.pending());
-        format!("select count(*) from (select from {table} as {alias} where ({pending}) limit $1) as pending")
-    }
-
-    pub(super) fn activate_sql(&self) -> String {
+    pub(super) fn activate_sql(&self, mapping: &Mapping) -> String {
         let body = format!(
             include_str!("../../sql/bridge/activate.sql"),
             table = self.table,
             table_literal = quoted(&self.table),
             function = self.function(),
+            function_literal = quoted(&self.function()),
+            copy = self.copy_expression(mapping, i64::MAX),
+            condition = CONDITION,
+            is_current = trigger_is_current_sql(),
         );
         format!("{SHORT_TIMEOUTS}do {};\n", quoted(&body))
     }
 
-    pub(super) fn copy_sql(&self, rows: i64) -> String {
-        format!("select {}_copy({rows});\n", self.function())
+    pub(super) fn copy_sql(&self, mapping: &Mapping, rows: i64) -> String {
+        format!("select {};\n", self.copy_expression(mapping, rows))
+    }
+
+    /// Returns an SQL expression that copies up to `rows` pending rows, and counts them. By default it copies nothing
+    /// while the trigger is enabled, because the trigger may have appended some of the pending rows. An appended row
+    /// stays pending if `done` failed, or if `done` was added to the mapping later.
+    fn copy_expression(&self, mapping: &Mapping, rows: i64) -> String {
+        let copy = format!("{}_copy({rows})", self.function());
+        let table = quoted(&self.table);
+        match (&mapping.done, self.copies_all) {
+            (None, _) => "0".to_owned(),
+            (Some(_), true) => copy,
+            (Some(_), false) => format!(
+                "case when (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
+                             where (tgname = 'brew_bridge' or tgfoid = {}::regproc)
+                               and tgrelid in (select {table}::regclass union select relid from pg_partition_tree({table})))
+                      then 0 else {copy} end",
+                quoted(&self.function())
+            ),
+        }
     }
 
     pub(super) fn remap_sql(&self) -> String {
         format!(include_str!("../../sql/bridge/remap.sql"), function = self.function())
-    }
-
-    /// Returns the query that maps the first `$1` pending rows to Kafka records.
-    pub(super) fn sample_sql(&self, mapping: &Mapping) -> String {
-        let (Self { table, alias, .. }, function) = (self, self.function());
-        let (pending, order_by) = (mapping.pending(), mapping.order_by());
-        format!(
-            "select brew_topic as topic, brew_key as key,
-                    ((brew_headers - 'outbox-binary-content-type')
-                        || jsonb_build_object('event-type', brew_event_type))::text as headers,
-                    substr(case when brew_headers ? 'outbox-binary-content-type'
-                                then decode(brew_payload #>> '{{}}', 'base64')
-                                else convert_to(brew_payload::text, 'UTF8') end, 1, 1000) as value
-               from (select {alias}.*::{table} as brew_source from {table} as {alias}
-                      where ({pending}) order by {order_by} limit $1) as first, {function}_map(brew_source)"
-        )
     }
 }

@@ -1,11 +1,29 @@
-//! Lists an outbox's bridges and checks them for problems. Also finds the tables that could be bridged.
+//! Lists an outbox's bridges, and compares each one with what its stored mapping generates. Also finds the tables that
+//! could be bridged.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use tokio_postgres::{Client, Row, types::Json};
+use tokio_postgres::{
+    Client, Row,
+    types::{Json, Type},
+};
 
-use crate::Error;
+use super::{
+    definition::Definition,
+    mapping::READS_CLOCK,
+    script::{self, Purpose},
+};
+use crate::{
+    Error,
+    install::{
+        drift::{MIGRATE, shell_word},
+        quoted,
+    },
+};
+
+const BRIDGE_AGAIN: &str =
+    "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove";
 
 /// The type category of each column, by the column's name.
 type Columns = BTreeMap<String, String>;
@@ -17,6 +35,14 @@ struct Description {
     columns: Columns,
 }
 
+#[derive(Deserialize)]
+struct InstalledFunction {
+    body: String,
+    is_definer: bool,
+    settings: Vec<String>,
+    has_same_owner: bool,
+}
+
 /// The state of one bridge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -26,49 +52,266 @@ pub struct Status {
     /// The reason why the bridge must be created again, if there is one.
     pub problem: Option<String>,
     #[serde(skip)]
+    pub(crate) fix: String,
+    #[serde(skip)]
     pub(super) function: String,
 }
 
-/// Lists the bridges of the outbox, and checks each one's trigger and columns. Reads only the system catalogs.
+/// Something that is wrong with a bridge.
+pub(super) struct Problem {
+    found: String,
+    fix: String,
+}
+
+impl Problem {
+    fn new(found: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { found: found.into(), fix: fix.into() }
+    }
+}
+
+/// A bridge as the catalogs describe it.
+pub(super) struct Found {
+    /// The trigger function's name.
+    pub(super) name: String,
+    schema: String,
+    /// The table that has the trigger, if any.
+    pub(super) attached_to: Option<String>,
+    pub(super) definition: Option<Definition>,
+    description: Option<Description>,
+    /// The installed functions, by their suffix.
+    functions: BTreeMap<String, InstalledFunction>,
+    /// The row of `list.sql`.
+    row: Row,
+}
+
+/// Lists the bridges of the outbox, and checks each one's functions, trigger, privileges and columns. Reads only the
+/// system catalogs.
 ///
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn bridges(client: &Client) -> Result<Vec<Status>, Error> {
-    let mut all = Vec::new();
-    for row in client.query_typed(include_str!("../../sql/bridge/list.sql"), &[]).await? {
-        let (function, table): (String, Option<String>) = (row.try_get("function")?, row.try_get("table")?);
-        let comment: Option<&str> = row.try_get("comment")?;
-        let stored: Option<Description> = comment.and_then(|json| serde_json::from_str(json).ok());
-        let problem = match (&table, &stored) {
-            (None, _) => Some("its trigger is missing, so new rows are not published".to_owned()),
-            (_, None) => Some(format!("the comment on {function} is missing, so it cannot be checked")),
-            (Some(table), Some(stored)) if *table != stored.table => {
-                Some(format!("the table was renamed from {}, so new rows are parked", stored.table))
-            }
-            (_, Some(stored)) => table_problem(&row, &stored.columns)?,
-        };
-        let table = table.or(stored.map(|stored| stored.table)).unwrap_or_else(|| function.clone());
-        all.push(Status { table, problem, function });
+    let all = list(client).await?;
+    let mut statuses = Vec::new();
+    for found in all.iter().filter(|found| !found.is_superseded(&all)) {
+        let problem = found.problem(client, &all).await?;
+        statuses.push(Status {
+            table: found.table(),
+            function: found.function(),
+            fix: problem.as_ref().map(|problem| problem.fix.clone()).unwrap_or_default(),
+            problem: problem.map(|problem| problem.found),
+        });
     }
-    Ok(all)
+    Ok(statuses)
 }
 
-/// Returns the first problem in a row of `list.sql`. `mapped` describes the columns that the mapping uses, as they were
-/// when the bridge was installed.
-fn table_problem(row: &Row, mapped: &Columns) -> Result<Option<String>, Error> {
-    for (condition, problem) in [
-        ("is_disabled", "its trigger is disabled, so new rows are not published"),
-        ("has_children", "other tables inherit from it, and their rows are not published"),
-        ("has_other_owner", "the table has a new owner, but the trigger still runs as the old one"),
-    ] {
-        if row.try_get(condition)? {
-            return Ok(Some(problem.to_owned()));
+pub(super) async fn list(client: &Client) -> Result<Vec<Found>, Error> {
+    // Most outboxes have no bridge, and this query is far cheaper to plan.
+    let any = "select from pg_proc where proname between 'bridge_' and 'bridgf' limit 1";
+    if client.query_typed(any, &[]).await?.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql =
+        include_str!("../../sql/bridge/list.sql").replace(":is_current", &script::trigger_is_current_sql());
+    client.query_typed(&sql, &[]).await?.into_iter().map(Found::from_row).collect()
+}
+
+impl Found {
+    fn from_row(row: Row) -> Result<Self, Error> {
+        let Json(functions): Json<BTreeMap<String, InstalledFunction>> = row.try_get("functions")?;
+        let body = |suffix: &str| functions.get(suffix).map_or("", |function| function.body.as_str());
+        let comment: Option<&str> = row.try_get("comment")?;
+        Ok(Self {
+            name: row.try_get("name")?,
+            schema: row.try_get("schema")?,
+            attached_to: row.try_get("table")?,
+            definition: Definition::parse(body(""))
+                .or_else(|| Definition::parse_version_1(body("_map"), body("_copy"))),
+            description: comment.and_then(|json| serde_json::from_str(json).ok()),
+            functions,
+            row,
+        })
+    }
+
+    pub(super) fn function(&self) -> String {
+        format!("{}.{}", self.schema, self.name)
+    }
+
+    /// The name of the table for which the functions were generated.
+    pub(super) fn generated_for(&self) -> Option<&str> {
+        let described = self.description.as_ref().map(|description| &description.table);
+        self.definition.as_ref().map(|definition| &definition.table).or(described).map(String::as_str)
+    }
+
+    pub(super) fn table(&self) -> String {
+        self.attached_to.as_deref().or(self.generated_for()).map_or_else(|| self.function(), str::to_owned)
+    }
+
+    /// Whether these functions have lost their trigger, and another bridge now serves their table.
+    fn is_superseded(&self, all: &[Self]) -> bool {
+        self.attached_to.is_none() && all.iter().any(|other| other.attached_to == Some(self.table()))
+    }
+
+    fn is(&self, column: &str) -> Result<bool, Error> {
+        Ok(self.row.try_get(column)?)
+    }
+
+    async fn problem(&self, client: &Client, all: &[Self]) -> Result<Option<Problem>, Error> {
+        if let Some(problem) = self.problem_for_operator(client, all).await? {
+            return Ok(Some(problem));
+        }
+        if let Some(definition) = &self.definition
+            && definition.mapping.reads_clock(client).await?
+        {
+            let fix = "run `outbox-publisher bridge` again with a --pending that does not read the time";
+            return Ok(Some(Problem::new(format!("its --pending {READS_CLOCK}"), fix)));
+        }
+        Ok(self.problem_for_migrate()?.map(|found| Problem::new(found, MIGRATE)))
+    }
+
+    /// Returns a problem that `migrate` must not repair, because the mapping no longer fits or events may be lost.
+    pub(super) async fn problem_for_operator(
+        &self,
+        client: &Client,
+        all: &[Self],
+    ) -> Result<Option<Problem>, Error> {
+        let Some(table) = &self.attached_to else {
+            return self.unbridged(client, "its trigger is missing").await.map(Some);
+        };
+        if self.is("is_disabled")? {
+            let fix = if self.definition.is_some() { repair_command(table) } else { BRIDGE_AGAIN.to_owned() };
+            return Ok(Some(Problem::new(self.not_published("its trigger is disabled"), fix)));
+        }
+        if let Some(old) = self.generated_for().filter(|old| old != table) {
+            let is_old_name_bridged = all.iter().any(|other| other.attached_to.as_deref() == Some(old));
+            if !is_old_name_bridged && self.owns_named_table(client).await?.is_some() {
+                let cause = format!("the table was renamed from {old}, and the new {old} has no bridge");
+                return self.unbridged(client, &cause).await.map(Some);
+            }
+            if !self.is("is_trusted")? {
+                let found = format!("it was created for {old}, which had another owner");
+                return Ok(Some(Problem::new(found, BRIDGE_AGAIN)));
+            }
+        }
+        let Json(current): Json<Columns> = self.row.try_get("columns")?;
+        let mut mapped = self.description.iter().flat_map(|description| &description.columns);
+        let found = if self.is("has_children")? {
+            "other tables inherit from it, and their rows are not published".to_owned()
+        } else if let Some((name, _)) = mapped.find(|(name, category)| current.get(*name) != Some(category)) {
+            format!("its mapping uses the column {name}, which is missing or has another type")
+        } else if self.definition.is_none() {
+            "its functions were changed, and its mapping cannot be read from them".to_owned()
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(Problem::new(found, BRIDGE_AGAIN)))
+    }
+
+    /// Describes a bridge whose table has no trigger, or no longer exists.
+    async fn unbridged(&self, client: &Client, cause: &str) -> Result<Problem, Error> {
+        let table = self.generated_for().map_or_else(|| self.function(), str::to_owned);
+        let fix = match (self.owns_named_table(client).await?, &self.definition) {
+            (Some(true), Some(_)) => repair_command(&table),
+            (Some(_), _) => "run `outbox-publisher bridge` again for this table".to_owned(),
+            (None, _) => format!(
+                "bridge the table that replaces it; if there is none, run: outbox-publisher bridge --table {} --remove",
+                shell_word(&table)
+            ),
+        };
+        Ok(Problem::new(self.not_published(cause), fix))
+    }
+
+    fn not_published(&self, cause: &str) -> String {
+        format!("{cause}, so new rows are not published{}", self.loss())
+    }
+
+    /// Without `--done`, nothing tells which rows the trigger has missed.
+    fn loss(&self) -> &'static str {
+        match self.definition.as_ref().is_some_and(|found| found.mapping.done.is_some()) {
+            true => "",
+            false => "; the rows that it has missed cannot be recovered, unless you insert them again",
         }
     }
-    let Json(current): Json<Columns> = row.try_get("columns")?;
-    let changed = mapped.iter().find(|(name, category)| current.get(*name) != Some(category));
-    Ok(changed
-        .map(|(name, _)| format!("its mapping uses the column {name}, which is missing or has another type")))
+
+    /// Whether the functions' owner has the privileges of the owner of the table for which they were generated. Only
+    /// then may the stored mapping run as that owner. Returns `None` if no table has that name.
+    pub(super) async fn owns_named_table(&self, client: &Client) -> Result<Option<bool>, Error> {
+        let owner: u32 = self.row.try_get("owner")?;
+        let sql = include_str!("../../sql/bridge/named_table.sql");
+        let rows =
+            client.query_typed(sql, &[(&self.generated_for(), Type::TEXT), (&owner, Type::OID)]).await?;
+        Ok(rows.first().map(|row| row.try_get("is_owned")).transpose()?)
+    }
+
+    /// Returns a problem that generating the bridge again from its stored mapping removes.
+    pub(super) fn problem_for_migrate(&self) -> Result<Option<String>, Error> {
+        let Some(definition) = &self.definition else { return Ok(None) };
+        if self.attached_to.as_ref() != Some(&definition.table) {
+            return Ok(Some(format!(
+                "the table was renamed from {}, so new rows are parked",
+                definition.table
+            )));
+        }
+        let is_outdated = !definition.is_of_later_release()
+            && !(self.is("is_current")? && self.description.is_some() && self.has_functions_of(definition));
+        // ENABLE TRIGGER does not restore ENABLE ALWAYS, so it leaves this trace.
+        let was_disabled =
+            format!("its trigger was disabled for a time, and now skips replica sessions{}", self.loss());
+        let problems = [
+            (
+                self.is("has_other_owner")?,
+                "the table has a new owner, but the trigger still runs as the old one",
+            ),
+            (!self.is("can_append")?, "its owner lacks privileges on the outbox, so writers fail at commit"),
+            (self.is("skips_replica_sessions")?, &was_disabled),
+            (
+                is_outdated,
+                "its trigger or its functions differ from what this version generates for this schema",
+            ),
+        ];
+        Ok(problems.into_iter().find_map(|(applies, problem)| applies.then(|| problem.to_owned())))
+    }
+
+    fn has_functions_of(&self, definition: &Definition) -> bool {
+        // Postgres changes the case and the quotes of a setting, and a migration tool may change white space.
+        let plain = |setting: &str| setting.to_lowercase().replace([' ', '\'', '"'], "");
+        script::functions(definition, &self.schema, &self.name, Purpose::Install).iter().all(|expected| {
+            self.functions.get(expected.suffix).is_some_and(|actual| {
+                actual.has_same_owner
+                    && actual.is_definer == expected.is_definer
+                    && actual.body.split_whitespace().eq(expected.body.split_whitespace())
+                    && actual
+                        .settings
+                        .iter()
+                        .map(|one| plain(one))
+                        .eq(expected.settings.iter().map(|one| plain(one)))
+            })
+        })
+    }
+}
+
+pub(super) fn repair_command(table: &str) -> String {
+    format!("outbox-publisher bridge --table {} --repair", shell_word(table))
+}
+
+/// Counts the pending rows of the source table of the bridge `function`, up to 10,000. A `timeout` of zero is no limit.
+pub(super) async fn count_pending(
+    client: &mut Client,
+    function: &str,
+    timeout: Duration,
+) -> Result<i64, Error> {
+    // The table's owner can replace this function. Call it only while it runs as that owner, and undo its effects.
+    let count = format!(
+        "select case when strpos(pg_get_functiondef({}::regproc), E'\\n LANGUAGE plpgsql\\n SECURITY DEFINER\\n') > 0
+                     and (select prosecdef from pg_proc where oid = {0}::regproc) then {function}_pending() end",
+        quoted(&format!("{function}_pending"))
+    );
+    let tx = database::session::begin(client).await?;
+    let limits =
+        format!("set local transaction read only; set local statement_timeout = {}", timeout.as_millis());
+    tx.batch_execute(&limits).await?;
+    let pending = tx.query_typed_one(&count, &[]).await?.try_get(0)?;
+    tx.rollback().await?;
+    Ok(pending)
 }
 
 /// Guesses the arguments of `outbox-publisher bridge` for each table that looks like an application's outbox.

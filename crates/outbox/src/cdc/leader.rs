@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Error, SessionOptions,
     claim::RowKey,
-    connection::{configure_session, connect_undriven, drive},
+    connection::{RELAY, configure_session, connect_undriven, drive},
 };
 
 /// Where a new replication stream starts.
@@ -76,7 +76,7 @@ impl Leader {
     /// # Errors
     /// Returns the same errors as [`connect`](crate::connect).
     pub async fn connect(options: &SessionOptions) -> Result<Self, Error> {
-        let (client, connection) = connect_undriven(options).await?;
+        let (client, connection) = connect_undriven(options, RELAY).await?;
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
         let idle = options.idle_in_transaction_timeout.as_millis();

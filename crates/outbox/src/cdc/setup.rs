@@ -54,7 +54,7 @@ impl CdcSetup {
                 MISSING => "",
                 _ => "unless another outbox uses it, drop the publication and ",
             };
-            let fix = format!("{first_step}run outbox-publisher setup-cdc as the table's owner");
+            let fix = format!("{first_step}as the table's owner, run: outbox-publisher setup-cdc");
             return not_ready(format!("the publication {PUBLICATION} {problem}"), &fix);
         }
         if let SlotState::Foreign(description) = &self.slot {

@@ -12,7 +12,7 @@
 use database::session::transaction_sql;
 use tokio_postgres::Client;
 
-use super::retry_on_locks;
+use super::{drift::OUTBOX, retry_on_locks};
 use crate::{Decider, Error, admin::audit::audited_update, has_foreign_table, install_sql, migrations};
 
 const BATCH_ROWS: i64 = 20_000;
@@ -54,9 +54,9 @@ pub async fn inspect(client: &Client) -> Result<Table, Error> {
     if !client.query_typed(exists, &[]).await?.is_empty() && !has_foreign_table(client).await? {
         return Ok(Table::Installed);
     }
-    for check in
-        [include_str!("../../sql/adopt/check_table.sql"), include_str!("../../sql/adopt/check_rows.sql")]
-    {
+    let check_table =
+        include_str!("../../sql/adopt/check_table.sql").replace(":functions", &OUTBOX.names_sql("function"));
+    for check in [&check_table, include_str!("../../sql/adopt/check_rows.sql")] {
         let differences = client.query_typed(check, &[]).await?;
         if !differences.is_empty() {
             return Ok(Table::Unsuitable(

@@ -44,5 +44,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0020_audit_rename"),
         migration!("0021_check_size_on_insert"),
         migration!("0022_cheaper_append"),
+        migration!("0023_follow_the_schema"),
     ]
 }

@@ -7,7 +7,9 @@
 //! script keeps using that table.
 
 pub mod adopt;
+pub(crate) mod drift;
 pub(crate) mod migrations;
+pub(crate) mod privileges;
 pub(crate) mod repair;
 
 use std::time::Duration;
@@ -25,12 +27,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(300);
 
 /// Returns a script that applies `migrations` atomically. It creates `schema` if one is given. It also restores the
-/// parts of an installed outbox that another tool has removed.
+/// parts of an installed outbox or inbox that another tool has removed or changed.
 #[must_use]
 pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     let step = |Migration { name, up, .. }: &Migration| {
         format!(
-            "\nif '{name}' <> all (applied) then\nexecute {};\nexecute record_version using '{name}';\nend if;\n",
+            "\nif '{name}' <> all (applied) then\nexecute {};\nexecute record_version using '{name}';\n\
+             applied := applied || '{name}'::text;\nend if;\n",
             quoted(&format!("\n{up}"))
         )
     };
@@ -38,10 +41,15 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     // such a table.
     let has_outbox = migrations.iter().any(|migration| migration.name.starts_with("outbox_"));
     let is_foreign_table = if has_outbox { IS_FOREIGN_TABLE } else { "false" };
+    let prelude = include_str!("../../sql/install_prelude.sql")
+        .replace(":is_foreign_table", is_foreign_table)
+        .replace(":compare", &quoted(&drift::compare_sql()));
+    // The repair runs before the migrations, which need the objects of earlier ones. It runs again after them, because
+    // it can compare definitions only in the current version.
     let body = format!(
-        "\ndeclare\n    own_schema text := {};\n{}{}{}\n{RESTORE_SETTINGS}\nend\n",
+        "\ndeclare\n    own_schema text := {};\n{prelude}loop\n{}\napplied_before := applied;\n{}\n\
+         exit when applied = applied_before;\nend loop;\n{RESTORE_SETTINGS}\nend\n",
         schema.map_or("null".to_owned(), quoted),
-        include_str!("../../sql/install_prelude.sql").replace(":is_foreign_table", is_foreign_table),
         repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),
     );
@@ -66,7 +74,10 @@ pub fn grant_roles_sql(service_role: &str, outbox_role: &str) -> String {
 /// # Errors
 /// Returns an error if a statement fails. After an error, nothing has changed.
 pub async fn install(client: &Client, migrations: &[Migration], schema: Option<&str>) -> Result<(), Error> {
-    let sql = database::session::transaction_sql() + &install_sql(migrations, schema);
+    // A repair would otherwise log a notice for each object that exists already.
+    let sql = database::session::transaction_sql()
+        + "set local client_min_messages = warning;"
+        + &install_sql(migrations, schema);
     retry_on_locks(|| client.batch_execute(&sql)).await
 }
 
@@ -78,19 +89,25 @@ pub async fn missing_migrations(
     client: &Client,
     migrations: &[Migration],
 ) -> Result<Vec<&'static str>, Error> {
-    let mut applied: Vec<String> = Vec::new();
-    for table in ["outbox_migrations", "seaql_migrations"] {
-        let readable = format!("select where has_table_privilege(to_regclass('{table}'), 'select')");
-        if !client.query_typed(&readable, &[]).await?.is_empty() {
-            let versions = format!("select array(select version::text from {table})");
-            applied.extend(client.query_typed_one(&versions, &[]).await?.try_get::<_, Vec<String>>(0)?);
-        }
-    }
+    let applied = applied_migrations(client).await?;
     Ok(migrations
         .iter()
         .map(|migration| migration.name)
         .filter(|name| !applied.iter().any(|done| done == name))
         .collect())
+}
+
+/// Reads the migration history, as far as this role may.
+pub(crate) async fn applied_migrations(client: &Client) -> Result<Vec<String>, Error> {
+    let readable = "
+        select name from unnest('{outbox_migrations, seaql_migrations}'::text[]) name
+         where has_table_privilege(to_regclass(name), 'select')";
+    let mut applied = Vec::new();
+    for table in client.query_typed(readable, &[]).await? {
+        let versions = format!("select array(select version::text from {})", table.try_get::<_, &str>(0)?);
+        applied.extend(client.query_typed_one(&versions, &[]).await?.try_get::<_, Vec<String>>(0)?);
+    }
+    Ok(applied)
 }
 
 /// Describes each application table that one of Brew's tables shadows. This happens if the two tables have the same

@@ -1,19 +1,19 @@
-//! Finds and restores the parts of an outbox that another tool has removed.
+//! Finds and restores the parts of an outbox or an inbox that another tool has removed or changed.
 //!
 //! The **fixed rows** are the rows that the migrations insert, such as the 64 rows of `outbox_shard`. These rows and
 //! the migration history are lost if someone restores a schema-only dump, or truncates all tables between tests. A
 //! schema management tool may also drop Brew's tables, because they are not in the application's schema definition.
 
 use database::Migration;
-use tokio_postgres::{Client, error::SqlState, types::Type};
+use tokio_postgres::{Client, error::SqlState};
 
-use super::quoted;
-use crate::{Error, LANES, SHARDS, migrations, missing_migrations};
+use super::{
+    drift::{INBOX, OUTBOX, SEQUENCE_IS_BEHIND},
+    quoted,
+};
+use crate::{Error, LANES, SHARDS, migrations};
 
 pub(super) const IS_FOREIGN_TABLE: &str = include_str!("../../sql/is_foreign_table.sql");
-const MISSING_OBJECTS: &str = include_str!("../../sql/missing_objects.sql");
-/// The number of migrations in the first release.
-const FIRST_RELEASE: usize = 13;
 const FIXED_ROWS: [(&str, i16); 5] = [
     ("outbox_shard", SHARDS),
     ("outbox_control", 1),
@@ -41,17 +41,6 @@ pub async fn is_inbox_only(client: &Client) -> Result<bool, Error> {
     Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
 }
 
-/// Lists the missing tables, functions and triggers of the outbox, such as `table outbox_shard`.
-///
-/// # Errors
-/// Returns an error if a query fails.
-pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
-    let all = migrations("any");
-    let applied = (all.len() - missing_migrations(client, &all).await?.len()).max(FIRST_RELEASE) as i32;
-    let rows = client.query_typed(MISSING_OBJECTS, &[(&applied, Type::INT4)]).await?;
-    Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
-}
-
 /// Checks that the fixed rows, such as the 64 rows of `outbox_shard`, still exist. A shard whose row is missing would
 /// never be published. Skips the tables that this role may not read.
 ///
@@ -72,20 +61,39 @@ pub async fn check_fixed_rows(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the PL/pgSQL block that `install_sql` uses to repair a damaged outbox. Returns an empty string if `wanted`
-/// lacks any of the outbox's migrations.
+/// Returns the PL/pgSQL blocks with which `install_sql` repairs a damaged outbox and inbox. A block is left out unless
+/// `wanted` has all migrations of its part.
 pub(super) fn repair_sql(wanted: &[Migration]) -> String {
-    let names: Vec<&str> = migrations("any").iter().map(|migration| migration.name).collect();
-    let outbox: Vec<&Migration> = wanted.iter().filter(|migration| names.contains(&migration.name)).collect();
+    let select = |names: &[String]| -> Option<Vec<&Migration>> {
+        names.iter().map(|name| wanted.iter().find(|migration| migration.name == name)).collect()
+    };
+    let outbox: Vec<String> = migrations("any").iter().map(|migration| migration.name.to_owned()).collect();
+    let blocks = [select(&outbox).map(outbox_repair_sql), select(&INBOX.migrations()).map(inbox_repair_sql)];
+    blocks.into_iter().flatten().collect()
+}
+
+fn outbox_repair_sql(migrations: Vec<&Migration>) -> String {
     // The last line of the first migration is the statement that stores the outbox's name.
-    let set_source = outbox.first().and_then(|first| first.up.lines().last());
-    let Some(set_source) = set_source.filter(|_| outbox.len() == names.len()) else { return String::new() };
+    let set_source = migrations.first().and_then(|first| first.up.lines().last()).unwrap_or_default();
     let fixed_rows = FIXED_ROWS.map(|(table, count)| format!("('{table}', {count})"));
     include_str!("../../sql/repair.sql")
-        .replace(":migrations", &format!("array['{}']", names.join("', '")))
+        .replace(":migrations", &names_sql(&migrations))
         .replace(":is_foreign_table", IS_FOREIGN_TABLE)
         .replace(":fixed_rows", &fixed_rows.join(", "))
-        .replace(":missing_objects", &quoted(MISSING_OBJECTS))
+        .replace(":sequence_is_behind", &quoted(SEQUENCE_IS_BEHIND))
+        .replace(":expected", &OUTBOX.literal())
         .replace(":schema", &quoted(include_str!("../../schema.sql")))
         .replace(":set_source", &quoted(set_source))
+}
+
+fn inbox_repair_sql(migrations: Vec<&Migration>) -> String {
+    let script: String = migrations.iter().map(|migration| format!("{}\n", migration.up)).collect();
+    include_str!("../../sql/repair_inbox.sql")
+        .replace(":migrations", &names_sql(&migrations))
+        .replace(":expected", &INBOX.literal())
+        .replace(":schema", &quoted(&script))
+}
+
+fn names_sql(migrations: &[&Migration]) -> String {
+    format!("array['{}']", migrations.iter().map(|migration| migration.name).collect::<Vec<_>>().join("', '"))
 }

@@ -12,6 +12,8 @@
 mod partitions;
 mod prune;
 
+pub(crate) use partitions::COLUMNS;
+
 use std::time::Duration;
 
 use time::Date;

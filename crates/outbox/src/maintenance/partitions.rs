@@ -19,7 +19,7 @@ const CHUNK_ROWS: i64 = 5_000;
 const DEFAULT_PARTITION: &str = "outbox_default";
 
 /// All columns except `shard`, which is generated.
-const COLUMNS: &str = "id, aggregate_id, topic, payload, created_at, published_at, event_id, event_type, source, \
+pub(crate) const COLUMNS: &str = "id, aggregate_id, topic, payload, created_at, published_at, event_id, event_type, source, \
                        headers, attempts, last_error, parked_at, discarded_at, held";
 
 /// Adds the partitions for today, for the days ahead, and for the days that have rows in the default partition.
@@ -37,6 +37,15 @@ pub(super) async fn create_missing(
     days.extend((0..=i64::from(options.days_ahead)).map(|ahead| today + Duration::days(ahead)));
     let attached = daily_partitions(client).await?;
     days.retain(|day| !attached.contains(&partition_name(*day)));
+    for row in client.query(include_str!("../../sql/replicated_days.sql"), &[]).await? {
+        let day = row.try_get("day")?;
+        if days.remove(&day) {
+            let publication: &str = row.try_get("publication")?;
+            let reason =
+                format!("moving its rows would break the subscribers of the publication {publication}");
+            report.left.push((partition_name(day), reason));
+        }
+    }
 
     // 2. Create a table for each of these days. If the default partition has many rows, move most of them to the new
     //    tables now, before step 3 blocks writers.

@@ -6,6 +6,7 @@ mod backup;
 mod blocked;
 mod claim;
 mod connection_strings;
+mod expected;
 mod large_rows;
 mod maintenance;
 mod marks;

@@ -8,11 +8,13 @@ mod router;
 
 use std::path::PathBuf;
 
-use outbox::bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample};
+use outbox::{
+    bridge::{self, Bridge, ERROR_HEADER, Installed, Mapping, Sample},
+    internal::{Reinstalled, own_schema, reinstall},
+};
 
 use crate::{
-    MigrateOptions,
-    migrate::{schema, warn_of_hidden_tables},
+    migrate::{new_outbox_name, warn_of_hidden_tables},
     output::print_line,
     settings::{Settings, SourceSettings},
 };
@@ -47,18 +49,24 @@ pub struct BridgeOptions {
     /// Drop the trigger and its functions. Events that are already in Brew's outbox are still published.
     #[arg(long, conflicts_with = "dry_run")]
     remove: bool,
+    /// Install the bridge again with its stored mapping, and copy every pending row.
+    ///
+    /// Use this after the trigger was dropped or disabled, or after the table was recreated. A pending row that the
+    /// trigger has already appended is published a second time.
+    #[arg(long, conflicts_with_all = ["Expressions", "dry_run", "sql", "remove"])]
+    repair: bool,
 }
 
 #[derive(Debug, Clone, clap::Args)]
 struct Expressions {
     /// The record's key. Events with the same key stay in order.
-    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove"])]
+    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove", "repair"])]
     key: Option<String>,
     /// The record's topic.
-    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove"])]
+    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove", "repair"])]
     topic: Option<String>,
     /// The record's value. jsonb is sent as JSON; text, json and bytea byte for byte; and null as a tombstone.
-    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove"])]
+    #[arg(long, value_name = "SQL", required_unless_present_any = ["debezium", "remove", "repair"])]
     payload: Option<String>,
     /// The value of the `id` header. A UUID also becomes the `event-id` header.
     #[arg(long, value_name = "SQL")]
@@ -135,7 +143,8 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         (None, Some(connector)) => connector.table()?,
         (table, _) => table.clone().unwrap_or_default(),
     };
-    let mut client = outbox::connect_to_primary(&settings.direct_session(source).url).await?;
+    let url = settings.direct_session(source).url;
+    let mut client = outbox::connect_to_primary(&url).await?;
     if options.remove {
         print_line(match options.sql {
             true => bridge::removal_sql(&client, &table).await?,
@@ -146,10 +155,15 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         return Ok(());
     }
 
-    let migrations =
-        MigrateOptions { name: options.name.clone(), ..MigrateOptions::default() }.migrations(name);
-    let schema = schema(source);
+    let migrations = outbox::migrations(&new_outbox_name(&client, name, options.name.as_deref()).await?);
+    let schema = own_schema(&client, &url).await?;
     let mut bridge = Bridge::find(&client, &table, &migrations, schema.as_deref()).await?;
+    if options.repair {
+        let table = bridge.table().to_owned();
+        let Reinstalled { mapping, installed } = reinstall(&mut client, bridge).await?;
+        print_installed(&table, &mapping, installed);
+        return Ok(());
+    }
     let mapping = match &connector {
         Some(connector) => {
             connector.check_capture(schema.as_deref().unwrap_or("public"))?;
@@ -173,8 +187,16 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         return Ok(());
     }
 
-    let Installed { copied, remapped, left_pending, .. } = bridge.install(&mut client, &mapping).await?;
-    print_line(format_args!("{} is bridged: each new row is appended to Brew's outbox", bridge.table()));
+    print_installed(bridge.table(), &mapping, bridge.install(&mut client, &mapping).await?);
+    if let Some(connector) = &connector {
+        handover::print_steps(&client, connector).await?;
+    }
+    Ok(())
+}
+
+fn print_installed(table: &str, mapping: &Mapping, installed: Installed) {
+    let Installed { copied, remapped, left_pending, .. } = installed;
+    print_line(format_args!("{table} is bridged: each new row is appended to Brew's outbox"));
     match mapping.done {
         Some(_) => print_line(format_args!("copied {copied} pending row(s), and any that arrived meanwhile")),
         None => print_line("rows that the table already had were not copied"),
@@ -185,13 +207,9 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     if left_pending > 0 {
         print_line(format_args!(
             "warning: at least {left_pending} row(s) are still pending, and the existing trigger may have appended \
-             them; mark them as done, or publish them with --remove followed by this command"
+             them; mark them as done, or publish them with --repair"
         ));
     }
-    if let Some(connector) = &connector {
-        handover::print_steps(&client, connector).await?;
-    }
-    Ok(())
 }
 
 fn select_source<'s>(

@@ -6,7 +6,7 @@ use messaging::{KafkaOptions, admin, read_from};
 use outbox::{Error, Progress};
 use tokio_postgres::Client;
 
-use super::{query::texts, report::Report};
+use super::{names::rename_fix, query::texts, report::Report};
 use crate::settings::Settings;
 
 /// How many offsets to read from the end of each partition of the progress topic. Exactly-once publishers write
@@ -41,8 +41,9 @@ pub(super) async fn check(
                     "{topic} lists recent events that this outbox does not have. Unless the database was restored \
                      within the last hour, another outbox is also named {name}"
                 );
-                let fix = "stop this outbox's publishers, and run: brewctl outbox rename NEW-NAME";
-                report.problem(found, fix);
+                // The suffix is unlikely to be in use on this Kafka cluster, whose other outboxes are unknown here.
+                let suffix = texts(client, "select left(gen_random_uuid()::text, 6)").await?.concat();
+                report.problem(found, rename_fix(&format!("{name:.56}-{suffix}")));
                 break;
             }
             // `EndNotReached` is not a problem. It means that the read stopped at an open Kafka transaction, which a

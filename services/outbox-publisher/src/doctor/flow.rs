@@ -1,10 +1,10 @@
 //! The `doctor` checks that detect whether an outbox is being published. These checks report a paused outbox, a topic
-//! to which Kafka's ACLs deny writes, a parked row, and a row that stays pending. They also report a broken bridge. A
-//! bridge is a trigger that copies rows from an application's own outbox table to Brew's outbox.
+//! to which Kafka's ACLs deny writes, a parked row, and a row that stays pending. They also report the rows
+//! that stay pending in a bridged table.
 
 use std::time::Duration;
 
-use outbox::Error;
+use outbox::{Error, bridge::Status, internal::pending_source_rows};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
 
@@ -18,12 +18,12 @@ const LATE_SECONDS: f64 = 60.0;
 const PROGRESS_WAIT: Duration = Duration::from_secs(10);
 const PROGRESS_POLL: Duration = Duration::from_millis(250);
 
-/// Lists the Postgres sessions of running publishers, except the session that runs this query. Behind a pooler, the
-/// query deliberately returns no rows. A pooled session keeps the `application_name` of its last client, so the name
-/// would not prove that a publisher is still connected.
+/// Lists the Postgres sessions of running publishers. Behind a pooler, the query
+/// deliberately returns no rows. A pooled session keeps the `application_name` of its last client, so the name would
+/// not prove that a publisher is still connected.
 const PUBLISHER_SESSIONS: &str = "
     select pid::text from pg_stat_activity
-     where datname = current_database() and application_name = 'brew-relay' and pid <> pg_backend_pid()
+     where datname = current_database() and application_name = 'brew-relay'
        and (select source = 'client' from pg_settings where name = 'application_name')";
 
 pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<(), Error> {
@@ -32,12 +32,8 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     if let Some(by) = &paused {
         report.problem(format_args!("the outbox was paused by {by:?}"), "brewctl outbox resume");
     }
-    for outbox::bridge::Status { table, problem, .. } in outbox::bridge::bridges(client).await? {
-        let fix = "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove";
-        match problem {
-            Some(problem) => report.problem(format_args!("the bridge of {table} is broken: {problem}"), fix),
-            None => report.ok(format_args!("the bridge of {table} is active")),
-        }
+    for bridge in outbox::bridge::bridges(client).await?.iter().filter(|bridge| bridge.problem.is_none()) {
+        check_bridge(client, bridge, report).await;
     }
     for topic in outbox::denied_topics(client).await? {
         let fix = "grant the Kafka login Write on the topic";
@@ -51,6 +47,17 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
         check_oldest_row(client, report).await?;
     }
     Ok(())
+}
+
+async fn check_bridge(client: &mut Client, bridge: &Status, report: &mut Report) {
+    match pending_source_rows(client, bridge).await {
+        Ok(None) => report.ok(format_args!("the bridge of {} is active", bridge.table)),
+        Ok(Some(drift)) => report.drift(&drift),
+        Err(error) => report.warning(
+            format_args!("cannot count the pending rows of {}: {}", bridge.table, telemetry::chain(&error)),
+            "count them yourself; after a timeout, create an index for the --pending condition",
+        ),
+    }
 }
 
 /// If the oldest pending row is older than `LATE_SECONDS`, waits for it to be published. Reports the row if it stays

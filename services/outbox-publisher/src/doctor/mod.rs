@@ -1,19 +1,45 @@
 //! `outbox-publisher doctor`: checks everything that publishing needs, and changes nothing.
 
+mod connections;
 mod exactly_once;
 mod flow;
 mod kafka;
+mod names;
 mod postgres;
 mod query;
+mod replication;
 mod report;
 mod tables;
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
+use futures::future::join_all;
 use outbox::shared::Schemas;
 
-use crate::settings::{self, Settings, SourceSettings};
+use crate::{
+    output::print_progress,
+    settings::{self, Settings, SourceSettings},
+};
+use postgres::Checker;
 use report::Report;
+
+/// The maximum number of outboxes that are checked at the same time. Each needs up to three connections.
+const CHECKERS: usize = 4;
+/// Progress is printed after this many outboxes. Fewer than this number are checked one after the other.
+const PROGRESS_EVERY: usize = 25;
+
+/// One outbox to check.
+struct Outbox {
+    /// The source's name, followed by `/SCHEMA` for a tenant.
+    name: String,
+    source: SourceSettings,
+    /// The name of the source whose pattern matches this outbox, if it is a tenant.
+    pattern: Option<String>,
+}
 
 /// Checks the settings, which come from `file` and the environment. Then checks the configured Postgres and Kafka
 /// servers.
@@ -32,13 +58,7 @@ pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize
             let declared =
                 all.topic_partitions.keys().filter(|name| !events::topic::ALL.contains(&name.as_str()));
             let mut topics = topics.iter().chain(declared).cloned().collect();
-            for (name, source) in &settings.sources {
-                report.subject = format!("sources.{name}");
-                match source.is_pattern() {
-                    true => check_tenants(settings, name, source, &mut topics, &mut report).await,
-                    false => postgres::check(settings, source, &mut topics, &mut report).await,
-                }
-            }
+            check_outboxes(settings, &mut topics, &mut report).await;
             report.subject = "kafka".to_owned();
             kafka::check(&all, &topics, &mut report).await;
         }
@@ -47,29 +67,64 @@ pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize
     report.problem_count()
 }
 
-/// Checks every outbox whose schema matches the source's pattern, such as `tenant_*`. Reports only warnings and
-/// problems, followed by one summary line.
-async fn check_tenants(
-    settings: &Settings,
-    name: &str,
-    source: &SourceSettings,
-    topics: &mut BTreeSet<String>,
-    report: &mut Report,
-) {
-    let tenants = match source.expand(name, Schemas::WithOutbox).await {
-        Ok(tenants) => tenants,
-        Err(error) => return report.problem(telemetry::chain(&error), postgres::CONNECTION_FIX),
+/// Checks every outbox, and extends `topics` with the Kafka topics that they use. For the tenants of a pattern, reports
+/// only warnings and problems, followed by one summary line.
+async fn check_outboxes(settings: &Settings, topics: &mut BTreeSet<String>, report: &mut Report) {
+    let outboxes = list_outboxes(settings, report).await;
+    let total = outboxes.len();
+    let checked = AtomicUsize::new(0);
+    let check_all = async |part: &[Outbox]| {
+        let mut checker = Checker::new(settings);
+        for outbox in part {
+            checker.check(outbox).await;
+            let count = checked.fetch_add(1, Relaxed) + 1;
+            if count.is_multiple_of(PROGRESS_EVERY) {
+                print_progress(format_args!("checked {count} of {total} outboxes"));
+            }
+        }
+        checker.finish()
     };
-    let mut healthy = 0;
-    for (name, tenant) in &tenants {
-        let before = report.problem_count();
-        (report.subject, report.is_brief) = (format!("sources.{name}"), true);
-        postgres::check(settings, tenant, topics, report).await;
-        healthy += usize::from(report.problem_count() == before);
+    let parts = outboxes.chunks(total.div_ceil(CHECKERS).max(PROGRESS_EVERY));
+    let mut unhealthy = BTreeSet::new();
+    let mut identities = Vec::new();
+    for results in join_all(parts.map(|part| check_all(part))).await {
+        report.append(results.report);
+        topics.extend(results.topics);
+        unhealthy.extend(results.unhealthy);
+        identities.extend(results.identities);
     }
-    (report.subject, report.is_brief) = (format!("sources.{name}"), false);
-    match tenants.len() {
-        0 => report.warning("no schema that matches the pattern has an outbox", "outbox-publisher migrate"),
-        all => report.ok(format_args!("{healthy} of {all} outboxes have no problem")),
+    names::check_across_databases(&identities, report);
+
+    for name in settings.sources.keys() {
+        let tenants: Vec<_> =
+            outboxes.iter().filter(|outbox| outbox.pattern.as_ref() == Some(name)).collect();
+        if !tenants.is_empty() {
+            let healthy = tenants.iter().filter(|tenant| !unhealthy.contains(&tenant.name)).count();
+            report.subject = format!("sources.{name}");
+            report.ok(format_args!("{healthy} of {} outboxes have no problem", tenants.len()));
+        }
     }
+}
+
+async fn list_outboxes(settings: &Settings, report: &mut Report) -> Vec<Outbox> {
+    let mut outboxes = Vec::new();
+    for (name, source) in &settings.sources {
+        report.subject = format!("sources.{name}");
+        let pattern = source.is_pattern().then(|| name.clone());
+        match source.expand(name, Schemas::WithOutbox).await {
+            Ok(found) if found.is_empty() => {
+                report
+                    .warning("no schema that matches the pattern has an outbox", "outbox-publisher migrate");
+            }
+            Ok(found) => {
+                outboxes.extend(found.into_iter().map(|(name, source)| Outbox {
+                    name,
+                    source,
+                    pattern: pattern.clone(),
+                }));
+            }
+            Err(error) => report.problem(telemetry::chain(&error), postgres::CONNECTION_FIX),
+        }
+    }
+    outboxes
 }

@@ -1,17 +1,24 @@
-//! The checks that `doctor` runs on the database of one source. A source is an outbox that is configured in the
-//! settings.
+//! The checks that `doctor` runs on the database of one outbox.
 
 use std::collections::BTreeSet;
 
-use database::ConnectionString;
-use outbox::{Error, Session, SessionOptions, Settlement};
+use database::internal::UNREACHED_SCHEMA;
+use outbox::{Error, internal::shell_word};
 use relay::{Delivery, WantedMode};
-use secrecy::ExposeSecret;
 use tokio_postgres::Client;
 
-use super::{exactly_once, flow, query::texts, report::Report, tables};
+use super::{
+    Outbox,
+    connections::Connections,
+    exactly_once, flow,
+    names::{self, Identity},
+    query::texts,
+    replication,
+    report::Report,
+    tables,
+};
 use crate::{
-    migrate::HIDDEN_TABLE_FIX,
+    migrate::{HIDDEN_TABLE_FIX, schema},
     settings::{Settings, SourceSettings},
 };
 
@@ -36,92 +43,111 @@ const TOPICS_IN_USE: &str = "
       from ((select topic from outbox where discarded_at is null order by id desc limit 10000)
              union select topic from outbox_blocked limit 100) recent";
 
-/// Checks one source's database, and extends `topics` with the Kafka topics that the source uses.
-pub(super) async fn check(
-    settings: &Settings,
-    source: &SourceSettings,
-    topics: &mut BTreeSet<String>,
-    report: &mut Report,
-) {
-    let checks = async {
-        let mut client = connect(settings, source, report).await?;
-        if !tables::are_usable(&client, report).await? || !can_claim(settings, source, report).await? {
+/// Checks outboxes one after the other.
+pub(super) struct Checker<'s> {
+    settings: &'s Settings,
+    /// The connections to the previous outbox.
+    connections: Option<Connections>,
+    results: Results,
+}
+
+#[derive(Default)]
+pub(super) struct Results {
+    pub(super) report: Report,
+    /// The Kafka topics that the outboxes use.
+    pub(super) topics: BTreeSet<String>,
+    /// The names of the outboxes that have a problem.
+    pub(super) unhealthy: Vec<String>,
+    pub(super) identities: Vec<Identity>,
+}
+
+impl<'s> Checker<'s> {
+    pub(super) fn new(settings: &'s Settings) -> Self {
+        Self { settings, connections: None, results: Results::default() }
+    }
+
+    pub(super) fn finish(self) -> Results {
+        self.results
+    }
+
+    pub(super) async fn check(&mut self, outbox: &Outbox) {
+        let problems_before = self.results.report.problem_count();
+        self.results.report.subject = format!("sources.{}", outbox.name);
+        self.results.report.is_brief = outbox.pattern.is_some();
+        let limit = self.settings.direct_session(&outbox.source).keepalive;
+        let checks = async {
+            let previous = self.connections.take();
+            let report = &mut self.results.report;
+            let mut connections = Connections::to(previous, self.settings, &outbox.source, report).await?;
+            self.run_checks(&mut connections, outbox).await?;
+            self.connections = Some(connections);
+            Ok(())
+        };
+        if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
+            let is_pooled = matches!(error, Error::Invalid { rule: UNREACHED_SCHEMA, .. });
+            let fix = if is_pooled {
+                "point url at Postgres itself, or set the role's search_path"
+            } else {
+                CONNECTION_FIX
+            };
+            self.results.report.problem(telemetry::chain(&error), fix);
+        }
+        if self.results.report.problem_count() > problems_before {
+            self.results.unhealthy.push(outbox.name.clone());
+        }
+    }
+
+    async fn run_checks(&mut self, connections: &mut Connections, outbox: &Outbox) -> Result<(), Error> {
+        let settings = self.settings;
+        let source = &outbox.source;
+        let Results { report, topics, identities, .. } = &mut self.results;
+        if !tables::are_usable(&connections.direct, schema(source).as_deref(), report).await? {
             return Ok(());
         }
-        if let (true, Some(owner)) = (settings.upkeep.enabled, texts(&client, OTHER_OWNERS).await?.pop()) {
-            let fix = format!("make this login a member of {owner}, or set upkeep.enabled = false");
-            report.problem("only the table's owner can maintain its partitions", fix);
+        if let Some(worker) = &connections.worker
+            && !(tables::sees_every_row(worker, report).await? && tables::has_grants(worker, report).await?)
+        {
+            return Ok(());
         }
-        for hidden in outbox::hidden_tables(&client, &texts(&client, OUTBOX_SCHEMA).await?.concat()).await? {
+        connections.try_claim(settings, source).await?;
+        identities.extend(names::check(connections, outbox, report).await?);
+
+        let client = &mut connections.direct;
+        if settings.upkeep.enabled {
+            check_ownership(client, report).await?;
+            replication::check(client, report).await?;
+        }
+        for hidden in outbox::hidden_tables(client, &texts(client, OUTBOX_SCHEMA).await?.concat()).await? {
             report.warning(hidden, HIDDEN_TABLE_FIX);
         }
-        flow::check(&mut client, report).await?;
-        topics.extend(texts(&client, TOPICS_IN_USE).await?);
+        flow::check(client, report).await?;
+        topics.extend(texts(client, TOPICS_IN_USE).await?);
         match source.delivery {
-            Delivery::AtLeastOnce => check_cdc(&client, settings, source, report).await?,
-            Delivery::ExactlyOnce => topics.extend([exactly_once::check(&client, settings, report).await?]),
+            Delivery::AtLeastOnce => check_cdc(client, settings, source, report).await?,
+            Delivery::ExactlyOnce => topics.extend([exactly_once::check(client, settings, report).await?]),
         }
         Ok(())
-    };
-    let limit = settings.direct_session(source).keepalive;
-    if let Err(error) = tokio::time::timeout(limit, checks).await.unwrap_or(Err(Error::Silent(limit))) {
-        report.problem(telemetry::chain(&error), CONNECTION_FIX);
     }
 }
 
-/// Checks that a relay worker could publish. A worker locks shards and publishes their rows in one transaction, called
-/// a claim. This check runs a claim with an empty list of shards. Returns `false` if a problem was reported.
-///
-/// Workers connect with `url`, whose login can differ from the one in `direct_url`. The earlier checks used
-/// `direct_url`, so this function checks the privileges and row-level security again for `url`.
-async fn can_claim(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<bool, Error> {
-    let url = source.url.expose_secret().to_owned();
-    let options = SessionOptions { url, prepared: false, ..settings.direct_session(source) };
-    let client = outbox::connect(&options).await?;
-    if !tables::sees_every_row(&client, report).await? || !tables::has_grants(&client, report).await? {
-        return Ok(false);
-    }
-    let mut session = Session::connect(&options).await?;
-    session.poll().await?;
-    session.lock_shards(&[], 0, 0).await?.settle(Settlement::default()).await?;
-    Ok(true)
-}
-
-/// Checks that `url` and `direct_url` lead to the same outbox, and reports the settings that do not work behind a
-/// pooler. Returns a connection to `direct_url`.
-async fn connect(settings: &Settings, source: &SourceSettings, report: &mut Report) -> Result<Client, Error> {
-    let (direct, url) = (settings.direct_session(source), source.url.expose_secret());
-    let parsed = url.parse::<ConnectionString>().ok();
-    for parameter in parsed.iter().flat_map(ConnectionString::ignored) {
-        report.warning(format_args!("the URL parameter {parameter} is ignored"), "remove it");
-    }
-    let worker = outbox::connect(&SessionOptions { url: url.to_owned(), ..direct.clone() }).await?;
-    let client = outbox::connect(&direct).await?;
-    let version = texts(&client, "show server_version").await?.concat();
-    report.ok(format_args!("connected to Postgres {version}"));
-    let identity = "select concat_ws('.', current_database(), to_regclass('outbox')::oid)";
-    if texts(&worker, identity).await? != texts(&client, identity).await? {
-        report.problem(
-            "url and direct_url lead to different outboxes",
-            "give both the same database and schema",
+/// Checks the privileges that partition maintenance needs.
+async fn check_ownership(client: &Client, report: &mut Report) -> Result<(), Error> {
+    let login = "
+        select current_user::text as role, has_schema_privilege(relnamespace, 'create') as can_create
+          from pg_class where oid = 'outbox'::regclass";
+    let login = client.query_typed_one(login, &[]).await?;
+    let grant =
+        format!("run: outbox-publisher migrate --publisher-role {}", shell_word(login.try_get("role")?));
+    if let Some(owner) = texts(client, OTHER_OWNERS).await?.pop() {
+        let fix = format!(
+            "make this login a member of {owner}, or set upkeep.enabled = false, or as that owner {grant}"
         );
+        report.problem("only the table's owner can maintain its partitions", fix);
+    } else if !login.try_get::<_, bool>("can_create")? {
+        let found = "this login lacks CREATE on the outbox's schema, so it cannot create partitions";
+        report.warning(found, format_args!("as the schema's owner, {grant}"));
     }
-    if !outbox::is_direct(&worker).await? {
-        if source.prepared_statements && !parsed.is_some_and(|url| url.names_pooler()) {
-            let fix = "set prepared_statements = false, unless the pooler supports them (PgBouncer 1.21)";
-            report.warning("statements are prepared behind a pooler", fix);
-        }
-        if source.delivery == Delivery::ExactlyOnce {
-            report.problem("exactly-once delivery is set behind a pooler", "point url at Postgres itself");
-        }
-    }
-    if !outbox::is_direct(&client).await? {
-        report.warning(
-            "a pooler prevents LISTEN, partition maintenance and CDC",
-            "point direct_url at Postgres itself",
-        );
-    }
-    Ok(client)
+    Ok(())
 }
 
 async fn check_cdc(

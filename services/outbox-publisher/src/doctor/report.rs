@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use outbox::internal::Drift;
 use serde::Serialize;
 
 use crate::output::print_line;
@@ -52,6 +53,20 @@ impl Report {
     /// Records a problem and its fix. Any problem makes `doctor` exit with status 1.
     pub(super) fn problem(&mut self, found: impl Display, fix: impl Display) {
         self.push(Level::Problem, found, Some(fix.to_string()));
+    }
+
+    /// Records `drift` as a problem, or as a warning if it is harmless.
+    pub(super) fn drift(&mut self, drift: &Drift) {
+        self.push(
+            if drift.is_harmless { Level::Warning } else { Level::Problem },
+            drift,
+            Some(drift.fix.clone()),
+        );
+    }
+
+    /// Adds the results of `other` after those of this report.
+    pub(super) fn append(&mut self, other: Self) {
+        self.findings.extend(other.findings);
     }
 
     fn push(&mut self, level: Level, found: impl Display, fix: Option<String>) {

@@ -43,10 +43,15 @@ pub(crate) async fn run(url: &str, arguments: &str) -> Result<String, String> {
     if run.status.success() { Ok(output) } else { Err(output + &String::from_utf8_lossy(&run.stderr)) }
 }
 
-/// Runs `doctor`, which must fail, and returns the first fix that it prints.
+/// Runs `doctor`, which must fail, and returns the fix of its first problem.
 pub(crate) async fn first_fix(url: &str) -> String {
     let output = run(url, "doctor").await.unwrap_err();
-    output.lines().find_map(|line| line.trim().strip_prefix("fix: ")).unwrap().to_owned()
+    output
+        .lines()
+        .skip_while(|line| !line.starts_with("PROBLEM"))
+        .find_map(|line| line.trim().strip_prefix("fix: "))
+        .unwrap()
+        .to_owned()
 }
 
 pub(crate) async fn until_streaming(stage: &Stage) {

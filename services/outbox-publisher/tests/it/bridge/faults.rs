@@ -89,8 +89,9 @@ async fn doctor_reports_changes_that_break_the_bridge_trigger() {
     assert_eq!(ids(&records), (1..=10).collect::<Vec<_>>());
     assert!(records.iter().all(|record| record.payload == b"{}"));
 
-    // The bridge's trigger normally sets `sent_at` on each row that it copies. It could not do so for the row that was
-    // inserted just after the table was renamed, so that row still looks pending.
+    // The trigger has also marked the row that was inserted just after the table was renamed.
+    assert_eq!(fixture.database.number("select count(*) - count(sent_at) from journal").await, 0);
+    fixture.execute("update journal set sent_at = null where id = 10").await;
     assert!(fixture.run(&command).await.unwrap().contains("at least 1 row(s) are still pending"));
 
     fixture.execute("create table child () inherits (journal)").await;

@@ -4,6 +4,7 @@
 #[path = "../../common/bridged.rs"]
 mod bridged;
 mod command;
+mod database_work;
 mod faults;
 mod shapes;
 mod writers;

@@ -96,7 +96,8 @@ async fn writer_needs_no_new_grant_to_insert_into_a_bridged_table() {
             and not has_function_privilege('{name}_other', oid, 'execute')
             and not has_schema_privilege(proowner, 'brew', 'create')"
     );
-    assert_eq!(fixture.database.number(&safe_functions).await, 4);
+    // `_pending` is public, and `_event` runs as its caller.
+    assert_eq!(fixture.database.number(&safe_functions).await, 3);
 }
 
 /// Rows that were rolled back, and rows that were inserted with `sent_at` set, must not be published.

@@ -1,0 +1,111 @@
+-- The functions find their table through OIDs instead of a schema's name, so they survive a rename of the schema.
+-- Each public function has an SQL-standard body, which Postgres stores with OIDs. It passes its schema's current name,
+-- `home`, to a helper whose name ends with `_in`. The helper's SET clause restores the caller's search_path afterwards.
+-- Migration 0005 describes the public functions.
+
+-- Create the functions in the schema of the tables, which need not be the first schema in the search path.
+select set_config('brew.callers_path', current_setting('search_path'), true);
+select set_config('search_path', relnamespace::regnamespace::text, true) from pg_class where oid = 'processed_outbox_ids'::regclass;
+
+create or replace function inbox_accept_in(home text, consumer text, event_id text) returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    path text := set_config('search_path', home || ', pg_temp', true);
+begin
+    if coalesce(consumer, '') = '' or coalesce(event_id, '') = '' then
+        raise exception using errcode = 'invalid_parameter_value', message = format(
+            'inbox_accept: %s must not be null or empty', case when consumer <> '' then 'event_id' else 'consumer' end);
+    end if;
+    insert into processed_outbox_ids (outbox_id, source, event_id, consumer)
+    values (0, '', inbox_event_uuid(inbox_accept_in.event_id), inbox_accept_in.consumer)
+        on conflict on constraint processed_outbox_ids_pkey do nothing;
+    return found;
+end
+$$;
+
+create or replace function inbox_accept_batch_in(home text, consumer text, event_ids text[]) returns setof text
+language plpgsql set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan as $$
+declare
+    new_uuids uuid[];
+    path text := set_config('search_path', home || ', pg_temp', true);
+begin
+    if coalesce(consumer, '') = '' or event_ids is null
+       or '' = any (event_ids) or array_position(event_ids, null) is not null then
+        raise exception using errcode = 'invalid_parameter_value',
+            message = 'inbox_accept_batch: consumer and event_ids must not be or contain null or an empty string';
+    end if;
+    -- Insert the ids in sorted order, so that two batches cannot deadlock.
+    with inserted as (
+        insert into processed_outbox_ids as p (outbox_id, source, event_id, consumer)
+        select 0, '', inbox_event_uuid(id) as uuid, inbox_accept_batch_in.consumer
+          from unnest(event_ids) as id order by uuid
+            on conflict on constraint processed_outbox_ids_pkey do nothing
+        returning p.event_id)
+    select array_agg(event_id) into new_uuids from inserted;
+
+    if cardinality(new_uuids) = cardinality(event_ids) then
+        return query select unnest(event_ids);
+    else
+        return query
+        select (array_agg(id order by position))[1]
+          from unnest(event_ids) with ordinality as given (id, position)
+         where inbox_event_uuid(id) in (select unnest(new_uuids))
+         group by inbox_event_uuid(id) order by min(position);
+    end if;
+end
+$$;
+
+create or replace function inbox_prune_in(home text, consumer text, older_than interval, max_rows integer) returns bigint
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    deleted bigint;
+    path text := set_config('search_path', home || ', pg_temp', true);
+begin
+    if (consumer <> '' and older_than > '0' and max_rows > 0) is not true then
+        raise exception using errcode = 'invalid_parameter_value',
+            message = 'inbox_prune: consumer must not be empty, and older_than and max_rows must be positive';
+    end if;
+    delete from processed_outbox_ids
+     where ctid = any (array(
+               select p.ctid from processed_outbox_ids p
+                where p.consumer = inbox_prune_in.consumer and p.processed_at < now() - older_than
+                order by p.processed_at limit max_rows
+                  for update skip locked));
+    get diagnostics deleted = row_count;
+    return deleted;
+end
+$$;
+
+-- Returns the quoted name of the schema that holds these functions.
+create or replace function inbox_schema() returns text language sql stable
+return (pg_identify_object('pg_proc'::regclass, 'inbox_accept_in'::regproc, 0)).schema;
+
+create or replace function inbox_accept(consumer text, event_id text) returns boolean language sql
+return inbox_accept_in(inbox_schema(), consumer, event_id);
+
+create or replace function inbox_accept_batch(consumer text, event_ids text[]) returns setof text language sql
+return inbox_accept_batch_in(inbox_schema(), consumer, event_ids);
+
+create or replace function inbox_prune(consumer text, older_than interval, max_rows integer default 10000)
+returns bigint language sql
+return inbox_prune_in(inbox_schema(), consumer, older_than, max_rows);
+
+-- The helpers run with their caller's privileges, so granting them gives no access to the table.
+grant execute on function inbox_schema, inbox_accept_in, inbox_accept_batch_in, inbox_prune_in to public;
+
+-- A role with its own grant on a function keeps working if EXECUTE is later revoked from PUBLIC.
+do $$
+declare
+    grantee regrole;
+begin
+    for grantee in
+        select distinct acl.grantee from pg_proc, aclexplode(proacl) acl
+         where pronamespace = inbox_schema()::regnamespace and proname ~ '^inbox_' and acl.grantee not in (0, proowner)
+    loop
+        execute format('grant execute on function inbox_schema, inbox_accept_in, inbox_accept_batch_in, '
+                       'inbox_prune_in to %s', grantee);
+    end loop;
+end
+$$;
+
+select set_config('search_path', current_setting('brew.callers_path'), true);

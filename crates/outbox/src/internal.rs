@@ -1,0 +1,10 @@
+//! Items that only Brew's own crates use. They can change in any release.
+
+pub use crate::{
+    bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
+    connection::{connect_as, own_schema},
+    install::{
+        drift::{Drift, MIGRATE, drift, drift_interval, shell_word, table_names},
+        privileges::{grant_publisher, grant_publisher_sql, missing_grants},
+    },
+};
