@@ -38,6 +38,14 @@ groups:
         annotations:
           summary: 'The {{ $labels.source }} outbox has {{ $value }} parked row(s) that cannot be published'
           runbook: docs/operations/runbook.md#rowsareparked
+      - alert: SchemaHasDrifted
+        expr: max by (source) (brew_outbox_drift_problems) > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: '{{ $value }} change(s) in the database can stop or misdirect the events of the {{ $labels.source }} outbox'
+          runbook: docs/operations/runbook.md#schemahasdrifted
       - alert: SlotKeepsLog
         expr: max by (source) (brew_outbox_slot_lag_bytes) > 1e9
         for: 5m

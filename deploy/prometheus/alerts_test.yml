@@ -137,6 +137,22 @@ tests:
             exp_annotations:
               summary: The payments outbox has 3 parked row(s) that cannot be published
               runbook: docs/operations/runbook.md#rowsareparked
+  - name: one replica has found drift
+    interval: 1m
+    input_series:
+      - series: 'brew_outbox_drift_problems{source="orders", instance="a"}'
+        values: '0x4 2x10'
+      - series: 'brew_outbox_drift_problems{source="orders", instance="b"}'
+        values: '0x15'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SchemaHasDrifted, exp_alerts: []}
+      - eval_time: 7m
+        alertname: SchemaHasDrifted
+        exp_alerts:
+          - exp_labels: {severity: page, source: orders}
+            exp_annotations:
+              summary: 2 change(s) in the database can stop or misdirect the events of the orders outbox
+              runbook: docs/operations/runbook.md#schemahasdrifted
   - name: a replication slot retains WAL
     interval: 1m
     input_series:

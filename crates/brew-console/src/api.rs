@@ -39,8 +39,8 @@ pub(crate) async fn document() -> impl IntoResponse {
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Outbox {
     name: String,
-    /// `up to date` and `catching up` are healthy. The other states are `unreachable`, `broken bridge`, `paused`,
-    /// `no publisher`, `behind`, `failed rows` and `publisher unknown`.
+    /// `up to date` and `catching up` are healthy. The other states are `unreachable`, `broken bridge`,
+    /// `schema drift`, `paused`, `no publisher`, `behind`, `failed rows` and `publisher unknown`.
     state: &'static str,
     status: Option<Backlog>,
     error: Option<String>,

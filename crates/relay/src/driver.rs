@@ -7,8 +7,8 @@ use outbox::{Decider, Mode as PublishMode};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Delivery, Error, Mode, Report, RunSetup, TurnError, cdc, exactly_once, gauges, maintenance, metrics,
-    polling, presence::registered, seeded_bugs, tracker::Tracker,
+    Delivery, Error, Mode, Report, RunSetup, TurnError, cdc, drift, exactly_once, gauges, maintenance,
+    metrics, polling, presence::registered, seeded_bugs, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -18,12 +18,13 @@ const MODE_INTERVAL: Duration = Duration::from_secs(1);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes one outbox until `shutdown`, or until it is drained in [`Mode::UntilDrained`]. In [`Mode::Forever`], this
-/// also updates its gauges and maintains its partitions.
+/// also updates its gauges, checks it for drift and maintains its partitions.
 pub(crate) async fn run_outbox(setup: RunSetup, shutdown: CancellationToken) -> Result<Report, Error> {
     let is_forever = setup.mode == Mode::Forever;
     tokio::select! {
         report = follow_mode(&setup, &shutdown) => report,
         never = gauges::record_status(&setup), if is_forever => match never {},
+        never = drift::watch(&setup), if is_forever => match never {},
         never = gauges::scan_for_late_rows(&setup), if is_forever => match never {},
         never = maintenance::in_slow_round(&setup), if is_forever && setup.upkeep.enabled => match never {},
     }

@@ -10,6 +10,7 @@ use std::{
 use opentelemetry::{KeyValue, metrics::Gauge};
 use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
+use tokio_postgres::error::SqlState;
 
 use crate::RunSetup;
 
@@ -20,7 +21,7 @@ const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// After each check of the outbox's status, the relay waits at least this many times as long as the check took. This
 /// limits the load on Postgres when the check is slow. The check keeps getting slower while another session's old
-/// snapshot prevents vacuuming.
+/// snapshot prevents vacuuming. Only the faster of the last two checks counts, because one may have waited for a lock.
 const STATUS_WAIT_FACTOR: u32 = 20;
 
 const STATUS_GAUGES: [&catalogue::Metric; 5] = [
@@ -34,11 +35,12 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 /// Updates the gauges periodically.
 ///
 /// Reports the relay as not ready while a Kafka ACL denies writes to a topic. The relay is also not ready if a row that
-/// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable, the gauges
-/// keep their last values, and the workers report the failure.
+/// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the outbox
+/// is locked, the gauges keep their last values, and the workers report the failure.
 pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
     let RunSetup { source, health, .. } = setup;
     let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));
+    let mut previous_duration = Duration::ZERO;
     loop {
         let mut borrowed_at = None;
         let found = async {
@@ -47,6 +49,9 @@ pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
             let client = &mut borrowed.client;
             match outbox::check_fixed_rows(client).await {
                 Ok(()) => health.ready(&schema_part),
+                Err(outbox::Error::Session(error)) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                    return Err(error.into());
+                }
                 Err(error) => health.not_ready(&schema_part, telemetry::chain(&error)),
             }
             match outbox::denied_topics(client).await?.as_slice() {
@@ -66,18 +71,20 @@ pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
                 queue_usage,
             ])
         };
-        match found.await {
-            Ok(values) => record(setup, values),
-            Err(error) => {
-                tracing::debug!(
-                    source = source.name,
-                    error = telemetry::chain(&error),
-                    "failed to query outbox status"
-                );
+        let duration = match found.await {
+            Ok(values) => {
+                record(setup, values);
+                borrowed_at.map_or(Duration::ZERO, |at| at.elapsed())
             }
-        }
-        let duration = borrowed_at.map_or(Duration::ZERO, |at| at.elapsed());
-        tokio::time::sleep(setup.round_wait(MIN_STATUS_WAIT.max(duration * STATUS_WAIT_FACTOR))).await;
+            Err(error) => {
+                let error = telemetry::chain(&error);
+                tracing::debug!(source = source.name, error, "failed to query outbox status");
+                Duration::ZERO
+            }
+        };
+        let wait = MIN_STATUS_WAIT.max(duration.min(previous_duration) * STATUS_WAIT_FACTOR);
+        previous_duration = duration;
+        tokio::time::sleep(setup.round_wait(wait)).await;
     }
 }
 
@@ -86,6 +93,7 @@ pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
 pub(crate) fn clear(setup: &RunSetup) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());
+    crate::drift::record(setup, 0);
 }
 
 fn health_parts(setup: &RunSetup) -> [String; 2] {

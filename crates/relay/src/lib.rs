@@ -7,6 +7,7 @@
 mod cdc;
 mod compat;
 mod databases;
+mod drift;
 mod driver;
 mod exactly_once;
 mod gauges;

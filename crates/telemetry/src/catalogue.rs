@@ -51,6 +51,12 @@ pub const OUTBOX_OLDEST: Metric = gauge(
 /// The number of parked rows, which cannot be published until an operator intervenes.
 pub const OUTBOX_PARKED: Metric =
     gauge("brew_outbox_parked_rows", "Rows that cannot be sent until an operator intervenes.", &["source"]);
+/// The number of differences from the installed schema that can stop or misdirect events.
+pub const OUTBOX_DRIFT: Metric = gauge(
+    "brew_outbox_drift_problems",
+    "Changes to the outbox, its inbox or its bridges that can stop or misdirect events.",
+    &["source"],
+);
 /// The largest amount of WAL, in bytes, retained by any one replication slot in the outbox's database.
 pub const OUTBOX_SLOT: Metric = gauge(
     "brew_outbox_slot_lag_bytes",
@@ -246,10 +252,11 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
 
 /// The metrics of the first release. The array's length is part of its public type and cannot change, so later metrics
 /// appear only in [`all`].
-pub const ALL: [Metric; 28] = [
+pub const ALL: [Metric; 29] = [
     OUTBOX_PENDING,
     OUTBOX_OLDEST,
     OUTBOX_PARKED,
+    OUTBOX_DRIFT,
     OUTBOX_SLOT,
     RELAY_STREAM,
     RELAY_STREAM_BYTES,

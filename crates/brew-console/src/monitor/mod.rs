@@ -104,7 +104,7 @@ impl Monitor {
                         format!("{} outboxes", names.len())
                     };
                     add(
-                        if state == State::BrokenBridge { "/health" } else { "/" },
+                        if matches!(state, State::BrokenBridge | State::Drift) { "/health" } else { "/" },
                         format!("{subject}: {}", state.label()),
                     );
                 }

@@ -1,9 +1,13 @@
-//! Reads each outbox's backlog, bridges and publisher replicas, and judges its health.
+//! Reads each outbox's backlog, drift, bridges and publisher replicas, and judges its health.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use operations::{Database, Pool};
-use outbox::{bridge, shared::observe_replicas};
+use outbox::{
+    bridge,
+    internal::{drift, drift_interval},
+    shared::observe_replicas,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -51,10 +55,19 @@ pub(crate) struct Backlog {
     pub(crate) sees_replicas: bool,
     #[serde(skip)]
     pub(crate) bridges: Vec<bridge::Status>,
+    #[serde(skip)]
+    drift: DriftCheck,
     /// The first and the latest sample of the current stall, in which rows are pending and no replica is seen to
     /// publish. `oldest_pending_age_ms` ignores republished rows, so only this detects that they are stuck.
     #[serde(skip)]
     stalled: Option<(Instant, Instant)>,
+}
+
+/// The result of the last check for drift, which costs more than a sample and so runs less often.
+#[derive(Clone, Copy)]
+struct DriftCheck {
+    has_problem: bool,
+    next_at: Instant,
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -76,6 +89,7 @@ pub(crate) struct Replica {
 pub(crate) enum State {
     Unreachable,
     BrokenBridge,
+    Drift,
     Paused,
     NoPublisher,
     Behind,
@@ -90,6 +104,7 @@ impl State {
         match self {
             Self::Unreachable => "unreachable",
             Self::BrokenBridge => "broken bridge",
+            Self::Drift => "schema drift",
             Self::Paused => "paused",
             Self::NoPublisher => "no publisher",
             Self::Behind => "behind",
@@ -110,6 +125,7 @@ impl Outbox {
         let Ok(backlog) = &self.backlog else { return State::Unreachable };
         let conditions = [
             (backlog.bridges.iter().any(|bridge| bridge.problem.is_some()), State::BrokenBridge),
+            (backlog.drift.has_problem, State::Drift),
             (backlog.paused, State::Paused),
             (backlog.sees_replicas && backlog.replicas.is_empty(), State::NoPublisher),
             (backlog.oldest_pending_age_ms >= BEHIND_MS, State::Behind),
@@ -154,7 +170,7 @@ impl Reader {
         for (database, outbox) in databases.iter().zip(&mut self.previous) {
             let (before, mut history) =
                 outbox.take().map(|old| (old.backlog.ok(), old.history)).unwrap_or_default();
-            let read = read_backlog(&mut self.pool, database, before);
+            let read = read_backlog(&mut self.pool, database, before, drift_interval(databases.len()));
             let Some(backlog) = panel("Postgres", read).await.transpose() else { continue };
             let known = backlog.as_ref().ok();
             history.pending.record(known.map(|backlog| backlog.pending as f64));
@@ -171,6 +187,7 @@ async fn read_backlog(
     pool: &mut Pool,
     database: &Database,
     before: Option<Backlog>,
+    drift_interval: Duration,
 ) -> Result<Option<Backlog>> {
     let mut client = pool.take(database).await?;
     if outbox::is_inbox_only(&client).await? {
@@ -181,6 +198,16 @@ async fn read_backlog(
     let gauges = outbox::gauges(&mut client).await?;
     let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
     let retrying = client.query_typed_one(RETRYING_ROWS, &[]).await?.try_get(0)?;
+    let drift = match before.as_ref().map(|before| before.drift) {
+        Some(last) if Instant::now() < last.next_at => last,
+        _ => DriftCheck {
+            has_problem: drift(&client)
+                .await?
+                .iter()
+                .any(|drift| !drift.is_harmless && !drift.is_of_bridge()),
+            next_at: Instant::now() + drift_interval,
+        },
+    };
     pool.give_back(database, client);
 
     let with_rate = |report: &outbox::Replica| {
@@ -214,5 +241,6 @@ async fn read_backlog(
         replicas,
         sees_replicas: reports.is_some(),
         bridges,
+        drift,
     }))
 }

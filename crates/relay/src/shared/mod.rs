@@ -84,6 +84,10 @@ impl Database {
         self.outboxes.fetch_add(change, Relaxed);
     }
 
+    pub(crate) fn outboxes(&self) -> usize {
+        usize::try_from(self.outboxes.load(Relaxed)).unwrap_or(0)
+    }
+
     /// The time until the slow round next reaches `moment`, which is a position in the round from 0 to 1. If the whole
     /// round is shorter than `interval`, as it is with few outboxes, this returns `interval`.
     pub(crate) fn round_wait(&self, moment: f64, interval: Duration) -> Duration {
