@@ -184,7 +184,16 @@ test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 
 	@$(CARGO) build $(TESTED) --bins
 	@CARGO=$(CARGO) dev/compat/postgres.sh $(TESTED)
 
-test-compat: build ## Check the library APIs, a rolling upgrade and a rollback against version 1.0.0
+# The matrix runs on the oldest supported Postgres, and upgrades to the newest. CELLS=20 runs a random sample.
+CONDA_POSTGRES ?= $(abspath $(TARGET))/postgres
+$(CONDA_POSTGRES)/%/bin/postgres:
+	@micromamba create --quiet --yes --prefix $(CONDA_POSTGRES)/$* --channel conda-forge postgresql=$*
+test-operations: $(CONDA_POSTGRES)/14/bin/postgres $(CONDA_POSTGRES)/18/bin/postgres ## Test every installation against routine database work (needs micromamba, pgbouncer)
+	@$(CARGO) build $(TESTED) --bins
+	@BREW_OLD_POSTGRES_BIN=$(CONDA_POSTGRES)/14/bin BREW_NEW_POSTGRES_BIN=$(CONDA_POSTGRES)/18/bin $(addprefix BREW_CELLS=,$(CELLS)) \
+	    $(BREW) local run --profile operations --fast -- $(CARGO) test $(TESTED) --test administration -- --nocapture --test-threads 1
+
+test-compat: build ## Check the library APIs, a rolling upgrade and a rollback against version 1.1.0
 	@CARGO=$(CARGO) dev/compat/semver.sh
 	@CARGO=$(CARGO) dev/compat/rolling.sh
 
@@ -304,7 +313,8 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
-	@$(VENV)/shellcheck --external-sources .ci/run dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh
+	@$(VENV)/shellcheck --external-sources .ci/run dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
+	    services/outbox-publisher/tests/administration/*.sh
 	@$(VENV)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/soak
