@@ -160,6 +160,7 @@ impl Target {
             return own_databases([Database::at(url)?]).await;
         }
         let has_addresses = Addresses::find(&self.profile)?.is_some();
+        let mut default = 0;
         match operations::connect(url).await {
             Ok(client) => match contents(&client).await? {
                 Contents::Shop(service) if has_addresses => {
@@ -178,13 +179,20 @@ impl Target {
                     }
                 }
             },
-            Err(error) if !has_addresses => return Err(error).context("cannot connect to DATABASE_URL"),
-            Err(_) => {}
+            // An operator's role may lack CONNECT on the maintenance database, and one service's database may be down.
+            Err(error) => {
+                let name = Database::at(url)?.name;
+                match DATABASES[..SERVICES.len()].iter().position(|database| *database == name) {
+                    Some(service) if has_addresses => default = service,
+                    None if has_addresses && name == "postgres" => {}
+                    _ => return Err(error).context("cannot connect to DATABASE_URL"),
+                }
+            }
         }
         let servers = shop_servers(&self.profile)?;
         try_join_all(DATABASES[..SERVICES.len()].iter().map(|name| refuse_foreign_database(&servers, name)))
             .await?;
-        Ok(Databases::Shop(shop_databases(&servers, 0)?))
+        Ok(Databases::Shop(shop_databases(&servers, default)?))
     }
 
     /// Returns the Kafka options. With `--config`, the brokers come from that file, or else from `KAFKA_BROKERS`.

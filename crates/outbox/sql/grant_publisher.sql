@@ -5,6 +5,7 @@
     callers_lock_timeout text := current_setting('lock_timeout');
     home regnamespace;
     statement text;
+    part record;
 begin
     perform pg_advisory_xact_lock(4711001);
     set local lock_timeout = '2s';
@@ -20,18 +21,17 @@ begin
     if maintains and not has_schema_privilege(publisher, home, 'create') then
         execute format('grant create on schema %s to %I', home, publisher);
     end if;
-    for statement in
-        select format('alter table %s owner to %I', relid, publisher)
-          from pg_partition_tree('outbox') join pg_class on oid = relid
+    for part in
+        select relid, relowner::regrole as owner from pg_partition_tree('outbox') join pg_class on oid = relid
          where maintains and not pg_has_role(publisher, relowner, 'usage')
          order by level
     loop
-        -- Without this membership, the login would lose the access that later migrations need.
-        if not pg_has_role(publisher, 'usage') then
+        -- Without this membership, the previous owner could no longer append events or run migrations.
+        if not pg_has_role(part.owner, publisher, 'usage') then
             raise exception '--publisher-role: % must own the outbox to maintain its partitions', publisher
-                using hint = format('Set upkeep.enabled = false, or first run: grant %I to %I;', publisher, current_user);
+                using hint = format('Set upkeep.enabled = false, or first run: grant %I to %s;', publisher, part.owner);
         end if;
-        execute statement;
+        execute format('alter table %s owner to %I', part.relid, publisher);
     end loop;
 
     -- GRANT only warns if this login may not grant a privilege.

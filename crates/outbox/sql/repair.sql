@@ -19,10 +19,15 @@ declare
     expected constant text := :expected;
     drift record;
     newest record;
-    last_source text;
+    outbox_name text;
 begin
     if version > 0 then
         for drift in execute compare_sql using expected, applied loop
+            -- A missing grant or a wrong owner needs only its statement, and no lock on the tables.
+            if drift.kind = 'function' and drift.repair <> '' then
+                execute drift.repair;
+                continue;
+            end if;
             is_damaged := is_damaged or drift.repair is not null;
             lacks_column := lacks_column or drift.name like 'outbox.%' and drift.kind = 'column' and drift.change = 'is missing';
             -- Move a table back first. The steps below would replace it with an empty one.
@@ -68,17 +73,18 @@ begin
             -- Reset each lane's Kafka offset. A lane is a group of shards for exactly-once delivery. The offsets refer
             -- to a topic that is named after the outbox, and the outbox may now have another name.
             update outbox_lane set progress_offset = 0;
-        elsif outbox_source_name() is null and exists (select from outbox) then
-            select source into last_source from outbox order by id desc limit 1;
-            perform outbox_set_source(last_source);
         elsif outbox_source_name() is null then
             execute :set_source;
+            select source into outbox_name from outbox order by id desc limit 1;
         end if;
+        -- The statement that repairs the column `source` does not know the outbox's name.
+        outbox_name := coalesce(outbox_name, outbox_source_name());
         for drift in execute compare_sql using expected, :migrations loop
             if drift.repair <> '' then
                 execute drift.repair;
             end if;
         end loop;
+        execute format('alter table outbox alter source set default %L', outbox_name);
 
         -- If the sequence is behind, an aggregate's new rows would overtake its older pending rows. Give those new
         -- rows higher ids. Other rows keep their ids, because a consumer may already know them.

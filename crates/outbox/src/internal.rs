@@ -4,7 +4,8 @@ pub use crate::{
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
     connection::{connect_as, own_schema},
     install::{
-        drift::{Drift, MIGRATE, drift, drift_interval, shell_word, table_names},
+        drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
+        install_sql_for_url,
         privileges::{grant_publisher, grant_publisher_sql, missing_grants},
     },
 };

@@ -238,6 +238,7 @@ pub const CERTIFICATE_EXPIRY: Metric = gauge(
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
     ALL.iter().chain(&[
+        OUTBOX_DRIFT,
         RELAY_SHARE,
         RELAY_UNSENT,
         NOTIFY_QUEUE,
@@ -252,11 +253,10 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
 
 /// The metrics of the first release. The array's length is part of its public type and cannot change, so later metrics
 /// appear only in [`all`].
-pub const ALL: [Metric; 29] = [
+pub const ALL: [Metric; 28] = [
     OUTBOX_PENDING,
     OUTBOX_OLDEST,
     OUTBOX_PARKED,
-    OUTBOX_DRIFT,
     OUTBOX_SLOT,
     RELAY_STREAM,
     RELAY_STREAM_BYTES,

@@ -137,6 +137,8 @@ async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_th
     let paused = "select count(paused_at) from outbox_control";
 
     assert!(run("outbox pause", &plain.url).await.unwrap_err().contains("order_service is not the shop's"));
+    let mistyped = payments.url.replace("payment_service", "payments");
+    assert!(run("outbox pause", &mistyped).await.unwrap_err().contains("cannot connect to DATABASE_URL"));
     for tables in ["", "create table payments (); create table gateway_calls ()"] {
         payments.execute(tables).await;
         run("outbox pause", &payments.url).await.unwrap();

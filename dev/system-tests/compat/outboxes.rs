@@ -173,3 +173,27 @@ async fn sql_inbox_still_knows_its_events_after_the_upgrade() {
     let accept = "select count(*) from inbox_accept_batch('cups', '{cup-1, 0b9f6c1e-5d0a-4c57-9f43-2a6e8d1b7c30, cup-2}')";
     assert_eq!(database.number(accept).await, 1);
 }
+
+#[tokio::test]
+async fn transaction_that_is_open_while_its_bridge_is_upgraded_can_commit() {
+    let database = testkit::database(Vec::new()).await;
+    database.execute(&fixture(V1_1.commit, "outboxes/bridge.sql")).await;
+    let url = format!("{}?schema=box", database.url);
+    outbox::install(&database.client().await, &outbox::migrations("any"), Some("box")).await.unwrap();
+    let insert = "insert into public.events (cup, size) values ('cup-1', 1)";
+    let writer = database.client().await;
+    writer.batch_execute(insert).await.unwrap();
+    writer.batch_execute(&format!("begin; {insert}")).await.unwrap();
+
+    let publisher = binary("outbox-publisher");
+    let env = [("DATABASE_URL", url.as_str())];
+    let commit = async {
+        let has_functions =
+            async || database.number("select count(*) from pg_proc where proname ~ '_event$'").await > 0;
+        testkit::until("the new functions", async || has_functions().await.then_some(())).await;
+        writer.batch_execute("commit").await.unwrap();
+    };
+    let (migrated, ()) = tokio::join!(run_to_end(&publisher, &["migrate"], &env), commit);
+    assert!(String::from_utf8_lossy(&migrated.stdout).contains("repaired the bridge"), "{migrated:?}");
+    assert_eq!(database.number("select count(*) from box.outbox where topic <> '(unmapped)'").await, 4);
+}

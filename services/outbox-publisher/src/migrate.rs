@@ -5,7 +5,7 @@ use std::time::Duration;
 use database::{ConnectionString, Migration};
 use outbox::{
     adopt::Table,
-    internal::{self, RepairedBridge, shell_word},
+    internal::{self, Part, RepairedBridge, shell_word},
     shared::Schemas,
 };
 use secrecy::ExposeSecret;
@@ -41,8 +41,7 @@ pub(crate) const HIDDEN_TABLE_FIX: &str =
 pub struct MigrateOptions {
     /// The name of a new outbox. Its records carry it in the `outbox-source` header. Defaults to the source's name.
     ///
-    /// If another outbox of the database has the default name, or if a pattern matches several schemas, a number is
-    /// appended.
+    /// A number is appended to the default name, and to a tenant's name, if another outbox of the database has it.
     #[arg(long)]
     pub name: Option<String>,
     /// Take over an existing table `outbox (id, aggregate_id, topic, payload, created_at, published_at)`.
@@ -60,7 +59,7 @@ pub struct MigrateOptions {
     /// Grant this role what the publisher needs. Use this if the publisher has another login than `migrate`.
     ///
     /// With upkeep.enabled, the role also becomes the owner of the table outbox, so that it can maintain the partitions.
-    /// This login must then be a member of the role.
+    /// The previous owner must then be a member of the role.
     #[arg(long, value_name = "ROLE", conflicts_with = "no_outbox")]
     pub publisher_role: Option<String>,
     /// Show what would be done, and change nothing.
@@ -117,10 +116,10 @@ pub async fn migrate_with(settings: Settings, options: &MigrateOptions) -> Resul
         let source = first.map_or(crate::settings::DEFAULT_SOURCE, |(name, _)| name);
         let migrations =
             options.migrations(&options.name.clone().unwrap_or_else(|| names::derive(source)), false);
-        let schema = first.and_then(|(_, source)| schema(source));
-        print_line(outbox::install_sql(&migrations, schema.as_deref()));
+        let url = first.map_or("", |(_, source)| source.url.expose_secret());
+        print_line(internal::install_sql_for_url(&migrations, url));
         if let Some(role) = &options.publisher_role {
-            print_line(internal::grant_publisher_sql(role, schema.as_deref(), settings.upkeep.enabled));
+            print_line(internal::grant_publisher_sql(role, url, settings.upkeep.enabled));
         }
         return Ok(());
     }
@@ -194,18 +193,21 @@ async fn migrate_source(
     let schema = internal::own_schema(&client, &url).await?;
     outbox::install(&client, &migrations, schema.as_deref()).await?;
     if let Some(role) = &options.publisher_role {
-        internal::grant_publisher(&client, role, settings.upkeep.enabled).await?;
+        internal::grant_publisher(&client, role, &url, settings.upkeep.enabled).await?;
         print_line(format_args!("{name}: the role {role} can publish"));
     }
     repair_bridges(&mut client, name).await?;
     let remaining = internal::drift(&client).await?;
-    for repaired in drift.iter().filter(|drift| !drift.is_of_bridge() && !remaining.contains(drift)) {
+    for repaired in drift.iter().filter(|drift| drift.part != Part::Bridge && !remaining.contains(drift)) {
         print_line(format_args!("{name}: repaired: {repaired}"));
     }
     for drift in &remaining {
         print_line(format_args!("{name}: warning: {drift}; fix: {}", drift.fix));
     }
-    print_line(format_args!("{name}: the schema is up to date"));
+    print_line(match remaining.len() {
+        0 => format!("{name}: the schema is up to date"),
+        count => format!("{name}: the migrations are applied, but {count} difference(s) remain"),
+    });
     Ok(Vec::new())
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use operations::{Database, Pool};
 use outbox::{
     bridge,
-    internal::{drift, drift_interval},
+    internal::{Part, drift, drift_interval},
     shared::observe_replicas,
 };
 use serde::Serialize;
@@ -204,7 +204,7 @@ async fn read_backlog(
             has_problem: drift(&client)
                 .await?
                 .iter()
-                .any(|drift| !drift.is_harmless && !drift.is_of_bridge()),
+                .any(|drift| !drift.is_harmless && drift.part != Part::Bridge),
             next_at: Instant::now() + drift_interval,
         },
     };

@@ -47,7 +47,13 @@ impl WantedSchema {
     /// Returns the schema in which to install. `current` is the session's `current_schema`.
     #[must_use]
     pub fn resolve<'u>(url: &'u ConnectionString, current: Option<&str>) -> Option<&'u str> {
-        url.get(AS_WRITTEN).filter(|written| Some(*written) == current).or(url.get("schema"))
+        Self::as_written(url).filter(|written| Some(*written) == current).or(url.get("schema"))
+    }
+
+    /// Returns the schema that takes precedence over the parameter `schema` if it exists.
+    #[must_use]
+    pub fn as_written(url: &ConnectionString) -> Option<&str> {
+        url.get(AS_WRITTEN)
     }
 
     pub(super) fn search_path(&self) -> String {

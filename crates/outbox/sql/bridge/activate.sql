@@ -4,6 +4,10 @@ declare
     outdated name;
 begin
     lock table {table} in share row exclusive mode;
+    -- The trigger function of version 1.1.0 calls `_map`, and an open transaction may have kept running that version.
+    if to_regproc(concat({function_literal}, '_map')) is not null then
+        drop function {function}_map;
+    end if;
     perform {copy};
     for outdated in
         select tgname from pg_trigger t

@@ -3,3 +3,5 @@
         raise exception using errcode = 'insufficient_privilege',
             message = format('only members of %I may call this function', current_user);
     end if;
+    -- This cast fails if another role has overloaded `_event`, which would run that role's code here.
+    perform concat({function_literal}, '_event')::regproc;

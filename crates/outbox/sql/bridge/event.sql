@@ -6,16 +6,27 @@
 -- column. If that column were dropped, the mapping would silently read the variable instead.
 declare
     {map_variables}
+    brew_is_pending boolean;
     brew_part_length integer;
 begin
     begin
 {map}
     exception when others then
+        -- The mapping can fail before it has evaluated --pending, as it does after the table was renamed.
+        brew_cause := sqlerrm;
+        begin
+            execute {pending_query} into brew_is_pending using brew_row;
+        exception when others then
+            null;
+        end;
+        if not brew_is_pending then
+            return;
+        end if;
         -- The mapping failed, so append the source row with an invalid topic. When a publisher reaches the row, it
         -- parks the row for an operator, like any row that it cannot send.
         brew_headers := jsonb_build_object(
             'outbox-bridge', '{name}',
-            'outbox-bridge-error', format('the bridge of %s cannot map a row: %s', {table_literal}, left(sqlerrm, 500)));
+            'outbox-bridge-error', format('the bridge of %s cannot map a row: %s', {table_literal}, left(brew_cause, 500)));
         brew_topic := '(unmapped)';
         brew_event_type := null;
         -- Keep the key if it can be computed, so that the aggregate's later events wait behind this one.

@@ -25,6 +25,7 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
                 and has_function_privilege(p.proowner, to_regproc('outbox_binary_enabled'), 'execute'), false) as can_append,
        (select jsonb_object_agg(attname, typcategory)
           from pg_attribute join pg_type t on t.oid = atttypid where attrelid = c.oid) as columns,
+       has_schema_privilege(p.proowner, home, 'create') as can_create,
        p.proowner as owner
   from functions p
  cross join home

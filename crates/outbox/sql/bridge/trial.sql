@@ -4,6 +4,7 @@ declare
     brew_trigger text;
     brew_still_pending boolean;
 begin
+{check_caller}
     -- Try --done on a row of nulls in a copy of the table, because the table itself may have no pending row. The
     -- table's triggers then run with this function's search_path, as they will for every new row.
     if {has_done} and has_database_privilege(current_database(), 'temp') then
@@ -20,9 +21,12 @@ begin
             {done};
         exception
             when undefined_table or undefined_function or undefined_object or insufficient_privilege then
-                raise exception '--done fails in a trigger of %: %', {table_literal}, sqlerrm
-                    using hint = '--done runs as the table''s owner, without a search_path. Qualify the name in that '
-                                 'trigger''s function, or run ALTER FUNCTION ... SET search_path for it.';
+                -- A missing name with a dot is no fault of the search path. It can be a setting, or derive from the copy.
+                if sqlerrm !~ '[.]|brew_trial' then
+                    raise exception '--done fails in a trigger of %: %', {table_literal}, sqlerrm
+                        using hint = '--done runs as the table''s owner, without a search_path. Qualify the name in that '
+                                     'trigger''s function, or run ALTER FUNCTION ... SET search_path for it.';
+                end if;
             -- The nulls can cause any other error.
             when others then
                 null;

@@ -66,14 +66,15 @@ begin
     if brew_is_mapped then
         insert into {schema}.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
         select brew_key, brew_topic, brew_payload, brew_event_id, brew_event_type, brew_headers where brew_topic is not null;
+    -- The casts to regproc fail if another role has overloaded `_event`, which would run that role's code here.
     elsif brew_ctid = new.ctid then
         execute format('insert into %s.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-                        select * from %1$s.{name}_event($1, $2)', brew_home)
+                        select * from %s($1, $2)', brew_home, (brew_home || '.{name}_event')::regproc)
           using new, brew_home;
     else
         execute format('insert into %s.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-                        select * from %1$s.{name}_event(coalesce((select t.*::%2$s from %2$s t where ctid = $3), $1), $2)',
-                       brew_home, tg_relid::regclass)
+                        select * from %s(coalesce((select t.*::%s from %3$s t where ctid = $3), $1), $2)',
+                       brew_home, (brew_home || '.{name}_event')::regproc, tg_relid::regclass)
           using new, brew_home, brew_ctid;
     end if;
     get diagnostics brew_appended = row_count;

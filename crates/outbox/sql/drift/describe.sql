@@ -28,7 +28,7 @@ select 'column', relname, attname,
        concat(format('alter %I %s not null', attname, case when attnotnull then 'set' else 'drop' end),
               case when attgenerated = '' and attidentity = '' then format(', alter %I %s', attname, case
                   -- This default is the outbox's name, which an operator chooses.
-                  when attname = 'source' and expression ~ '^''[a-z0-9-]+''::text$' then 'set default ''unnamed'''
+                  when attname = 'source' and expression ~ '^''[^'']*''::[a-z ]+$' then 'set default ''unnamed'''
                   else coalesce('set default ' || expression, 'drop default') end) end)
   from relations r,
        lateral (select *, (select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = attrelid and adnum = attnum)

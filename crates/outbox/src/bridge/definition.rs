@@ -14,6 +14,8 @@ const MARKER: &str = "-- Generated from: ";
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Definition {
     version: u32,
+    /// The quoted name of the outbox's schema.
+    pub(super) schema: String,
     /// The source table's quoted name, with its schema.
     pub(super) table: String,
     /// The name by which the mapping refers to the source table.
@@ -24,9 +26,15 @@ pub(super) struct Definition {
 }
 
 impl Definition {
-    pub(super) fn new(table: &str, alias: &str, mapping: &Mapping, is_binary: bool) -> Self {
-        let mapping = mapping.clone();
-        Self { version: VERSION, table: table.to_owned(), alias: alias.to_owned(), mapping, is_binary }
+    pub(super) fn new(schema: &str, table: &str, alias: &str, mapping: &Mapping, is_binary: bool) -> Self {
+        Self {
+            version: VERSION,
+            schema: schema.to_owned(),
+            table: table.to_owned(),
+            alias: alias.to_owned(),
+            mapping: mapping.clone(),
+            is_binary,
+        }
     }
 
     pub(super) fn is_of_later_release(&self) -> bool {
@@ -58,6 +66,8 @@ impl Definition {
         copy.skip(" where (")?;
         let pending = copy.until(") order by ")?;
         let order_by = copy.until(&format!(", {alias}.ctid limit"))?;
+        copy.skip("insert into ")?;
+        let schema = copy.until(".outbox ")?;
         copy.skip("_map(brew_next.brew_source);")?;
         let done = if !has_done {
             None
@@ -78,7 +88,7 @@ impl Definition {
             done: done.map(str::to_owned),
             ..Mapping::new(key.to_owned(), topic.to_owned(), payload.to_owned())
         };
-        Some(Self::new(table, alias, &mapping, false))
+        Some(Self::new(schema, table, alias, &mapping, false))
     }
 }
 

@@ -197,7 +197,8 @@ impl Bridge {
     ) -> Result<Vec<Sample>, Error> {
         let tx = begin(client).await?;
         tx.batch_execute(&(define.to_owned() + &script::set_local_sql())).await?;
-        let rows = tx.query(&format!("select * from {}_trial({SAMPLE_ROWS})", self.function()), &[]).await?;
+        let rows =
+            tx.query(&format!("select * from {}_trial({SAMPLE_ROWS}::bigint)", self.function()), &[]).await?;
         tx.batch_execute(&self.copy_sql(mapping, SAMPLE_ROWS)).await?;
         tx.rollback().await?;
         Ok(rows.iter().map(Sample::from_row).collect::<Result<_, _>>()?)

@@ -10,7 +10,7 @@ use super::{
     script::Purpose,
     status::{self, count_pending, repair_command},
 };
-use crate::install::drift::Drift;
+use crate::install::drift::{Drift, Part};
 
 /// Counting pending rows scans the source table, unless it has a matching index.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ pub async fn repair_bridges(client: &mut Client) -> Result<Vec<RepairedBridge>, 
     let mut repaired = Vec::new();
     for found in &all {
         if let (Some(definition), Some(problem)) = (&found.definition, found.problem_for_migrate()?)
-            && found.problem_for_operator(client, &all).await?.is_none()
+            && found.problem_for_operator(client).await?.is_none()
         {
             let table = found.table();
             let result = regenerate(client, &table, definition).await;
@@ -108,6 +108,6 @@ pub async fn pending_source_rows(
              run: {}",
             repair_command(&bridge.table)
         );
-        Drift::new(&bridge.table, format!("has at least {rows} row(s) that stay pending"), fix)
+        Drift::new(Part::Bridge, &bridge.table, format!("has at least {rows} row(s) that stay pending"), fix)
     }))
 }

@@ -104,7 +104,8 @@ pub(super) fn functions(
     // SQL cannot contain a NUL, so that character marks the place of the table's name.
     let dynamic_done = mapping.done_sql("\0", alias, "ctid = $1").unwrap_or_default();
     let (done_before_table, done_after_table) = dynamic_done.split_once('\0').unwrap_or_default();
-    let check_caller = include_str!("../../sql/bridge/check_caller.sql");
+    let check_caller =
+        format!(include_str!("../../sql/bridge/check_caller.sql"), function_literal = quoted(&function));
     let check_table =
         format!(include_str!("../../sql/bridge/check_table.sql"), table_literal = table_literal);
     let map = |row: &str| {
@@ -143,6 +144,7 @@ pub(super) fn functions(
         map_variables = MAP_VARIABLES,
         map = map("brew_row"),
         key_query = quoted(&format!("select ({})::text from (select ($1).*) as {alias}", mapping.key)),
+        pending_query = quoted(&format!("select ({pending}) is true from (select ($1).*) as {alias}")),
         name = name,
         table_literal = table_literal,
     );
@@ -196,6 +198,7 @@ pub(super) fn functions(
         let trial = format!(
             include_str!("../../sql/bridge/trial.sql"),
             has_done = has_done,
+            check_caller = check_caller,
             done = done_in("pg_temp.brew_trial", "true"),
             table = table,
             table_literal = table_literal,
@@ -221,7 +224,7 @@ impl Bridge {
     pub(super) fn define_sql(&self, mapping: &Mapping, is_binary: bool, purpose: Purpose) -> String {
         let Self { table, alias, schema, name, .. } = self;
         let function = self.function();
-        let definition = Definition::new(table, alias, mapping, is_binary);
+        let definition = Definition::new(schema, table, alias, mapping, is_binary);
         let create: String = functions(&definition, schema, name, purpose)
             .iter()
             .map(|one| one.create_sql(&function))
@@ -240,12 +243,7 @@ impl Bridge {
             name = name,
             names = SUFFIXES.map(|suffix| format!("'{name}{suffix}'")).join(", "),
         );
-        format!(
-            "{}drop function if exists {function}_map;\n{create}do {};\ndo {};\n",
-            self.prepare_outbox,
-            quoted(&describe),
-            quoted(&grant)
-        )
+        format!("{}{create}do {};\ndo {};\n", self.prepare_outbox, quoted(&describe), quoted(&grant))
     }
 
     /// Returns the statements that enable binary payloads if the outbox is still unused. With `are_needed`, the
@@ -295,7 +293,7 @@ impl Bridge {
     /// while the trigger is enabled, because the trigger may have appended some of the pending rows. An appended row
     /// stays pending if `done` failed, or if `done` was added to the mapping later.
     fn copy_expression(&self, mapping: &Mapping, rows: i64) -> String {
-        let copy = format!("{}_copy({rows})", self.function());
+        let copy = format!("{}_copy({rows}::bigint)", self.function());
         let table = quoted(&self.table);
         match (&mapping.done, self.copies_all) {
             (None, _) => "0".to_owned(),

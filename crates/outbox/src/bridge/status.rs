@@ -25,6 +25,8 @@ use crate::{
 const BRIDGE_AGAIN: &str =
     "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove";
 
+const CANNOT_APPEND: &str = "its owner lacks privileges on the outbox, so writers fail at commit";
+
 /// The type category of each column, by the column's name.
 type Columns = BTreeMap<String, String>;
 
@@ -93,7 +95,7 @@ pub async fn bridges(client: &Client) -> Result<Vec<Status>, Error> {
     let all = list(client).await?;
     let mut statuses = Vec::new();
     for found in all.iter().filter(|found| !found.is_superseded(&all)) {
-        let problem = found.problem(client, &all).await?;
+        let problem = found.problem(client).await?;
         statuses.push(Status {
             table: found.table(),
             function: found.function(),
@@ -155,8 +157,8 @@ impl Found {
         Ok(self.row.try_get(column)?)
     }
 
-    async fn problem(&self, client: &Client, all: &[Self]) -> Result<Option<Problem>, Error> {
-        if let Some(problem) = self.problem_for_operator(client, all).await? {
+    async fn problem(&self, client: &Client) -> Result<Option<Problem>, Error> {
+        if let Some(problem) = self.problem_for_operator(client).await? {
             return Ok(Some(problem));
         }
         if let Some(definition) = &self.definition
@@ -169,11 +171,7 @@ impl Found {
     }
 
     /// Returns a problem that `migrate` must not repair, because the mapping no longer fits or events may be lost.
-    pub(super) async fn problem_for_operator(
-        &self,
-        client: &Client,
-        all: &[Self],
-    ) -> Result<Option<Problem>, Error> {
+    pub(super) async fn problem_for_operator(&self, client: &Client) -> Result<Option<Problem>, Error> {
         let Some(table) = &self.attached_to else {
             return self.unbridged(client, "its trigger is missing").await.map(Some);
         };
@@ -182,15 +180,24 @@ impl Found {
             return Ok(Some(Problem::new(self.not_published("its trigger is disabled"), fix)));
         }
         if let Some(old) = self.generated_for().filter(|old| old != table) {
-            let is_old_name_bridged = all.iter().any(|other| other.attached_to.as_deref() == Some(old));
-            if !is_old_name_bridged && self.owns_named_table(client).await?.is_some() {
+            if self.owns_named_table(client).await?.is_some() {
                 let cause = format!("the table was renamed from {old}, and the new {old} has no bridge");
-                return self.unbridged(client, &cause).await.map(Some);
+                let Problem { found, fix } = self.unbridged(client, &cause).await?;
+                let keep = repair_command(table);
+                return Ok(Some(Problem::new(
+                    found,
+                    format!("if {old} is unrelated, use `{keep}`; otherwise {fix}"),
+                )));
             }
             if !self.is("is_trusted")? {
                 let found = format!("it was created for {old}, which had another owner");
                 return Ok(Some(Problem::new(found, BRIDGE_AGAIN)));
             }
+        }
+        // A role that may create functions in this schema could have forged the bridge, to be granted access.
+        if self.is("can_create")? && !self.is("can_append")? && self.definition.is_some() {
+            let fix = format!("if this bridge is yours, run: {}", repair_command(table));
+            return Ok(Some(Problem::new(CANNOT_APPEND, fix)));
         }
         let Json(current): Json<Columns> = self.row.try_get("columns")?;
         let mut mapped = self.description.iter().flat_map(|description| &description.columns);
@@ -210,7 +217,7 @@ impl Found {
     async fn unbridged(&self, client: &Client, cause: &str) -> Result<Problem, Error> {
         let table = self.generated_for().map_or_else(|| self.function(), str::to_owned);
         let fix = match (self.owns_named_table(client).await?, &self.definition) {
-            (Some(true), Some(_)) => repair_command(&table),
+            (Some(true), Some(_)) => format!("run: {}", repair_command(&table)),
             (Some(_), _) => "run `outbox-publisher bridge` again for this table".to_owned(),
             (None, _) => format!(
                 "bridge the table that replaces it; if there is none, run: outbox-publisher bridge --table {} --remove",
@@ -233,8 +240,12 @@ impl Found {
     }
 
     /// Whether the functions' owner has the privileges of the owner of the table for which they were generated. Only
-    /// then may the stored mapping run as that owner. Returns `None` if no table has that name.
+    /// then may the stored mapping run as that owner. Returns `None` if no unbridged table has that name.
     pub(super) async fn owns_named_table(&self, client: &Client) -> Result<Option<bool>, Error> {
+        // If the outbox's schema was renamed too, the old name now belongs to another tenant.
+        if self.definition.as_ref().is_some_and(|definition| definition.schema != self.schema) {
+            return Ok(None);
+        }
         let owner: u32 = self.row.try_get("owner")?;
         let sql = include_str!("../../sql/bridge/named_table.sql");
         let rows =
@@ -261,7 +272,7 @@ impl Found {
                 self.is("has_other_owner")?,
                 "the table has a new owner, but the trigger still runs as the old one",
             ),
-            (!self.is("can_append")?, "its owner lacks privileges on the outbox, so writers fail at commit"),
+            (!self.is("can_append")?, CANNOT_APPEND),
             (self.is("skips_replica_sessions")?, &was_disabled),
             (
                 is_outdated,

@@ -14,15 +14,34 @@ use crate::{Error, bridge::bridges, maintenance::COLUMNS};
 
 /// The command that repairs most drift.
 pub const MIGRATE: &str = "outbox-publisher migrate";
-const BRIDGE: &str = "the bridge of";
+const MIGRATE_INBOX: &str = "as the inbox's owner, run: outbox-publisher migrate --inbox --no-outbox";
 pub(super) const SEQUENCE_IS_BEHIND: &str = include_str!("../../sql/drift/sequence_is_behind.sql");
 
-/// The contents of a file in `expected/`.
-#[derive(Clone, Copy)]
-pub(crate) struct Expected(&'static str);
+/// The part of an installation that has drifted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    /// The outbox's tables and functions.
+    Outbox,
+    /// The inbox's tables and functions.
+    Inbox,
+    /// A bridge or its source table.
+    Bridge,
+}
 
-pub(crate) const OUTBOX: Expected = Expected(include_str!("../../expected/outbox.json"));
-pub(super) const INBOX: Expected = Expected(include_str!("../../expected/inbox.json"));
+/// What the migrations of the outbox or of the inbox install.
+#[derive(Clone, Copy)]
+pub(crate) struct Expected {
+    part: Part,
+    /// The contents of a file in `expected/`.
+    file: &'static str,
+    /// The command that migrates and repairs this part.
+    fix: &'static str,
+}
+
+pub(crate) const OUTBOX: Expected =
+    Expected { part: Part::Outbox, file: include_str!("../../expected/outbox.json"), fix: MIGRATE };
+pub(super) const INBOX: Expected =
+    Expected { part: Part::Inbox, file: include_str!("../../expected/inbox.json"), fix: MIGRATE_INBOX };
 
 #[derive(Default, Deserialize)]
 struct Contents {
@@ -39,7 +58,7 @@ struct Object {
 impl Expected {
     fn contents(self) -> Contents {
         // A test checks that the files are valid.
-        serde_json::from_str(self.0).unwrap_or_default()
+        serde_json::from_str(self.file).unwrap_or_default()
     }
 
     pub(crate) fn migrations(self) -> Vec<String> {
@@ -48,7 +67,7 @@ impl Expected {
 
     /// Returns the file as an SQL literal. It starts with a line break, because Flyway reads `${` as a placeholder.
     pub(super) fn literal(self) -> String {
-        quoted(&format!("\n{}", self.0))
+        quoted(&format!("\n{}", self.file))
     }
 
     fn names(self, kind: &str) -> Vec<String> {
@@ -67,8 +86,39 @@ impl Expected {
 
     /// Compares the objects that the `applied` migrations create.
     pub(crate) async fn compare(self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
-        let parameters = [(&self.0 as _, Type::TEXT), (&applied as _, Type::TEXT_ARRAY)];
-        client.query_typed(&compare_sql(), &parameters).await?.iter().map(Drift::from_row).collect()
+        let parameters = [(&self.file as _, Type::TEXT), (&applied as _, Type::TEXT_ARRAY)];
+        client
+            .query_typed(&compare_sql(), &parameters)
+            .await?
+            .iter()
+            .map(|row| self.drift_from(row))
+            .collect()
+    }
+
+    fn drift_from(self, row: &Row) -> Result<Drift, Error> {
+        let fix = match row.try_get::<_, Option<&str>>("repair")? {
+            Some(_) => self.fix,
+            None => "undo the change, or restore the table from a backup",
+        };
+        let object = format!("{} {}", row.try_get::<_, &str>("kind")?, row.try_get::<_, &str>("name")?);
+        let drift = Drift::new(self.part, object, row.try_get::<_, &str>("change")?, fix);
+        Ok(Drift { is_harmless: row.try_get("is_harmless")?, ..drift })
+    }
+
+    /// Compares an installed part, and reports its first migration that the history lacks.
+    async fn drift(self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
+        let mut found = self.compare(client, applied).await?;
+        // A history without the first migration is lost or unreadable, and tells nothing.
+        let migrations = self.migrations();
+        if let Some(position @ 1..) = migrations.iter().position(|name| !applied.contains(name)) {
+            found.push(Drift::new(
+                self.part,
+                format!("migration {}", migrations[position]),
+                "is not applied",
+                self.fix,
+            ));
+        }
+        Ok(found)
     }
 }
 
@@ -86,6 +136,8 @@ pub(super) fn compare_sql() -> String {
 /// One difference between the database and what Brew would install.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drift {
+    /// The part that the object belongs to.
+    pub part: Part,
     /// The object's kind and name, such as `table outbox_shard`.
     pub object: String,
     /// How the object differs, such as `is missing`.
@@ -97,27 +149,13 @@ pub struct Drift {
 }
 
 impl Drift {
-    pub(crate) fn new(object: impl Into<String>, change: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { object: object.into(), change: change.into(), fix: fix.into(), is_harmless: false }
-    }
-
-    fn from_row(row: &Row) -> Result<Self, Error> {
-        let fix = match row.try_get::<_, Option<&str>>("repair")? {
-            Some(_) => MIGRATE,
-            None => "undo the change, or restore the table from a backup",
-        };
-        Ok(Self {
-            object: format!("{} {}", row.try_get::<_, &str>("kind")?, row.try_get::<_, &str>("name")?),
-            change: row.try_get("change")?,
-            fix: fix.to_owned(),
-            is_harmless: row.try_get("is_harmless")?,
-        })
-    }
-
-    /// Whether the object is a bridge.
-    #[must_use]
-    pub fn is_of_bridge(&self) -> bool {
-        self.object.starts_with(BRIDGE)
+    pub(crate) fn new(
+        part: Part,
+        object: impl Into<String>,
+        change: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
+        Self { part, object: object.into(), change: change.into(), fix: fix.into(), is_harmless: false }
     }
 
     /// Whether the object does not exist.
@@ -150,29 +188,27 @@ pub async fn drift(client: &Client) -> Result<Vec<Drift>, Error> {
     let applied = applied_migrations(client).await?;
     let state = "
         select to_regproc('outbox_set_source') is not null as has_outbox,
-               to_regproc('inbox_accept') is not null as has_inbox,
+               to_regproc('inbox_accept') is not null or to_regclass('processed_outbox_ids') is not null as has_inbox,
                coalesce(has_table_privilege(to_regclass('outbox'), 'select')
                         and has_sequence_privilege(to_regclass('outbox_id_seq'), 'select'), false) as can_read";
     let state = client.query_typed_one(state, &[]).await?;
     let mut found = Vec::new();
-    for (expected, prefix) in [(OUTBOX, "outbox"), (INBOX, "inbox")] {
-        let has_history = applied.iter().any(|name| name.starts_with(&format!("{prefix}_0001_")));
-        if has_history || state.try_get(format!("has_{prefix}").as_str())? {
-            found.extend(expected.compare(client, &applied).await?);
-        }
-        let mut migrations = has_history.then(|| expected.migrations()).into_iter().flatten();
-        if let Some(name) = migrations.find(|name| !applied.contains(name)) {
-            found.push(Drift::new(format!("migration {name}"), "is not applied", MIGRATE));
-        }
+    if state.try_get("has_outbox")? || applied.iter().any(|name| name == "outbox_0001_create_outbox") {
+        found.extend(OUTBOX.drift(client, &applied).await?);
+    }
+    if state.try_get("has_inbox")? {
+        found.extend(INBOX.drift(client, &applied).await?);
     }
     let has_columns = !found.iter().any(|drift| drift.object.starts_with("column outbox."));
     if state.try_get("has_outbox")? && state.try_get("can_read")? && has_columns {
         found.extend(stranded_rows(client).await?);
     }
     for bridge in bridges(client).await? {
-        let object = format!("{BRIDGE} {}", bridge.table);
+        let object = format!("the bridge of {}", bridge.table);
         found.extend(
-            bridge.problem.map(|problem| Drift::new(object, format!("is broken: {problem}"), bridge.fix)),
+            bridge
+                .problem
+                .map(|problem| Drift::new(Part::Bridge, object, format!("is broken: {problem}"), bridge.fix)),
         );
     }
     Ok(found)
@@ -183,7 +219,7 @@ async fn stranded_rows(client: &Client) -> Result<Vec<Drift>, Error> {
     let mut found = Vec::new();
     if client.query_typed_one(SEQUENCE_IS_BEHIND, &[]).await?.try_get(0)? {
         let change = "is behind the stored ids, so new events can overtake pending ones";
-        found.push(Drift::new("sequence outbox_id_seq", change, MIGRATE));
+        found.push(Drift::new(Part::Outbox, "sequence outbox_id_seq", change, MIGRATE));
     }
     for row in client.query_typed(include_str!("../../sql/drift/detached.sql"), &[]).await? {
         let table: &str = row.try_get("name")?;
@@ -196,7 +232,12 @@ async fn stranded_rows(client: &Client) -> Result<Vec<Drift>, Error> {
                  update {schema}.outbox_bound set low = 0, life = life + 1; \
                  update {schema}.outbox_shard set epoch = epoch + 1;"
             );
-            found.push(Drift::new(format!("partition {table}"), "was detached with unpublished rows", fix));
+            found.push(Drift::new(
+                Part::Outbox,
+                format!("partition {table}"),
+                "was detached with unpublished rows",
+                fix,
+            ));
         }
     }
     Ok(found)

@@ -14,7 +14,7 @@ pub(crate) mod repair;
 
 use std::time::Duration;
 
-use database::Migration;
+use database::{ConnectionString, Migration, internal::WantedSchema};
 use tokio::time::Instant;
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
@@ -30,6 +30,29 @@ const RETRY_LIMIT: Duration = Duration::from_secs(300);
 /// parts of an installed outbox or inbox that another tool has removed or changed.
 #[must_use]
 pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
+    script(migrations, &schema.map_or("null".to_owned(), quoted))
+}
+
+/// Returns the script of [`install_sql`] for the schema of `url`. The script decides which schema the URL means.
+#[must_use]
+pub fn install_sql_for_url(migrations: &[Migration], url: &str) -> String {
+    script(migrations, &schema_sql(url))
+}
+
+/// Returns an SQL expression for the schema in which `url` installs an outbox.
+fn schema_sql(url: &str) -> String {
+    let url = url.parse::<ConnectionString>().ok();
+    let schema = url.as_ref().and_then(|url| url.get("schema")).map_or("null".to_owned(), quoted);
+    match url.as_ref().and_then(WantedSchema::as_written).map(quoted) {
+        Some(written) => {
+            format!("coalesce((select nspname::text from pg_namespace where nspname = {written}), {schema})")
+        }
+        None => schema,
+    }
+}
+
+/// `schema` is an SQL expression.
+fn script(migrations: &[Migration], schema: &str) -> String {
     let step = |Migration { name, up, .. }: &Migration| {
         format!(
             "\nif '{name}' <> all (applied) then\nexecute {};\nexecute record_version using '{name}';\n\
@@ -47,9 +70,8 @@ pub fn install_sql(migrations: &[Migration], schema: Option<&str>) -> String {
     // The repair runs before the migrations, which need the objects of earlier ones. It runs again after them, because
     // it can compare definitions only in the current version.
     let body = format!(
-        "\ndeclare\n    own_schema text := {};\n{prelude}loop\n{}\napplied_before := applied;\n{}\n\
+        "\ndeclare\n    own_schema text := {schema};\n{prelude}loop\n{}\napplied_before := applied;\n{}\n\
          exit when applied = applied_before;\nend loop;\n{RESTORE_SETTINGS}\nend\n",
-        schema.map_or("null".to_owned(), quoted),
         repair_sql(migrations),
         migrations.iter().map(step).collect::<String>(),
     );

@@ -2,7 +2,7 @@
 
 use tokio_postgres::Client;
 
-use super::{drift::OUTBOX, quoted};
+use super::{drift::OUTBOX, quoted, schema_sql};
 use crate::Error;
 
 /// Returns the query for the missing grants of `role`, which is an SQL expression.
@@ -21,14 +21,14 @@ pub async fn missing_grants(client: &Client) -> Result<Vec<String>, Error> {
     Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
 }
 
-/// Returns a script that grants `role` what it needs to publish the outbox in `schema`. If `maintains` is true, that
+/// Returns a script that grants `role` what it needs to publish the outbox of `url`. If `maintains` is true, that
 /// includes the ownership that partition maintenance needs.
 #[must_use]
-pub fn grant_publisher_sql(role: &str, schema: Option<&str>, maintains: bool) -> String {
+pub fn grant_publisher_sql(role: &str, url: &str, maintains: bool) -> String {
     let body = format!(
         "\ndeclare\n    publisher name := {};\n    own_schema text := {};\n    maintains boolean := {maintains};\n{}",
         quoted(role),
-        schema.map_or("null".to_owned(), quoted),
+        schema_sql(url),
         include_str!("../../sql/grant_publisher.sql")
             .replace(":missing_grants", &quoted(&missing_grants_sql("$1")))
     );
@@ -39,7 +39,7 @@ pub fn grant_publisher_sql(role: &str, schema: Option<&str>, maintains: bool) ->
 ///
 /// # Errors
 /// Returns an error if this login cannot grant a privilege. Nothing has changed then.
-pub async fn grant_publisher(client: &Client, role: &str, maintains: bool) -> Result<(), Error> {
-    let sql = database::session::transaction_sql() + &grant_publisher_sql(role, None, maintains);
+pub async fn grant_publisher(client: &Client, role: &str, url: &str, maintains: bool) -> Result<(), Error> {
+    let sql = database::session::transaction_sql() + &grant_publisher_sql(role, url, maintains);
     super::retry_on_locks(|| client.batch_execute(&sql)).await
 }

@@ -6,13 +6,12 @@ use tokio_postgres::Client;
 use super::report::Report;
 
 /// Lists the publications that send the outbox's rows under the names of its partitions. Postgres does not record who
-/// reads a publication, so any slot that is neither Brew's nor Debezium's counts as a subscriber.
+/// reads a publication, and CDC tools cope with new partitions. A subscription is recognised by its defaults: both its
+/// slot and its `application_name` have its name.
 const PUBLICATIONS: &str = "
     select quote_ident(pubname) as name,
-           pubname <> 'dbz_publication' and exists (
-               select from pg_replication_slots left join pg_stat_activity on pid = active_pid
-                where database = current_database() and plugin = 'pgoutput' and slot_name !~ '^brew_outbox_'
-                  and coalesce(application_name, '') !~ '^Debezium') as has_subscriber
+           exists (select from pg_replication_slots join pg_stat_activity on pid = active_pid
+                    where database = current_database() and application_name = slot_name) as has_subscriber
       from pg_publication
      where case when pubviaroot or pubname = 'brew_outbox' then false
                 when puballtables then true

@@ -2,7 +2,7 @@
 
 use outbox::{
     Error,
-    internal::{Drift, MIGRATE, drift, missing_grants, shell_word, table_names},
+    internal::{Drift, MIGRATE, Part, drift, missing_grants, shell_word, table_names},
     shared::outbox_outside_search_path,
 };
 use tokio_postgres::{Client, types::Type};
@@ -73,18 +73,28 @@ pub(super) async fn are_usable(
     Ok(true)
 }
 
-/// Reports `drift`, with the missing objects in one line. Returns `false` if further checks would fail because of it.
+/// Reports `drift`, with the missing objects of a part in one line. Returns `false` if further checks of the outbox
+/// could fail because of it.
 fn report_drift(drift: &[Drift], report: &mut Report) -> bool {
-    let (missing, changed): (Vec<_>, Vec<_>) =
-        drift.iter().partition(|drift| drift.is_missing() && !drift.is_harmless && drift.fix == MIGRATE);
-    if !missing.is_empty() {
-        let objects: Vec<&str> = missing.iter().map(|drift| drift.object.as_str()).collect();
-        let loss =
-            if objects.contains(&"table outbox") { format!("; {POSSIBLE_LOSS}") } else { String::new() };
-        report.problem(format_args!("these are missing: {}{loss}", objects.join(", ")), MIGRATE);
+    let is_missing = |drift: &Drift| drift.is_missing() && !drift.is_harmless;
+    for group in drift.chunk_by(|one, next| is_missing(one) && is_missing(next) && one.fix == next.fix) {
+        let first = &group[0];
+        if !is_missing(first) {
+            report.drift(first);
+            continue;
+        }
+        let objects: Vec<&str> = group.iter().map(|drift| drift.object.as_str()).collect();
+        let loss = if objects.contains(&"table outbox") {
+            format!("; {POSSIBLE_LOSS}")
+        } else if objects.contains(&"table processed_outbox_ids") {
+            "; the ids of processed events cannot be recovered, so a redelivered event is applied again"
+                .to_owned()
+        } else {
+            String::new()
+        };
+        report.problem(format_args!("these are missing: {}{loss}", objects.join(", ")), &first.fix);
     }
-    changed.iter().for_each(|drift| report.drift(drift));
-    drift.iter().all(|drift| drift.is_harmless || drift.is_of_bridge())
+    drift.iter().all(|drift| drift.is_harmless || drift.part != Part::Outbox)
 }
 
 pub(super) async fn has_grants(client: &Client, report: &mut Report) -> Result<bool, Error> {

@@ -21,18 +21,19 @@ const AGGREGATES: u32 = 3;
 const MAX_FIXES: usize = 6;
 
 /// The fixes that change the publisher's settings, with the script that does what they say.
-const SETTING_FIXES: [(&str, &str); 2] = [
+const SETTING_FIXES: [(&str, &str); 3] = [
+    ("check pg_hba.conf and max_wal_senders, and connect without a pooler", "assign POOLER_PORT ''"),
     ("point url at Postgres itself", "assign POOLER_PORT ''"),
     ("set upkeep.enabled = false until", "assign BREW__UPKEEP__ENABLED false"),
 ];
 
 /// Lists what the writer and the outsider may do to any table, and what the publisher may do to the application's.
 const PRIVILEGES: &str = "
-    select concat_ws(' ', role, privilege, regexp_replace(relname, '[0-9]{8}', ''))
+    select concat_ws(' ', role, privilege, oid)
       from pg_class, unnest('{writer, outsider, publisher}'::text[]) role,
            unnest('{select, insert, update, delete, truncate, trigger}'::text[]) privilege
      where relkind in ('r', 'p') and (role <> 'publisher' or relname !~ '^outbox') and relname !~ '^(pg|sql)_'
-       and relname <> 'outbox_old' and has_table_privilege(role, oid, privilege)
+       and has_table_privilege(role, oid, privilege)
      union
     select concat_ws(' ', member::regrole, 'is a member of', roleid::regrole) from pg_auth_members";
 

@@ -113,7 +113,7 @@ pub(crate) const OPERATIONS: &[Operation] = &[
         Run(r#"
             start_green; pg_dump --schema-only "$BLUE" | psql -X -v ON_ERROR_STOP=1 "$GREEN"
             sql 'create publication move for all tables'
-            PORT=$OTHER_PORT sql "create subscription move connection '$BLUE' publication move""#),
+            PORT=$OTHER_PORT sql "create subscription move connection '$BLUE' publication move"; await_subscriber"#),
         Doctor, Run("add_partition"), Write,
         Run(r#"await_subscriber; assign PORT "$OTHER_PORT"; sql 'drop subscription move'"#)]),
     operation("pg_upgrade by the recipe", Harmless, &[

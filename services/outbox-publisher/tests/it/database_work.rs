@@ -1,11 +1,20 @@
 //! Routine work on an outbox's database: renames, copies, separate roles and locks. `make test-operations` combines
 //! such work with every kind of installation.
 
+use std::time::Duration;
+
 use testkit::{Service, TestDatabase, http_get, until};
 
 use crate::{
     common::PROGRAM,
     support::{first_fix, run},
+};
+
+const MAINTENANCE: outbox::MaintenanceOptions = outbox::MaintenanceOptions {
+    days_ahead: 3,
+    retention: None,
+    lock_timeout: Duration::from_secs(30),
+    statement_timeout: Duration::from_secs(30),
 };
 
 /// Creates `schemas`, and runs `migrate` with `options` on the pattern `t_*`. Returns the pattern's URL.
@@ -101,6 +110,7 @@ async fn jdbc_current_schema_is_a_search_path_unless_an_outbox_has_it_as_its_sch
         }
         let url =
             format!("jdbc:{}?currentSchema=app,public", database.url.replacen("postgres:", "postgresql:", 1));
+        database.execute(&run(&url, "migrate --sql").await.unwrap()).await;
         run(&url, "migrate").await.unwrap();
         assert_eq!(client.query_one(outboxes, &[]).await.unwrap().get::<_, &str>(0), schema);
 
@@ -128,7 +138,8 @@ async fn migrate_grants_a_publisher_role_the_privileges_that_doctor_misses() {
 
     let fix = first_fix(&url_of("publisher")).await;
     let command = fix.split_once("run: outbox-publisher ").unwrap().1;
-    let refusal = run(&url_of("owner"), command).await.unwrap_err();
+    // Even a superuser must not take the outbox from an owner who would lose access to it.
+    let refusal = run(&format!("{}?schema=box", database.url), command).await.unwrap_err();
     database.execute(refusal.split_once("first run: ").expect(&refusal).1.lines().next().unwrap()).await;
     database.execute(&run(&url_of("owner"), &format!("{command} --sql")).await.unwrap()).await;
     run(&url_of("owner"), command).await.unwrap();
@@ -137,27 +148,20 @@ async fn migrate_grants_a_publisher_role_the_privileges_that_doctor_misses() {
     assert!(refusal.contains("--publisher-role: the role"), "{refusal}");
 
     let mut publisher = outbox::connect_to_primary(&url_of("publisher")).await.unwrap();
-    let timeout = std::time::Duration::from_secs(30);
-    let options = outbox::MaintenanceOptions {
-        days_ahead: 3,
-        retention: None,
-        lock_timeout: timeout,
-        statement_timeout: timeout,
-    };
-    assert_eq!(outbox::maintain_partitions(&mut publisher, options).await.unwrap().made.len(), 1);
+    assert_eq!(outbox::maintain_partitions(&mut publisher, MAINTENANCE).await.unwrap().made.len(), 1);
 }
 
 #[tokio::test]
 async fn doctor_reports_a_publication_that_a_new_partition_would_break() {
     let database = testkit::database(outbox::migrations("shop")).await;
-    let slot = database.name();
     database.execute("create publication move for all tables").await;
-    assert!(run(&database.url, "doctor").await.unwrap().contains("the publication move"));
-    database.execute(&format!("select pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
-    assert!(run(&database.url, "doctor").await.unwrap_err().contains("publish_via_partition_root"));
+    let report = run(&database.url, "doctor").await.unwrap();
+    assert!(
+        report.contains("the publication move") && report.contains("publish_via_partition_root"),
+        "{report}"
+    );
     database.execute("alter publication move set (publish_via_partition_root = true)").await;
     assert!(!run(&database.url, "doctor").await.unwrap().contains("the publication move"));
-    database.execute(&format!("select pg_drop_replication_slot('{slot}')")).await;
 }
 
 /// The check of the outbox's status runs into the lock. The outbox must be ready as soon as its relay is.
@@ -208,4 +212,22 @@ async fn doctor_shares_its_connections_among_tenants_and_prints_its_progress() {
         assert!(report.contains(expected), "{report}");
     }
     assert!(proxy.connections() <= 5, "{}", proxy.connections());
+}
+
+#[tokio::test]
+async fn partition_maintenance_moves_no_rows_that_a_subscriber_would_lose() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let slot = database.name();
+    database.drop_days().await;
+    database.execute("select outbox_append('a', 't', '1')").await;
+    database.execute("create publication move for all tables with (publish_via_partition_root = true)").await;
+    let mut client = database.client().await;
+    for (slot_change, rows_left) in [
+        (format!("select pg_create_logical_replication_slot('{slot}', 'pgoutput')"), 1),
+        (format!("select pg_drop_replication_slot('{slot}')"), 0),
+    ] {
+        database.execute(&slot_change).await;
+        outbox::maintain_partitions(&mut client, MAINTENANCE).await.unwrap();
+        assert_eq!(database.number("select count(*) from outbox_default").await, rows_left);
+    }
 }

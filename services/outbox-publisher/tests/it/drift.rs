@@ -45,18 +45,25 @@ async fn doctor_names_each_changed_definition_and_migrate_restores_it() {
             "alter table processed_outbox_ids drop constraint processed_outbox_ids_pkey",
             "missing: primary key",
         ),
+        ("alter table outbox alter source drop not null", "column outbox.source differs"),
+        (
+            "create schema other; create sequence other.outbox_id_seq; alter table outbox alter id
+                 set default case when pg_current_xact_id() is not null then nextval('other.outbox_id_seq') end",
+            "column outbox.id differs",
+        ),
         ("drop table inbox_offsets", "missing: table inbox_offsets"),
         ("alter sequence outbox_id_seq cache 20", "sequence outbox_id_seq differs"),
     ] {
         database.execute(change).await;
         let report = run(&database.url, "doctor").await.expect_err(change);
         assert!(
-            report.contains(named) && report.contains("fix: outbox-publisher migrate\n"),
+            report.contains(named) && report.contains(" outbox-publisher migrate"),
             "{change}: {report}"
         );
         assert!(run(&database.url, "migrate").await.unwrap().contains("repaired: "), "{change}");
         run(&database.url, "doctor").await.expect(change);
     }
+    database.execute("drop schema other cascade").await;
     assert_eq!(database.outbox_definitions().await, installed);
 }
 
@@ -67,7 +74,7 @@ async fn doctor_reports_changes_that_migrate_cannot_undo() {
             "alter table outbox alter payload drop not null; alter table outbox_blocked alter topic type varchar(9)",
             "varying(9)",
         ),
-        ("alter table outbox rename event_type to kind", "column outbox.event_type is missing"),
+        ("alter table outbox rename event_type to kind", "missing: column outbox.event_type"),
         ("alter table outbox add tenant text not null", "column outbox.tenant needs a value"),
     ] {
         let database = outbox_and_inbox().await;
@@ -136,4 +143,14 @@ async fn migrate_keeps_new_events_behind_pending_ones_after_the_sequence_was_res
     let sent: Vec<u8> =
         testkit::read(&stage.topic).await.into_iter().flat_map(|record| record.payload).collect();
     assert_eq!(sent, b"12345678");
+}
+
+#[tokio::test]
+async fn migrate_does_not_replace_a_moved_inbox_with_an_empty_one() {
+    let database = outbox_and_inbox().await;
+    database.execute("create schema archive; alter table processed_outbox_ids set schema archive").await;
+    assert!(run(&database.url, "doctor").await.unwrap_err().contains("applied again"));
+    assert!(
+        run(&database.url, "migrate").await.unwrap_err().contains("moved to archive.processed_outbox_ids")
+    );
 }

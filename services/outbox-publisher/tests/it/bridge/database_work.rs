@@ -41,7 +41,11 @@ async fn migrate_does_not_move_a_bridge_to_a_renamed_table_whose_successor_has_n
     fixture.run(BRIDGE_POLLED).await.unwrap();
     fixture.execute(&format!("alter table events rename to events_old; {POLLED_TABLE} {INSERT}")).await;
     fixture.run("migrate").await.unwrap();
-    assert_eq!(first_fix(&fixture.url).await, "outbox-publisher bridge --table public.events --repair");
+    assert!(
+        first_fix(&fixture.url)
+            .await
+            .ends_with("run: outbox-publisher bridge --table public.events --repair")
+    );
     fixture.run("bridge --table public.events --repair").await.unwrap();
     fixture.apply_fix().await;
     assert_eq!(ids(&fixture.drain().await), [1]);
@@ -206,8 +210,60 @@ async fn bridge_refuses_a_done_that_fails_in_a_trigger_of_the_table() {
     let fixture = Bridged::new(&format!("{POLLED_TABLE} {audit}")).await;
     let refusal = fixture.run(BRIDGE_POLLED).await.unwrap_err();
     assert!(refusal.contains("--done fails in a trigger") && refusal.contains("\"audit\""), "{refusal}");
-    fixture.execute("alter function audit set search_path = public").await;
+    let history = "
+        alter function audit set search_path = public; create table events_history ();
+        create function history() returns trigger language plpgsql as $$ begin
+            execute format('insert into %I.%I default values', tg_table_schema, tg_table_name || '_history');
+            return new; end $$;
+        create trigger a_history before update on events for each row execute function history()";
+    fixture.execute(history).await;
     fixture.run(BRIDGE_POLLED).await.unwrap();
     fixture.execute(INSERT).await;
     assert_eq!(fixture.database.number("select count(*) from audit").await, 1);
+}
+
+#[tokio::test]
+async fn bridge_of_a_renamed_tenant_ignores_the_table_of_the_tenant_that_took_its_name() {
+    let create_table = format!("set search_path = brew; {POLLED_TABLE}");
+    let mut fixture = Bridged::new(&format!("create schema brew; {create_table}")).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture.execute(&format!("alter schema brew rename to moved; create schema brew; {create_table}")).await;
+    fixture.url = format!("{}?schema=moved", fixture.database.url);
+    assert!(
+        fixture.run("bridge --table brew.events --repair").await.unwrap_err().contains("no stored mapping")
+    );
+    fixture.apply_fix().await;
+    fixture
+        .execute(
+            "insert into brew.events (id, key) values (7, 'k'); insert into moved.events (key) values ('k')",
+        )
+        .await;
+    assert_eq!(ids(&fixture.drain().await), [1]);
+}
+
+#[tokio::test]
+async fn bridge_of_a_renamed_table_leaves_rows_alone_that_are_not_pending() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run(&BRIDGE_POLLED.replace("'sent_at = now()'", "delete")).await.unwrap();
+    let writes = "alter table events rename to journal; insert into journal (key, sent_at) values ('k', now()), ('k', null)";
+    fixture.execute(writes).await;
+    fixture.apply_fix().await;
+    assert_eq!(fixture.database.number("select sum(id) from journal").await, 1);
+    assert_eq!(ids(&fixture.drain().await), [2]);
+}
+
+#[tokio::test]
+async fn migrate_grants_nothing_for_a_bridge_that_its_owner_could_have_forged() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    let role = fixture.database.name();
+    fixture.execute(&format!("create role {role}; alter table events owner to {role}")).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture
+        .execute(&format!("revoke all on brew.outbox from {role}; grant create on schema brew to {role}"))
+        .await;
+    fixture.run("migrate").await.unwrap();
+    let can_insert =
+        format!("select has_table_privilege('{role}', 'brew.outbox', 'insert')::integer::bigint");
+    assert_eq!(fixture.database.number(&can_insert).await, 0);
+    fixture.apply_fix().await;
 }
