@@ -287,7 +287,7 @@ impl Claim<'_> {
 pub async fn missing_objects(client: &Client) -> Result<Vec<String>, Error> {
     const MIGRATIONS_OF_FIRST_RELEASE: usize = 13;
     let mut applied = applied_migrations(client).await?;
-    applied.extend(OUTBOX.migrations().into_iter().take(MIGRATIONS_OF_FIRST_RELEASE));
+    applied.extend(OUTBOX.migrations().iter().take(MIGRATIONS_OF_FIRST_RELEASE).cloned());
     let drift = OUTBOX.compare(client, &applied).await?;
     let name = |object: &str| match object.split_once(' ')? {
         ("table" | "sequence" | "function", _) => Some(object.to_owned()),

@@ -26,6 +26,10 @@ expected as materialized (
      where since = any ((select applied from version)::text[])),
 scope as materialized (
     select home, array(select name from expected where parent = '') as names from version),
+functions as materialized (
+    select oid, proname, proowner, proacl, prosrc, provolatile, proisstrict, prosecdef, proconfig
+      from pg_proc
+     where proname = any ((select names from scope)::name[]) and pronamespace = (select home from scope)),
 actual as materialized (:describe),
 compared as materialized (
     -- An application can overload a function's name, so prefer the exact match.
@@ -55,10 +59,6 @@ moved as materialized (
                (select indrelid from pg_index where indexrelid = to_regclass(d.relation || '_pkey')),
                (select tgrelid from pg_trigger
                  where d.name = 'outbox' and tgfoid = to_regproc(home::regnamespace || '.outbox_begin_anew') limit 1))),
-functions as materialized (
-    select oid, proname, proowner, prosecdef, coalesce(proacl, acldefault('f', proowner)) as acl
-      from pg_proc
-     where proname = any ((select names from scope)::name[]) and pronamespace = (select home from scope)),
 found (kind, name, change, repair) as (
     select 'table', name, format('was renamed to %s', actual),
            concat(case when relnamespace <> home then format('alter table %s set schema %s; ', actual, home::regnamespace) end,
@@ -103,7 +103,8 @@ found (kind, name, change, repair) as (
                      where classid = 'pg_proc'::regclass and objid = f.oid and refclassid = classid
                        -- outbox_schema and inbox_schema only name a function, and do not call it.
                        and proname !~ '_schema$' offset 0) used,
-           aclexplode(acl) granted, coalesce(nullif(grantee, 0)::regrole::text, 'public') role
+           aclexplode(coalesce(proacl, acldefault('f', proowner))) granted,
+           coalesce(nullif(grantee, 0)::regrole::text, 'public') role
      where not has_function_privilege(grantee, helper, 'execute'))
 select kind, name, change, repair, change like 'was renamed%' as is_moved,
        -- Events flow without these, although more slowly or with fewer checks.

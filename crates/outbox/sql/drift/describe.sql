@@ -1,5 +1,6 @@
 -- Describes objects of one schema, and the columns, constraints and triggers of the tables among them. The enclosing
--- query defines `scope`, with the schema `home` and the `names` of its relations and functions.
+-- query defines `scope`, with the schema `home` and the `names` of its relations. It also defines `functions`, with
+-- rows of pg_proc.
 -- A repair can restore a `definition`, but not a `shape`.
 with relations as materialized (
     select oid, relname, relkind, relpersistence, relispartition, relpartbound
@@ -52,5 +53,4 @@ select 'function', '', proname, '',
                  prosecdef, proconfig, pg_get_function_sqlbody(oid),
                  left(encode(sha256(convert_to(
                      translate(regexp_replace(prosrc, '--[^\n]*', '', 'g'), E' \t\r\n', ''), 'UTF8')), 'hex'), 16))
-  from pg_proc
- where proname = any ((select names from scope)::name[]) and pronamespace = (select home from scope)
+  from functions

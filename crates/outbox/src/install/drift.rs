@@ -4,7 +4,7 @@
 //! test generates them from the migrations. `sql/drift/compare.sql` compares such a file with the catalogs. `migrate`
 //! runs the same query to decide what to repair.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::OnceLock, time::Duration};
 
 use serde::Deserialize;
 use tokio_postgres::{Client, Row, types::Type};
@@ -29,19 +29,27 @@ pub enum Part {
 }
 
 /// What the migrations of the outbox or of the inbox install.
-#[derive(Clone, Copy)]
 pub(crate) struct Expected {
     part: Part,
     /// The contents of a file in `expected/`.
     file: &'static str,
+    parsed: OnceLock<Contents>,
     /// The command that migrates and repairs this part.
     fix: &'static str,
 }
 
-pub(crate) const OUTBOX: Expected =
-    Expected { part: Part::Outbox, file: include_str!("../../expected/outbox.json"), fix: MIGRATE };
-pub(super) const INBOX: Expected =
-    Expected { part: Part::Inbox, file: include_str!("../../expected/inbox.json"), fix: MIGRATE_INBOX };
+pub(crate) static OUTBOX: Expected = Expected {
+    part: Part::Outbox,
+    file: include_str!("../../expected/outbox.json"),
+    parsed: OnceLock::new(),
+    fix: MIGRATE,
+};
+pub(super) static INBOX: Expected = Expected {
+    part: Part::Inbox,
+    file: include_str!("../../expected/inbox.json"),
+    parsed: OnceLock::new(),
+    fix: MIGRATE_INBOX,
+};
 
 #[derive(Default, Deserialize)]
 struct Contents {
@@ -56,36 +64,36 @@ struct Object {
 }
 
 impl Expected {
-    fn contents(self) -> Contents {
+    fn contents(&self) -> &Contents {
         // A test checks that the files are valid.
-        serde_json::from_str(self.file).unwrap_or_default()
+        self.parsed.get_or_init(|| serde_json::from_str(self.file).unwrap_or_default())
     }
 
-    pub(crate) fn migrations(self) -> Vec<String> {
-        self.contents().migrations
+    pub(crate) fn migrations(&self) -> &[String] {
+        &self.contents().migrations
     }
 
     /// Returns the file as an SQL literal. It starts with a line break, because Flyway reads `${` as a placeholder.
-    pub(super) fn literal(self) -> String {
+    pub(super) fn literal(&self) -> String {
         quoted(&format!("\n{}", self.file))
     }
 
-    fn names(self, kind: &str) -> Vec<String> {
+    fn names(&self, kind: &str) -> Vec<String> {
         self.contents()
             .objects
-            .into_iter()
+            .iter()
             .filter(|object| object.kind == kind)
-            .map(|object| object.name)
+            .map(|object| object.name.clone())
             .collect()
     }
 
     /// Returns the names of the objects of `kind`, such as `table`, as an SQL array.
-    pub(super) fn names_sql(self, kind: &str) -> String {
+    pub(super) fn names_sql(&self, kind: &str) -> String {
         format!("'{{{}}}'::text[]", self.names(kind).join(", "))
     }
 
     /// Compares the objects that the `applied` migrations create.
-    pub(crate) async fn compare(self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
+    pub(crate) async fn compare(&self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
         let parameters = [(&self.file as _, Type::TEXT), (&applied as _, Type::TEXT_ARRAY)];
         client
             .query_typed(&compare_sql(), &parameters)
@@ -95,7 +103,7 @@ impl Expected {
             .collect()
     }
 
-    fn drift_from(self, row: &Row) -> Result<Drift, Error> {
+    fn drift_from(&self, row: &Row) -> Result<Drift, Error> {
         let fix = match row.try_get::<_, Option<&str>>("repair")? {
             Some(_) => self.fix,
             None => "undo the change, or restore the table from a backup",
@@ -106,7 +114,7 @@ impl Expected {
     }
 
     /// Compares an installed part, and reports its first migration that the history lacks.
-    async fn drift(self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
+    async fn drift(&self, client: &Client, applied: &[String]) -> Result<Vec<Drift>, Error> {
         let mut found = self.compare(client, applied).await?;
         // A history without the first migration is lost or unreadable, and tells nothing.
         let migrations = self.migrations();

@@ -68,7 +68,7 @@ pub(super) fn repair_sql(wanted: &[Migration]) -> String {
         names.iter().map(|name| wanted.iter().find(|migration| migration.name == name)).collect()
     };
     let outbox: Vec<String> = migrations("any").iter().map(|migration| migration.name.to_owned()).collect();
-    let blocks = [select(&outbox).map(outbox_repair_sql), select(&INBOX.migrations()).map(inbox_repair_sql)];
+    let blocks = [select(&outbox).map(outbox_repair_sql), select(INBOX.migrations()).map(inbox_repair_sql)];
     blocks.into_iter().flatten().collect()
 }
 

@@ -13,8 +13,8 @@ async fn describe(client: &Client) -> BTreeMap<String, Value> {
              select 'public'::regnamespace::oid as home,
                     array(select relname::text from pg_class
                            where relnamespace = 'public'::regnamespace and relname !~ '[0-9]{{8}}|^seaql_|^outbox_default_'
-                             and not exists (select from pg_depend where objid = oid and deptype = 'i' and relkind = 'S')
-                           union select proname from pg_proc where pronamespace = 'public'::regnamespace) as names)
+                             and not exists (select from pg_depend where objid = oid and deptype = 'i' and relkind = 'S')) as names),
+         functions as (select * from pg_proc where pronamespace = 'public'::regnamespace)
          select concat_ws(' ', kind, parent, name), to_jsonb(described) from ({}) described",
         include_str!("../../sql/drift/describe.sql")
     );

@@ -23,7 +23,7 @@ pub(super) struct Connections {
     pub(super) worker: Option<Client>,
     /// All outboxes of the database.
     pub(super) outboxes: Vec<NamedOutbox>,
-    session: Option<Session>,
+    has_claimed: bool,
     version: String,
     /// Both URLs without their schemas. It is `None` behind a pooler, where the search path must not be changed.
     server: Option<[ConnectionString; 2]>,
@@ -119,41 +119,36 @@ impl Connections {
             version: texts(&direct, "show server_version").await?.concat(),
             outboxes: names::outboxes(&direct).await?,
             server: urls.server().filter(|_| is_direct && is_worker_direct),
-            session: None,
+            has_claimed: false,
             direct,
             worker,
         })
     }
 
-    async fn moved_to(mut self, schema: &str) -> Result<Self, Error> {
-        let session = self.session.as_ref().map(Session::client);
-        for client in [Some(&self.direct), self.worker.as_ref(), session].into_iter().flatten() {
+    async fn moved_to(self, schema: &str) -> Result<Self, Error> {
+        for client in self.worker.iter().chain([&self.direct]) {
             use_schema(client, schema).await?;
             // A short lock is no problem. The caller limits the time of all checks.
             client.batch_execute("set lock_timeout = 0").await?;
-        }
-        if let Some(session) = &mut self.session {
-            session.replace_scan_state(Box::default());
         }
         Ok(self)
     }
 
     /// Checks that a relay worker could publish. A worker locks shards and publishes their rows in one transaction,
-    /// called a claim. This check runs a claim with an empty list of shards.
+    /// called a claim. This check runs a claim with an empty list of shards. One claim per database is enough, because
+    /// the checks for drift and for privileges cover what can differ between its outboxes.
     pub(super) async fn try_claim(
         &mut self,
         settings: &Settings,
         source: &SourceSettings,
     ) -> Result<(), Error> {
-        let session = match &mut self.session {
-            Some(session) => session,
-            none => {
-                let options = Urls::of(settings, source).worker;
-                none.insert(Session::on(connect_as(&options, APPLICATION).await?, &options).await?)
-            }
-        };
-        session.poll().await?;
-        session.lock_shards(&[], 0, 0).await?.settle(Settlement::default()).await?;
+        if !self.has_claimed {
+            let options = Urls::of(settings, source).worker;
+            let mut session = Session::on(connect_as(&options, APPLICATION).await?, &options).await?;
+            session.poll().await?;
+            session.lock_shards(&[], 0, 0).await?.settle(Settlement::default()).await?;
+            self.has_claimed = true;
+        }
         Ok(())
     }
 }
