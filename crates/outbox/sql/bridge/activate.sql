@@ -11,18 +11,24 @@ begin
     perform {copy};
     for outdated in
         select tgname from pg_trigger t
-         where tgrelid = {table_literal}::regclass and (tgname = 'brew_bridge' or tgfoid = {function_literal}::regproc)
+         where tgrelid = {table_literal}::regclass
+           and (tgname in ('brew_bridge', 'brew_bridge_replica') or tgfoid = {function_literal}::regproc)
            and not (tgfoid = {function_literal}::regproc and {is_current})
     loop
         execute format('drop trigger %I on %s', outdated, {table_literal});
     end loop;
+    -- A deferred trigger takes the outbox id from the sequence at commit, when the writer holds all its locks.
+    -- Transactions that lock the same row therefore get their ids in commit order. Brew's trigger needs no lock of its
+    -- own for this.
     if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge') then
-        -- A deferred trigger takes the outbox id from the sequence at commit, when the writer holds all its locks.
-        -- Transactions that lock the same row therefore get their ids in commit order. Brew's trigger needs no lock of
-        -- its own for this.
         create constraint trigger brew_bridge after insert on {table} deferrable initially deferred
+            for each row execute function {function}();
+    end if;
+    -- Sessions with session_replication_role = replica get their own trigger, because its condition would slow every
+    -- other writer.
+    if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge_replica') then
+        create constraint trigger brew_bridge_replica after insert on {table} deferrable initially deferred
             for each row when ({condition}) execute function {function}();
     end if;
-    -- Fire the trigger also in sessions with session_replication_role = replica.
-    alter table {table} enable always trigger brew_bridge;
+    alter table {table} enable trigger brew_bridge, enable replica trigger brew_bridge_replica;
 end

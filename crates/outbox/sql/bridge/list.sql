@@ -13,9 +13,7 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
                    'has_same_owner', f.proowner = p.proowner and has_function_privilege(p.proowner, f.oid, 'execute')))
           from functions f where starts_with(f.proname, p.proname)) as functions,
        quote_ident(nspname) || '.' || quote_ident(relname) as table,
-       states && '{D, R}' as is_disabled,
-       states && '{O}' as skips_replica_sessions,
-       coalesce(:is_current, false) as is_current,
+       is_disabled, was_disabled, is_current,
        coalesce(relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid), false) as has_children,
        coalesce(relowner <> p.proowner, false) as has_other_owner,
        coalesce(pg_has_role(relowner, p.proowner, 'member'), false) as is_trusted,
@@ -30,10 +28,15 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
   from functions p
  cross join home
   left join (pg_trigger t join pg_class c on c.oid = tgrelid join pg_namespace n on n.oid = relnamespace)
-         on tgfoid = p.oid and tgparentid = 0 and relpersistence <> 't'
-  -- The trigger of a partitioned table has a copy on each partition.
- cross join lateral (select array(select tgenabled::text from pg_trigger
-                                   where tgfoid = p.oid and c.oid in (select tgrelid union select relid from pg_partition_ancestors(tgrelid)))
-                            as states) copies
+         on tgfoid = p.oid and tgparentid = 0 and tgname <> 'brew_bridge_replica' and relpersistence <> 't'
+  -- A trigger of a partitioned table has a copy on each partition.
+ cross join lateral (
+     select coalesce(bool_or(tgname <> 'brew_bridge_replica' and tgenabled in ('D', 'R')), false) as is_disabled,
+            -- ENABLE TRIGGER ALL does not restore ENABLE REPLICA, so it leaves this trace.
+            coalesce(bool_or(tgname = 'brew_bridge_replica' and tgenabled = 'O'), false) as was_disabled,
+            count(distinct tgname) = 2
+                and bool_and(:is_current and tgenabled = case tgname when 'brew_bridge' then 'O' else 'R' end) as is_current
+       from pg_trigger t
+      where tgfoid = p.oid and c.oid in (select tgrelid union select relid from pg_partition_ancestors(tgrelid))) triggers
  where p.proname ~ '^bridge_[a-z0-9_]*_[0-9a-f]{8}$' and p.prorettype = 'trigger'::regtype
  order by name, "table"

@@ -2,10 +2,10 @@
 -- `migrate` and `doctor` read the next line.
 -- Generated from: {definition}
 declare
-    brew_table oid := tg_relid;
+    brew_table oid;
     brew_ctid tid;
-    brew_home text;
-    brew_is_trusted boolean;
+    brew_function regproc;
+    brew_home text := {schema_literal};
     brew_is_mapped boolean;
     brew_appended bigint;
     brew_still_pending boolean;
@@ -17,32 +17,38 @@ declare
     brew_headers jsonb;
     {map_variables}
 begin
-    -- Find this function's schema through the trigger, because another schema may have taken its name.
-    select (select (pg_identify_object('pg_proc'::regclass, tgfoid, 0)).schema
-              from pg_trigger where tgrelid = tg_relid and tgname = tg_name),
-           (select pg_has_role(relowner, current_user, 'member') from pg_class where oid = tg_relid)
-      into brew_home, brew_is_trusted;
     -- A role with EXECUTE could attach this function to its own table, whose column types run that role's code. So the
-    -- table's owner must already have this function's privileges. The exception keeps writers working after ALTER TABLE
-    -- OWNER: the table has the bridged name, its owner could not have attached the function, and no superuser is at risk.
-    if brew_is_trusted is not true and not exists (
-        select from pg_class c
-         where c.oid in (select tg_relid union select relid from pg_partition_ancestors(tg_relid))
-           and (pg_has_role(relowner, current_user, 'member')
-                or c.oid = to_regclass({table_literal})
-                   and not (select rolsuper from pg_roles where rolname = current_user)
-                   and not (select has_function_privilege(relowner, tgfoid, 'execute')
-                              from pg_trigger where tgrelid = c.oid and tgname = tg_name)))
-    then
-        raise exception using errcode = 'insufficient_privilege', hint = 'Run `outbox-publisher doctor`.', message = format(
-            'the bridge of %s runs as %I, and refuses the table %s of another owner',
-            {table_literal}, current_user, tg_relid::regclass);
+    -- table's owner must already have this function's privileges.
+    perform from pg_class where oid = tg_relid and pg_has_role(relowner, current_user, 'member');
+    if not found then
+        -- A partition may have another owner. The second exception keeps writers working after ALTER TABLE OWNER: the table
+        -- has the bridged name, its owner could not have attached the function, and no superuser is at risk.
+        perform from pg_class c
+          where c.oid in (select tg_relid union select relid from pg_partition_ancestors(tg_relid))
+            and (pg_has_role(relowner, current_user, 'member')
+                 or c.oid = to_regclass({table_literal})
+                    and not (select rolsuper from pg_roles where rolname = current_user)
+                    and not (select has_function_privilege(relowner, tgfoid, 'execute')
+                               from pg_trigger where tgrelid = c.oid and tgname = tg_name));
+        if not found then
+            raise exception using errcode = 'insufficient_privilege', hint = 'Run `outbox-publisher doctor`.', message = format(
+                'the bridge of %s runs as %I, and refuses the table %s of another owner',
+                {table_literal}, current_user, tg_relid::regclass);
+        end if;
+    end if;
+
+    -- Find this function through the trigger, because its schema may have been renamed, and another schema may have taken
+    -- the name. The trigger is invisible if the writer's snapshot is older than the bridge.
+    select tgfoid into brew_function from pg_trigger where tgrelid = tg_relid and tgname = tg_name;
+    if brew_function is not null and brew_function is distinct from to_regproc({function_literal}) then
+        brew_home := (pg_identify_object('pg_proc'::regclass, brew_function, 0)).schema;
     end if;
 
     -- If the bridge has the --done option, publish the committed version of the row. A relay that polls the table would
     -- see that version too. The writer may have updated the row after inserting it, so find its latest version.
     brew_ctid := new.ctid;
     if {has_done} then
+        brew_table := tg_relid;
         begin
             brew_ctid := currtid2(tg_relid::regclass::text, brew_ctid);
         exception when insufficient_privilege then
@@ -50,9 +56,7 @@ begin
         end;
     end if;
 
-    -- Handle the usual row here, because calling `_event` would slow the writer. The trigger is invisible, and
-    -- `brew_home` is null, if the writer's snapshot is older than the bridge.
-    brew_home := coalesce(brew_home, {schema_literal});
+    -- Handle the usual row here, because calling `_event` would slow the writer.
     if brew_home = {schema_literal} and brew_ctid = new.ctid then
         -- The exception handler makes this block a subtransaction. That is cheap here, because the block writes nothing
         -- and so needs no transaction id.
@@ -64,8 +68,11 @@ begin
         end;
     end if;
     if brew_is_mapped then
+        if brew_topic is null then
+            return null;
+        end if;
         insert into {schema}.outbox (aggregate_id, topic, payload, event_id, event_type, headers)
-        select brew_key, brew_topic, brew_payload, brew_event_id, brew_event_type, brew_headers where brew_topic is not null;
+        values (brew_key, brew_topic, brew_payload, brew_event_id, brew_event_type, brew_headers);
     -- The casts to regproc fail if another role has overloaded `_event`, which would run that role's code here.
     elsif brew_ctid = new.ctid then
         execute format('insert into %s.outbox (aggregate_id, topic, payload, event_id, event_type, headers)

@@ -21,19 +21,28 @@ pub(super) struct Definition {
     /// The name by which the mapping refers to the source table.
     pub(super) alias: String,
     pub(super) mapping: Mapping,
-    /// Whether binary payloads are known to be enabled, so that the trigger need not check.
-    pub(super) is_binary: bool,
+    pub(super) payload: Payload,
+}
+
+/// What the trigger may assume about a payload. It still handles any other payload, but more slowly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Payload {
+    Jsonb,
+    /// The payload has any type, and binary payloads are enabled.
+    Binary,
+    Unknown,
 }
 
 impl Definition {
-    pub(super) fn new(schema: &str, table: &str, alias: &str, mapping: &Mapping, is_binary: bool) -> Self {
+    pub(super) fn new(schema: &str, table: &str, alias: &str, mapping: &Mapping, payload: Payload) -> Self {
         Self {
             version: VERSION,
             schema: schema.to_owned(),
             table: table.to_owned(),
             alias: alias.to_owned(),
             mapping: mapping.clone(),
-            is_binary,
+            payload,
         }
     }
 
@@ -47,6 +56,7 @@ impl Definition {
     }
 
     /// Recovers the definition from the bodies of the functions `_map` and `_copy` of version 1.1.0, which stored none.
+    /// The payload's type is unknown.
     pub(super) fn parse_version_1(map: &str, copy: &str) -> Option<Self> {
         let mut map = Template(map.split_once("\n        select (")?.1);
         let key = map.until(")::text, (")?;
@@ -88,7 +98,7 @@ impl Definition {
             done: done.map(str::to_owned),
             ..Mapping::new(key.to_owned(), topic.to_owned(), payload.to_owned())
         };
-        Some(Self::new(schema, table, alias, &mapping, false))
+        Some(Self::new(schema, table, alias, &mapping, Payload::Unknown))
     }
 }
 

@@ -31,6 +31,7 @@ pub use mapping::Mapping;
 pub use status::{Status, bridges, suggestions};
 
 use crate::{install::retry_on_locks, install_sql};
+use definition::Payload;
 use script::Purpose;
 
 /// The header that stores why a bridge could not map a row.
@@ -238,7 +239,8 @@ impl Bridge {
         purpose: Purpose,
     ) -> Result<String, Error> {
         let is_binary = mapping.check(client, self).await? != Type::JSONB;
-        Ok(self.define_sql(mapping, is_binary, purpose) + &self.binary_payloads_sql(is_binary))
+        let payload = if is_binary { Payload::Binary } else { Payload::Jsonb };
+        Ok(self.define_sql(mapping, payload, purpose) + &self.binary_payloads_sql(is_binary))
     }
 
     /// Returns the number of rows copied before the source table was locked.
@@ -315,7 +317,9 @@ pub async fn removal_sql(client: &Client, table: &str) -> Result<String, Error> 
         // Version 1.1.0 could give two tables the same functions.
         let is_shared = all.iter().any(|other| other.name == found.name && other.table() != name);
         statements += &match is_shared {
-            true => format!("drop trigger brew_bridge on {name};"),
+            true => format!(
+                "drop trigger brew_bridge on {name}; drop trigger if exists brew_bridge_replica on {name};"
+            ),
             false => {
                 let functions = script::SUFFIXES.map(|suffix| format!("{}{suffix}", found.function()));
                 format!("drop function if exists {} cascade;", functions.join(", "))

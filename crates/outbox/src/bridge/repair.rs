@@ -6,7 +6,7 @@ use tokio_postgres::Client;
 
 use super::{
     Bridge, Error, Installed, Mapping, Status,
-    definition::Definition,
+    definition::{Definition, Payload},
     script::Purpose,
     status::{self, count_pending, repair_command},
 };
@@ -49,9 +49,13 @@ pub async fn repair_bridges(client: &mut Client) -> Result<Vec<RepairedBridge>, 
 async fn regenerate(client: &mut Client, table: &str, definition: &Definition) -> Result<Installed, Error> {
     let mut bridge = Bridge::find(client, table, &[], None).await?;
     bridge.alias.clone_from(&definition.alias);
-    let is_enabled =
-        client.query_typed_one("select outbox_binary_enabled() is true", &[]).await?.try_get(0)?;
-    let define = bridge.define_sql(&definition.mapping, definition.is_binary || is_enabled, Purpose::Install);
+    let mut payload = definition.payload;
+    if payload == Payload::Unknown {
+        let is_enabled =
+            client.query_typed_one("select outbox_binary_enabled() is true", &[]).await?.try_get(0)?;
+        payload = if is_enabled { Payload::Binary } else { Payload::Jsonb };
+    }
+    let define = bridge.define_sql(&definition.mapping, payload, Purpose::Install);
     bridge.define_and_activate(client, &definition.mapping, &define).await
 }
 
@@ -76,8 +80,7 @@ pub async fn reinstall(client: &mut Client, mut bridge: Bridge) -> Result<Reinst
             stored = Some(found);
         }
     }
-    let Some(Definition { alias, mapping, is_binary, .. }) =
-        stored.and_then(|found| found.definition.clone())
+    let Some(Definition { alias, mapping, payload, .. }) = stored.and_then(|found| found.definition.clone())
     else {
         return Err(Error::Unsuitable(format!(
             "--repair: the owner of {} has no stored mapping for it; pass the mapping's flags instead",
@@ -86,8 +89,8 @@ pub async fn reinstall(client: &mut Client, mut bridge: Bridge) -> Result<Reinst
     };
     bridge.alias = alias;
     bridge.copies_all = true;
-    bridge.run_trial(client, &mapping, &bridge.define_sql(&mapping, is_binary, Purpose::Trial)).await?;
-    let define = bridge.define_sql(&mapping, is_binary, Purpose::Install);
+    bridge.run_trial(client, &mapping, &bridge.define_sql(&mapping, payload, Purpose::Trial)).await?;
+    let define = bridge.define_sql(&mapping, payload, Purpose::Install);
     let installed = bridge.define_and_activate(client, &mapping, &define).await?;
     Ok(Reinstalled { mapping, installed })
 }

@@ -1,6 +1,9 @@
 //! Builds a bridge's SQL from the templates in `sql/bridge/`.
 
-use super::{Bridge, Mapping, SHORT_TIMEOUTS, definition::Definition};
+use super::{
+    Bridge, Mapping, SHORT_TIMEOUTS,
+    definition::{Definition, Payload},
+};
 use crate::install::quoted;
 
 /// Every bridge function runs with these settings, so that a writer's session settings cannot change an event.
@@ -17,15 +20,20 @@ const PINNED: [&str; 7] = [
 /// What a bridge's functions append to the name of its trigger function. Only version 1.1.0 has `_map`.
 pub(super) const SUFFIXES: [&str; 7] = ["", "_event", "_map_saved", "_copy", "_pending", "_trial", "_map"];
 
-/// The trigger's `WHEN` condition. It skips the rows of a restore and of logical replication, which their source
-/// database has published. Both set an empty `search_path`. A dump also turns `check_function_bodies` off, and a
-/// replication worker runs no query. The trigger function cannot make this check, because Postgres 16 refuses to even
-/// queue a deferred trigger in a replication worker.
-const CONDITION: &str = "current_setting('search_path') <> '' \
-    or current_setting('check_function_bodies') = 'on' and current_query() is not null";
+/// The `WHEN` condition of the trigger for replica sessions. It skips the rows of a restore and of logical replication,
+/// which their source database has published. Both set an empty `search_path`. A dump also turns `check_function_bodies`
+/// off, and a replication worker runs no query. The trigger function cannot make this check, because Postgres 16 refuses
+/// to even queue a deferred trigger in a replication worker. The first test matters after `ENABLE TRIGGER ALL`.
+const CONDITION: &str = "current_setting('session_replication_role') = 'replica' \
+    and (current_setting('search_path') <> '' \
+    or current_setting('check_function_bodies') = 'on' and current_query() is not null)";
 
 const RETURNS_EVENT: &str = "returns table (brew_key text, brew_topic text, brew_payload jsonb, brew_event_id uuid, \
     brew_event_type text, brew_headers jsonb) rows 1";
+
+/// Selects a payload of any type as jsonb if it is jsonb, then its type, then its text if it is not jsonb.
+const ANY_PAYLOAD: &str = "case when pg_typeof(brew_value) = 'jsonb'::regtype then to_jsonb(brew_value) end, \
+    pg_typeof(brew_value), case when pg_typeof(brew_value) <> 'jsonb'::regtype then brew_value::text end";
 
 /// The variables of `map.sql`, apart from those of the outbox row.
 const MAP_VARIABLES: &str = "brew_id text; brew_payload_type regtype; brew_text text; brew_bytes bytea; \
@@ -76,7 +84,8 @@ pub(super) fn set_local_sql() -> String {
 pub(super) fn trigger_is_current_sql() -> String {
     let plain = |sql: &str| format!(r"regexp_replace(lower({sql}), '::text|[\s()]', '', 'g')");
     format!(
-        "t.tgname = 'brew_bridge' and t.tgtype = 5 and t.tginitdeferred and {} is not distinct from {}",
+        "t.tgtype = 5 and t.tginitdeferred and case t.tgname when 'brew_bridge' then t.tgqual is null
+             when 'brew_bridge_replica' then {} is not distinct from {} else false end",
         plain("substring(pg_get_triggerdef(t.oid) from ' WHEN (.*) EXECUTE ')"),
         plain(&quoted(CONDITION))
     )
@@ -89,7 +98,7 @@ pub(super) fn functions(
     name: &str,
     purpose: Purpose,
 ) -> Vec<Function> {
-    let Definition { table, alias, mapping, is_binary, .. } = definition;
+    let Definition { table, alias, mapping, payload, .. } = definition;
     let function = format!("{schema}.{name}");
     let table_literal = quoted(table);
     let schema_literal = quoted(schema);
@@ -108,19 +117,32 @@ pub(super) fn functions(
         format!(include_str!("../../sql/bridge/check_caller.sql"), function_literal = quoted(&function));
     let check_table =
         format!(include_str!("../../sql/bridge/check_table.sql"), table_literal = table_literal);
-    let map = |row: &str| {
+    let map = |row: &str, is_jsonb: bool| {
+        let value = &mapping.payload;
+        // `coalesce` converts a domain to its base type. With a jsonb argument, it fails once the payload has another type.
+        let payload_columns = match is_jsonb {
+            true => format!("coalesce(({value}), null::jsonb), 'jsonb'::regtype, null::text"),
+            false => ANY_PAYLOAD.to_owned(),
+        };
+        let payload_source = match is_jsonb {
+            true => String::new(),
+            false => {
+                format!(", lateral (select coalesce(({value}), null) as brew_value offset 0) as brew_mapped")
+            }
+        };
         format!(
             include_str!("../../sql/bridge/map.sql"),
             row = row,
             key = mapping.key,
             topic = mapping.topic,
-            payload = mapping.payload,
+            payload_columns = payload_columns,
+            payload_source = payload_source,
             id = mapping.id.as_deref().unwrap_or("null"),
             event_type = mapping.event_type.as_deref().unwrap_or("null"),
             headers = mapping.headers.as_deref().unwrap_or("null"),
             pending = pending,
             alias = alias,
-            is_binary = is_binary,
+            is_binary = *payload == Payload::Binary,
             table_literal = table_literal,
         )
     };
@@ -129,10 +151,11 @@ pub(super) fn functions(
         include_str!("../../sql/bridge/trigger.sql"),
         definition = serde_json::json!(definition),
         map_variables = MAP_VARIABLES,
-        map = map("new"),
+        map = map("new", *payload == Payload::Jsonb),
         name = name,
         schema = schema,
         schema_literal = schema_literal,
+        function_literal = quoted(&function),
         table_literal = table_literal,
         has_done = has_done,
         done = done,
@@ -142,7 +165,7 @@ pub(super) fn functions(
     let event = format!(
         include_str!("../../sql/bridge/event.sql"),
         map_variables = MAP_VARIABLES,
-        map = map("brew_row"),
+        map = map("brew_row", false),
         key_query = quoted(&format!("select ({})::text from (select ($1).*) as {alias}", mapping.key)),
         pending_query = quoted(&format!("select ({pending}) is true from (select ($1).*) as {alias}")),
         name = name,
@@ -177,12 +200,13 @@ pub(super) fn functions(
         alias = alias,
         pending = if has_done { pending } else { "false" },
     );
+    // Forbid sequential scans if the trigger updates or deletes the source row. In a serializable transaction, a
+    // sequential scan would take a predicate lock on the whole table.
+    let trigger_settings: &[_] = if has_done { &["enable_seqscan = off", "jit = off"] } else { &[] };
     // These functions fail if a row-level security policy could hide pending rows.
     let sees_every_row = ["row_security = off"];
     let mut all = vec![
-        // Forbid sequential scans, because the trigger updates or deletes the source row (see `Mapping::done`). In a
-        // serializable transaction, a sequential scan would take a predicate lock on the whole table.
-        Function::definer("", "() returns trigger", &["enable_seqscan = off", "jit = off"], trigger),
+        Function::definer("", "() returns trigger", trigger_settings, trigger),
         Function {
             suffix: "_event",
             signature: format!("(brew_row anyelement, brew_home text) {RETURNS_EVENT}"),
@@ -221,10 +245,10 @@ impl Bridge {
     }
 
     /// Returns the statements that install the outbox, and create or replace the bridge's functions.
-    pub(super) fn define_sql(&self, mapping: &Mapping, is_binary: bool, purpose: Purpose) -> String {
+    pub(super) fn define_sql(&self, mapping: &Mapping, payload: Payload, purpose: Purpose) -> String {
         let Self { table, alias, schema, name, .. } = self;
         let function = self.function();
-        let definition = Definition::new(schema, table, alias, mapping, is_binary);
+        let definition = Definition::new(schema, table, alias, mapping, payload);
         let create: String = functions(&definition, schema, name, purpose)
             .iter()
             .map(|one| one.create_sql(&function))
@@ -300,7 +324,7 @@ impl Bridge {
             (Some(_), true) => copy,
             (Some(_), false) => format!(
                 "case when (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
-                             where (tgname = 'brew_bridge' or tgfoid = {}::regproc)
+                             where (tgname = 'brew_bridge' or tgfoid = {}::regproc) and tgname <> 'brew_bridge_replica'
                                and tgrelid in (select {table}::regclass union select relid from pg_partition_tree({table})))
                       then 0 else {copy} end",
                 quoted(&self.function())

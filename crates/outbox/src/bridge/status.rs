@@ -264,7 +264,6 @@ impl Found {
         }
         let is_outdated = !definition.is_of_later_release()
             && !(self.is("is_current")? && self.description.is_some() && self.has_functions_of(definition));
-        // ENABLE TRIGGER does not restore ENABLE ALWAYS, so it leaves this trace.
         let was_disabled =
             format!("its trigger was disabled for a time, and now skips replica sessions{}", self.loss());
         let problems = [
@@ -273,7 +272,7 @@ impl Found {
                 "the table has a new owner, but the trigger still runs as the old one",
             ),
             (!self.is("can_append")?, CANNOT_APPEND),
-            (self.is("skips_replica_sessions")?, &was_disabled),
+            (self.is("was_disabled")?, &was_disabled),
             (
                 is_outdated,
                 "its trigger or its functions differ from what this version generates for this schema",

@@ -70,6 +70,12 @@ impl<'a> Router<'a> {
         let replacement =
             self.connector.router("route.topic.replacement").unwrap_or("outbox.event.${routedByValue}");
         let (pattern, replacement) = translate_regex(pattern, replacement)?;
+        // The default pattern captures the whole value, and concatenation is faster for the writer.
+        if let ("^(?:(.*))$", Some(prefix)) = (pattern.as_str(), replacement.strip_suffix(r"\1"))
+            && !prefix.contains('\\')
+        {
+            return Ok(format!("{} || {route}", literal(prefix)));
+        }
         Ok(format!("regexp_replace({route}, {}, {})", literal(&pattern), literal(&replacement)))
     }
 

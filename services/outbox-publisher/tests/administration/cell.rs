@@ -222,7 +222,7 @@ fn recipe(site: &Site, heading: &str) -> String {
     let section = manual.split_once(&format!("\n{heading}\n")).expect(heading).1;
     let commands = section.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
     format!(
-        r#"export ADMIN_URL={} OWNER_URL={} OLD_DATA=$PWD/old NEW_DATA=$PWD/new PGUSER=admin PATH=$NEW_BIN:$PATH
+        r#"export ADMIN_URL={} OWNER_URL={} OLD_DATA=$PWD/old NEW_DATA=$PWD/new PGUSER=admin
            ${{RECIPE_USER:+as_postgres}} bash -eo pipefail -c {}"#,
         site.url("admin"),
         site.url(site.get("OWNER")),

@@ -76,11 +76,10 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     operation("restore without ACLs and comments", MayNeedFix, &[Run("restore --no-acl --no-comments; grant_writer")]),
     operation("restore only the schema", LosesEvents, &[Run("restore --schema-only")]),
     operation("restore the schema, then the data", MayNeedFix, &[Run(r#"
-        pg_dump -Fc -f dump "$(url admin)"; restore --schema-only
-        PGOPTIONS='-c session_replication_role=replica' pg_restore --data-only --exit-on-error -d "$(url admin)" dump"#)]),
+        pg_dump -Fc -f data.dump "$(url admin)"; restore --schema-only"#), Recipe("## Restore only the data")]),
     operation("restore the application's table from a data-only dump", Harmless, &[Run(r#"
-        pg_dump --data-only --table app.events -f dump "$(url admin)"
-        psql -X -v ON_ERROR_STOP=1 "$(url admin)" -c 'truncate app.events' -f dump"#)]),
+        pg_dump --data-only --table app.events -Fc -f data.dump "$(url admin)"; sql 'truncate app.events'"#),
+        Recipe("## Restore only the data")]),
     operation("restore over the same database", Harmless, &[Run(r#"
         pg_dump -Fc -f dump "$(url admin)"; pg_restore --clean --if-exists -f restore.sql dump
         psql -X -1 -v ON_ERROR_STOP=1 "$(url admin)" -c "drop table if exists $SCHEMA.outbox, tenant_b.outbox" -f restore.sql"#)]),

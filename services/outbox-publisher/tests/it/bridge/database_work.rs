@@ -189,15 +189,15 @@ async fn data_only_restore_of_a_bridged_table_publishes_nothing_again() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(BRIDGE_WITHOUT_DONE).await.unwrap();
     fixture.execute(INSERT).await;
-    for role in ["origin", "replica"] {
-        let restore = format!(
-            "delete from events; set session_replication_role = {role};
-             select pg_catalog.set_config('search_path', '', false); set check_function_bodies = false;
-             insert into public.events (id, key) values (1, 'k')"
-        );
-        fixture.execute(&restore).await;
-    }
-    fixture.execute("set search_path = ''; set check_function_bodies = false; insert into public.events (key) values ('k')").await;
+    let restore = "
+        delete from events; set session_replication_role = replica;
+        select pg_catalog.set_config('search_path', '', false); set check_function_bodies = false;
+        insert into public.events (id, key) values (1, 'k')";
+    fixture.execute(restore).await;
+    let not_a_restore = "
+        set session_replication_role = replica; set search_path = ''; set check_function_bodies = false;
+        insert into public.events (key) values ('k')";
+    fixture.execute(not_a_restore).await;
     assert_eq!(ids(&fixture.drain().await), [1, 2]);
 }
 
