@@ -5,7 +5,8 @@
 
 -- Create the functions in the schema of the tables, which need not be the first schema in the search path.
 select set_config('brew.callers_path', current_setting('search_path'), true);
-select set_config('search_path', relnamespace::regnamespace::text, true) from pg_class where oid = 'processed_outbox_ids'::regclass;
+select set_config('search_path', relnamespace::regnamespace::text, true) from pg_class
+    where oid = 'processed_outbox_ids'::regclass;
 
 create or replace function inbox_accept_in(home text, consumer text, event_id text) returns boolean
 language plpgsql set search_path = pg_catalog, pg_temp as $$
@@ -55,7 +56,8 @@ begin
 end
 $$;
 
-create or replace function inbox_prune_in(home text, consumer text, older_than interval, max_rows integer) returns bigint
+create or replace function inbox_prune_in(home text, consumer text, older_than interval, max_rows integer)
+    returns bigint
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
     deleted bigint;

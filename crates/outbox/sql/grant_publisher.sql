@@ -1,6 +1,7 @@
 -- Grants the role `publisher` what publishing needs. If `maintains` is true, the role also gets the table outbox and
 -- its partitions, because Postgres lets only a table's owner attach and drop partitions.
--- src/install/privileges.rs declares these two variables and `own_schema`, and replaces the placeholder that starts with a colon.
+-- src/install/privileges.rs declares these two variables and `own_schema`, and replaces the placeholder that starts
+-- with a colon.
     callers_path text := current_setting('search_path');
     callers_lock_timeout text := current_setting('lock_timeout');
     home regnamespace;

@@ -11,10 +11,13 @@ wanted (privilege, relation) as (
      union all
     select 'select', to_regclass(home || '.outbox_id_seq') from home
      union all
-    select 'select', coalesce(to_regclass(home || '.outbox_migrations'), to_regclass(home || '.seaql_migrations')) from home)
-select format('grant usage on schema %s to %I;', home, :role) from home where not has_schema_privilege(:role, home, 'usage')
+    select 'select', coalesce(to_regclass(home || '.outbox_migrations'), to_regclass(home || '.seaql_migrations'))
+        from home)
+select format('grant usage on schema %s to %I;', home, :role) from home
+    where not has_schema_privilege(:role, home, 'usage')
  union all
-select format('grant %s on %s to %I;', privilege, string_agg(format('%s.%I', home, (select relname from pg_class where oid = relation)), ', '), :role)
+select format('grant %s on %s to %I;', privilege,
+              string_agg(format('%s.%I', home, (select relname from pg_class where oid = relation)), ', '), :role)
   from wanted, home
  where not has_table_privilege(:role, relation, privilege)
  group by privilege

@@ -29,7 +29,8 @@ begin
                 continue;
             end if;
             is_damaged := is_damaged or drift.repair is not null;
-            lacks_column := lacks_column or drift.name like 'outbox.%' and drift.kind = 'column' and drift.change = 'is missing';
+            lacks_column := lacks_column or drift.name like 'outbox.%' and drift.kind = 'column'
+                and drift.change = 'is missing';
             -- Move a table back first. The steps below would replace it with an empty one.
             if drift.is_moved then
                 execute drift.repair;
@@ -97,7 +98,8 @@ begin
                and (id, created_at) not in (select outbox_id, created_at from outbox_blocked
                                              union all select id, created_at from outbox_recalled)
                and aggregate_id in (select aggregate_id from outbox
-                                     where created_at <= newest.created_at and published_at is null and discarded_at is null);
+                                     where created_at <= newest.created_at and published_at is null
+                                         and discarded_at is null);
             perform setval('outbox_id_seq', max(id)) from outbox;
         end if;
 

@@ -35,8 +35,8 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 /// Updates the gauges periodically.
 ///
 /// Reports the relay as not ready while a Kafka ACL denies writes to a topic. The relay is also not ready if a row that
-/// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the outbox
-/// is locked, the gauges keep their last values, and the workers report the failure.
+/// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the
+/// outbox is locked, the gauges keep their last values, and the workers report the failure.
 pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
     let RunSetup { source, health, .. } = setup;
     let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));

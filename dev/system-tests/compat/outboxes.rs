@@ -143,7 +143,9 @@ async fn bridge_maps_a_new_row_as_before_the_upgrade() {
     ] {
         let database = finish(V1_1, name).await;
         database.execute(insert).await;
-        let shapes = "select count(distinct (aggregate_id, topic, payload, event_type, source, headers - 'id')) from box.outbox";
+        let shapes =
+            "select count(distinct (aggregate_id, topic, payload, event_type, source, headers - 'id'))
+                        from box.outbox";
         assert_eq!(database.number(shapes).await, 1, "{name}");
         assert_eq!(
             database.number("select count(distinct headers -> 'id') from box.outbox").await,
@@ -170,7 +172,8 @@ async fn tenant_keeps_its_name_after_the_upgrade() {
 #[tokio::test]
 async fn sql_inbox_still_knows_its_events_after_the_upgrade() {
     let database = finish(V1_1, "inbox").await;
-    let accept = "select count(*) from inbox_accept_batch('cups', '{cup-1, 0b9f6c1e-5d0a-4c57-9f43-2a6e8d1b7c30, cup-2}')";
+    let accept = "select count(*)
+                    from inbox_accept_batch('cups', '{cup-1, 0b9f6c1e-5d0a-4c57-9f43-2a6e8d1b7c30, cup-2}')";
     assert_eq!(database.number(accept).await, 1);
 }
 

@@ -29,7 +29,8 @@ const ID_WARNING: &str = "writers must leave `id` to the column's default. A wri
 
 /// An installed inbox is upgraded and repaired even without `--inbox`, if it is this login's.
 const OWNS_INBOX: &str = "
-    select exists (select from pg_class where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
+    select exists (select from pg_class
+                    where oid = to_regclass('processed_outbox_ids') and pg_has_role(relowner, 'usage'))
            or exists (select from pg_proc where oid = to_regproc('inbox_accept') and pg_has_role(proowner, 'usage'))";
 
 pub(crate) const HIDDEN_TABLE_FIX: &str =
@@ -58,8 +59,8 @@ pub struct MigrateOptions {
     pub no_outbox: bool,
     /// Grant this role what the publisher needs. Use this if the publisher has another login than `migrate`.
     ///
-    /// With upkeep.enabled, the role also becomes the owner of the table outbox, so that it can maintain the partitions.
-    /// The previous owner must then be a member of the role.
+    /// With upkeep.enabled, the role also becomes the owner of the table outbox, so that it can maintain the
+    /// partitions. The previous owner must then be a member of the role.
     #[arg(long, value_name = "ROLE", conflicts_with = "no_outbox")]
     pub publisher_role: Option<String>,
     /// Show what would be done, and change nothing.

@@ -26,7 +26,8 @@ begin
     end if;
     -- Sessions with session_replication_role = replica get their own trigger, because its condition would slow every
     -- other writer.
-    if not exists (select from pg_trigger where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge_replica') then
+    if not exists (select from pg_trigger
+                    where tgrelid = {table_literal}::regclass and tgname = 'brew_bridge_replica') then
         create constraint trigger brew_bridge_replica after insert on {table} deferrable initially deferred
             for each row when ({condition}) execute function {function}();
     end if;

@@ -26,7 +26,8 @@ begin
         -- parks the row for an operator, like any row that it cannot send.
         brew_headers := jsonb_build_object(
             'outbox-bridge', '{name}',
-            'outbox-bridge-error', format('the bridge of %s cannot map a row: %s', {table_literal}, left(brew_cause, 500)));
+            'outbox-bridge-error',
+                format('the bridge of %s cannot map a row: %s', {table_literal}, left(brew_cause, 500)));
         brew_topic := '(unmapped)';
         brew_event_type := null;
         -- Keep the key if it can be computed, so that the aggregate's later events wait behind this one.

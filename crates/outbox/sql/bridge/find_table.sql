@@ -9,7 +9,8 @@ select format('%I.%I', nspname, relname) as name, quote_ident(relname) as alias,
        (select name from unnest(array[p.proname::text, by_name, by_oid]) with ordinality as names (name, rank)
          where name = by_name and name = p.proname
             or name is not null and not exists (select from pg_trigger other join pg_proc f on f.oid = other.tgfoid
-                                                 where f.proname = name and other.tgrelid <> c.oid and other.tgparentid = 0)
+                                                 where f.proname = name and other.tgrelid <> c.oid
+                                                     and other.tgparentid = 0)
          order by rank limit 1) as function,
        (select quote_ident(nspname) from pg_namespace where oid = p.pronamespace) as bridged_to
   from pg_class c

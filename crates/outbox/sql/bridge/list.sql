@@ -1,5 +1,5 @@
--- Lists the bridges of the outbox in the search path, with the state of their functions, triggers and tables. A bridge's
--- trigger function stays in Brew's schema even if its trigger or its table is dropped.
+-- Lists the bridges of the outbox in the search path, with the state of their functions, triggers and tables. A
+-- bridge's trigger function stays in Brew's schema even if its trigger or its table is dropped.
 with home as materialized (
     select relnamespace as home from pg_class where oid = to_regclass('outbox_shard')),
 functions as materialized (
@@ -20,7 +20,8 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
        coalesce(has_schema_privilege(p.proowner, home, 'usage')
                 and has_table_privilege(p.proowner, to_regclass('outbox'), 'insert')
                 and has_sequence_privilege(p.proowner, to_regclass('outbox_id_seq'), 'usage')
-                and has_function_privilege(p.proowner, to_regproc('outbox_binary_enabled'), 'execute'), false) as can_append,
+                and has_function_privilege(p.proowner, to_regproc('outbox_binary_enabled'), 'execute'),
+                    false) as can_append,
        (select jsonb_object_agg(attname, typcategory)
           from pg_attribute join pg_type t on t.oid = atttypid where attrelid = c.oid) as columns,
        has_schema_privilege(p.proowner, home, 'create') as can_create,
@@ -35,8 +36,10 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
             -- ENABLE TRIGGER ALL does not restore ENABLE REPLICA, so it leaves this trace.
             coalesce(bool_or(tgname = 'brew_bridge_replica' and tgenabled = 'O'), false) as was_disabled,
             count(distinct tgname) = 2
-                and bool_and(:is_current and tgenabled = case tgname when 'brew_bridge' then 'O' else 'R' end) as is_current
+                and bool_and(:is_current and tgenabled = case tgname when 'brew_bridge' then 'O' else 'R' end)
+                as is_current
        from pg_trigger t
-      where tgfoid = p.oid and c.oid in (select tgrelid union select relid from pg_partition_ancestors(tgrelid))) triggers
+      where tgfoid = p.oid
+        and c.oid in (select tgrelid union select relid from pg_partition_ancestors(tgrelid))) triggers
  where p.proname ~ '^bridge_[a-z0-9_]*_[0-9a-f]{8}$' and p.prorettype = 'trigger'::regtype
  order by name, "table"

@@ -15,9 +15,11 @@
                 brew_cause := case
                     when brew_key is null then 'the key is null'
                     when brew_topic is null then 'the topic is null'
-                    when length(brew_topic) not between 1 and 249 or brew_topic ~ '[^a-zA-Z0-9._-]' or brew_topic in ('.', '..')
+                    when length(brew_topic) not between 1 and 249 or brew_topic ~ '[^a-zA-Z0-9._-]'
+                        or brew_topic in ('.', '..')
                         then format('"%s" is not a valid topic name', brew_topic)
-                    when octet_length(concat(brew_key, brew_event_type)) > 2000 then 'the key and the type exceed 2000 bytes'
+                    when octet_length(concat(brew_key, brew_event_type)) > 2000
+                        then 'the key and the type exceed 2000 bytes'
                 end;
                 if brew_cause is not null then
                     raise exception '%', brew_cause;
@@ -35,7 +37,8 @@
             end if;
             -- Only a UUID becomes the event id. Any other id may repeat, and consumers would then skip a new event.
             -- One regular expression for the whole UUID would be slower than these three conditions.
-            brew_event_id := case when brew_id like '________-____-____-____-____________' and brew_id !~ '[^0-9a-fA-F-]'
+            brew_event_id := case when brew_id like '________-____-____-____-____________'
+                and brew_id !~ '[^0-9a-fA-F-]'
                                        and length(replace(brew_id, '-', '')) = 32
                                   then brew_id::uuid else gen_random_uuid() end;
 

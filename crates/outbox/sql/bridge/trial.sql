@@ -10,7 +10,8 @@ begin
     if {has_done} and has_database_privilege(current_database(), 'temp') then
         create temporary table brew_trial as select (null::{table}).*;
         for brew_trigger in
-            select overlay(definition placing ' ON pg_temp.brew_trial ' from strpos(definition, target) for length(target))
+            select overlay(definition placing ' ON pg_temp.brew_trial ' from strpos(definition, target)
+                for length(target))
               from pg_trigger, pg_get_triggerdef(oid) as definition, format(' ON %s ', tgrelid::regclass) as target
              where tgrelid = {table_literal}::regclass and not tgisinternal and tgenabled in ('O', 'A')
                and not tgdeferrable and has_function_privilege(tgfoid, 'execute')
@@ -21,7 +22,8 @@ begin
             {done};
         exception
             when undefined_table or undefined_function or undefined_object or insufficient_privilege then
-                -- A missing name with a dot is no fault of the search path. It can be a setting, or derive from the copy.
+                -- A missing name with a dot is no fault of the search path. It can be a setting, or derive from the
+                -- copy.
                 if sqlerrm !~ '[.]|brew_trial' then
                     raise exception '--done fails in a trigger of %: %', {table_literal}, sqlerrm
                         using hint = '--done runs as the table''s owner, without a search_path. Qualify the name in that '

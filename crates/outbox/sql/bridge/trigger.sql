@@ -21,8 +21,8 @@ begin
     -- table's owner must already have this function's privileges.
     perform from pg_class where oid = tg_relid and pg_has_role(relowner, current_user, 'member');
     if not found then
-        -- A partition may have another owner. The second exception keeps writers working after ALTER TABLE OWNER: the table
-        -- has the bridged name, its owner could not have attached the function, and no superuser is at risk.
+        -- A partition may have another owner. The second exception keeps writers working after ALTER TABLE OWNER: the
+        -- table has the bridged name, its owner could not have attached the function, and no superuser is at risk.
         perform from pg_class c
           where c.oid in (select tg_relid union select relid from pg_partition_ancestors(tg_relid))
             and (pg_has_role(relowner, current_user, 'member')
@@ -31,14 +31,14 @@ begin
                     and not (select has_function_privilege(relowner, tgfoid, 'execute')
                                from pg_trigger where tgrelid = c.oid and tgname = tg_name));
         if not found then
-            raise exception using errcode = 'insufficient_privilege', hint = 'Run `outbox-publisher doctor`.', message = format(
-                'the bridge of %s runs as %I, and refuses the table %s of another owner',
-                {table_literal}, current_user, tg_relid::regclass);
+            raise exception using errcode = 'insufficient_privilege', hint = 'Run `outbox-publisher doctor`.',
+                message = format('the bridge of %s runs as %I, and refuses the table %s of another owner',
+                                 {table_literal}, current_user, tg_relid::regclass);
         end if;
     end if;
 
-    -- Find this function through the trigger, because its schema may have been renamed, and another schema may have taken
-    -- the name. The trigger is invisible if the writer's snapshot is older than the bridge.
+    -- Find this function through the trigger, because its schema may have been renamed, and another schema may have
+    -- taken the name. The trigger is invisible if the writer's snapshot is older than the bridge.
     select tgfoid into brew_function from pg_trigger where tgrelid = tg_relid and tgname = tg_name;
     if brew_function is not null and brew_function is distinct from to_regproc({function_literal}) then
         brew_home := (pg_identify_object('pg_proc'::regclass, brew_function, 0)).schema;

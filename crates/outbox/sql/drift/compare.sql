@@ -42,8 +42,8 @@ different as materialized (
     select c.*, cleaned[1] <> cleaned[2] as has_other_shape
       from (select * from compared
              where is_missing or (shape, definition) <> (actual_shape, actual_definition) offset 0) c,
-           -- The casts, parentheses, quotes and aliases of a printed expression depend on the Postgres version. A printed
-           -- timestamp depends on the session.
+           -- The casts, parentheses, quotes and aliases of a printed expression depend on the Postgres version. A
+           -- printed timestamp depends on the session.
            lateral (select array(select regexp_replace(replace(text, (select home::regnamespace || '.' from scope), ''),
                                                        $re$'[^']*'::timestamp|::[a-z]+| AS "?\w+|[\s()'"]$re$, '', 'g')
                                    from unnest(array[shape, actual_shape, definition, actual_definition]) text)
@@ -61,8 +61,10 @@ moved as materialized (
                  where d.name = 'outbox' and tgfoid = to_regproc(home::regnamespace || '.outbox_begin_anew') limit 1))),
 found (kind, name, change, repair) as (
     select 'table', name, format('was renamed to %s', actual),
-           concat(case when relnamespace <> home then format('alter table %s set schema %s; ', actual, home::regnamespace) end,
-                  case when relname <> name then format('alter table %s.%I rename to %I;', home::regnamespace, relname, name) end)
+           concat(case when relnamespace <> home
+                       then format('alter table %s set schema %s; ', actual, home::regnamespace) end,
+                  case when relname <> name
+                       then format('alter table %s.%I rename to %I;', home::regnamespace, relname, name) end)
       from moved
      union all
     select kind, concat(nullif(parent, '') || '.', name),
@@ -73,8 +75,8 @@ found (kind, name, change, repair) as (
                 else 'differs from its installed definition' end,
            case when has_other_shape or kind = 'column' and is_missing then null
                 when kind in ('primary key', 'check')
-                    then format('alter table %s drop constraint if exists %2$I, add constraint %2$I %3$s %4$s', relation, name,
-                                definition, case kind when 'check' then 'not valid' end)
+                    then format('alter table %s drop constraint if exists %2$I, add constraint %2$I %3$s %4$s',
+                                relation, name, definition, case kind when 'check' then 'not valid' end)
                 when is_missing or kind in ('function', 'trigger') then ''
                 else format('alter %s %s %s', replace(kind, 'column', 'table'), relation, definition) end
       from different where kind <> 'table' or name not in (select name from moved)
@@ -84,7 +86,8 @@ found (kind, name, change, repair) as (
      where kind = 'column' and definition like '%set not null%drop default' and (select is_current from version)
        and (parent, name) not in (select parent, name from expected)
      union all
-    select 'partition', oid::regclass::text, 'is unlogged, so a crash empties it', format('alter table %s set logged', oid::regclass)
+    select 'partition', oid::regclass::text, 'is unlogged, so a crash empties it',
+           format('alter table %s set logged', oid::regclass)
       from pg_class
      where oid = any (array(select inhrelid from pg_inherits where inhparent = (select main_table from anchors)))
        and relpersistence = 'u' and relname <> all ((select names from scope)::name[])
@@ -96,7 +99,8 @@ found (kind, name, change, repair) as (
        and c.oid = (select to_regclass(home::regnamespace || '.outbox_control') from scope)
        and not has_table_privilege(proowner, c.oid, 'select')
      union all
-    select distinct 'function', helper::regproc::text, format('cannot be executed by %s, which needs it as a helper', role),
+    select distinct 'function', helper::regproc::text,
+           format('cannot be executed by %s, which needs it as a helper', role),
            format('grant execute on function %s to %s', helper::regprocedure, role)
       from functions f,
            lateral (select refobjid as helper from pg_depend

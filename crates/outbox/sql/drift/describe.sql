@@ -32,8 +32,8 @@ select 'column', relname, attname,
                   when attname = 'source' and expression ~ '^''[^'']*''::[a-z ]+$' then 'set default ''unnamed'''
                   else coalesce('set default ' || expression, 'drop default') end) end)
   from relations r,
-       lateral (select *, (select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = attrelid and adnum = attnum)
-                              as expression
+       lateral (select *, (select pg_get_expr(adbin, adrelid) from pg_attrdef
+                            where adrelid = attrelid and adnum = attnum) as expression
                   from pg_attribute where attrelid = r.oid and attnum > 0 and not attisdropped offset 0) columns
  where relkind in ('r', 'p') and not relispartition
  union all

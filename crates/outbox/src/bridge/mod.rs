@@ -11,7 +11,8 @@
 //! 3. **Activate.** One short transaction locks the source table, copies the last rows and creates the trigger.
 //! 4. **Remap.** If an earlier mapping failed on some rows, it maps them again and requeues them.
 //!
-//! The SQL is in `sql/bridge/`. The trigger function stores the mapping, so that the bridge can be checked and repaired.
+//! The SQL is in `sql/bridge/`. The trigger function stores the mapping, so that the bridge can be checked and
+//! repaired.
 
 mod definition;
 mod mapping;

@@ -21,9 +21,10 @@ const PINNED: [&str; 7] = [
 pub(super) const SUFFIXES: [&str; 7] = ["", "_event", "_map_saved", "_copy", "_pending", "_trial", "_map"];
 
 /// The `WHEN` condition of the trigger for replica sessions. It skips the rows of a restore and of logical replication,
-/// which their source database has published. Both set an empty `search_path`. A dump also turns `check_function_bodies`
-/// off, and a replication worker runs no query. The trigger function cannot make this check, because Postgres 16 refuses
-/// to even queue a deferred trigger in a replication worker. The first test matters after `ENABLE TRIGGER ALL`.
+/// which their source database has published. Both set an empty `search_path`. A dump also turns
+/// `check_function_bodies` off, and a replication worker runs no query. The trigger function cannot make this check,
+/// because Postgres 16 refuses to even queue a deferred trigger in a replication worker. The first test matters after
+/// `ENABLE TRIGGER ALL`.
 const CONDITION: &str = "current_setting('session_replication_role') = 'replica' \
     and (current_setting('search_path') <> '' \
     or current_setting('check_function_bodies') = 'on' and current_query() is not null)";
@@ -119,7 +120,8 @@ pub(super) fn functions(
         format!(include_str!("../../sql/bridge/check_table.sql"), table_literal = table_literal);
     let map = |row: &str, is_jsonb: bool| {
         let value = &mapping.payload;
-        // `coalesce` converts a domain to its base type. With a jsonb argument, it fails once the payload has another type.
+        // `coalesce` converts a domain to its base type. With a jsonb argument, it fails once the payload has another
+        // type.
         let payload_columns = match is_jsonb {
             true => format!("coalesce(({value}), null::jsonb), 'jsonb'::regtype, null::text"),
             false => ANY_PAYLOAD.to_owned(),
@@ -325,7 +327,8 @@ impl Bridge {
             (Some(_), false) => format!(
                 "case when (select bool_and(tgenabled in ('O', 'A')) from pg_trigger
                              where (tgname = 'brew_bridge' or tgfoid = {}::regproc) and tgname <> 'brew_bridge_replica'
-                               and tgrelid in (select {table}::regclass union select relid from pg_partition_tree({table})))
+                               and tgrelid in (select {table}::regclass
+                                               union select relid from pg_partition_tree({table})))
                       then 0 else {copy} end",
                 quoted(&self.function())
             ),

@@ -262,8 +262,9 @@ impl Found {
                 definition.table
             )));
         }
-        let is_outdated = !definition.is_of_later_release()
-            && !(self.is("is_current")? && self.description.is_some() && self.has_functions_of(definition));
+        let is_current =
+            self.is("is_current")? && self.description.is_some() && self.has_functions_of(definition);
+        let is_outdated = !is_current && !definition.is_of_later_release();
         let was_disabled =
             format!("its trigger was disabled for a time, and now skips replica sessions{}", self.loss());
         let problems = [

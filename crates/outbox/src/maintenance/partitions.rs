@@ -19,8 +19,8 @@ const CHUNK_ROWS: i64 = 5_000;
 const DEFAULT_PARTITION: &str = "outbox_default";
 
 /// All columns except `shard`, which is generated.
-pub(crate) const COLUMNS: &str = "id, aggregate_id, topic, payload, created_at, published_at, event_id, event_type, source, \
-                       headers, attempts, last_error, parked_at, discarded_at, held";
+pub(crate) const COLUMNS: &str = "id, aggregate_id, topic, payload, created_at, published_at, event_id, event_type, \
+    source, headers, attempts, last_error, parked_at, discarded_at, held";
 
 /// Adds the partitions for today, for the days ahead, and for the days that have rows in the default partition.
 pub(super) async fn create_missing(

@@ -1,4 +1,5 @@
-//! Generates the files in `expected/` from the migrations. With `BREW_UPDATE_EXPECTED=1`, the tests rewrite those files.
+//! Generates the files in `expected/` from the migrations. With `BREW_UPDATE_EXPECTED=1`, the tests rewrite those
+//! files.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +13,10 @@ async fn describe(client: &Client) -> BTreeMap<String, Value> {
         "with scope as (
              select 'public'::regnamespace::oid as home,
                     array(select relname::text from pg_class
-                           where relnamespace = 'public'::regnamespace and relname !~ '[0-9]{{8}}|^seaql_|^outbox_default_'
-                             and not exists (select from pg_depend where objid = oid and deptype = 'i' and relkind = 'S')) as names),
+                           where relnamespace = 'public'::regnamespace
+                             and relname !~ '[0-9]{{8}}|^seaql_|^outbox_default_'
+                             and not exists (select from pg_depend
+                                              where objid = oid and deptype = 'i' and relkind = 'S')) as names),
          functions as (select * from pg_proc where pronamespace = 'public'::regnamespace)
          select concat_ws(' ', kind, parent, name), to_jsonb(described) from ({}) described",
         include_str!("../../sql/drift/describe.sql")
@@ -44,7 +47,8 @@ async fn generate(migrations: &[Migration], part: &str, table: &str, function: &
     )
 }
 
-/// Returns the migrations and the objects of a file, without the definitions. Postgres versions print those differently.
+/// Returns the migrations and the objects of a file, without the definitions. Postgres versions print those
+/// differently.
 fn outline(file: &str) -> Vec<String> {
     let file: Value = serde_json::from_str(file).unwrap();
     let objects = file["objects"].as_array().into_iter().flatten();

@@ -87,7 +87,7 @@ async fn check_outboxes(settings: &Settings, topics: &mut BTreeSet<String>, repo
     let parts = outboxes.chunks(total.div_ceil(CHECKERS).max(PROGRESS_EVERY));
     let mut unhealthy = BTreeSet::new();
     let mut identities = Vec::new();
-    for results in join_all(parts.map(|part| check_all(part))).await {
+    for results in join_all(parts.map(check_all)).await {
         report.append(results.report);
         topics.extend(results.topics);
         unhealthy.extend(results.unhealthy);

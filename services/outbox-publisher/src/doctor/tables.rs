@@ -121,8 +121,8 @@ pub(super) async fn sees_every_row(client: &Client, report: &mut Report) -> Resu
     Ok(tables.is_empty())
 }
 
-/// Reports a search path that has no outbox. Postgres skips a schema on which the login lacks `USAGE`. If another schema
-/// has an outbox, the fix names that schema, because running `migrate` would install a second outbox.
+/// Reports a search path that has no outbox. Postgres skips a schema on which the login lacks `USAGE`. If another
+/// schema has an outbox, the fix names that schema, because running `migrate` would install a second outbox.
 async fn report_no_outbox(client: &Client, schema: Option<&str>, report: &mut Report) -> Result<(), Error> {
     let elsewhere = outbox_outside_search_path(client).await?;
     let is_denied = "

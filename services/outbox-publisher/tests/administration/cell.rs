@@ -1,8 +1,8 @@
 //! The rule that every cell of the matrix must meet.
 //!
 //! Events are written before and after the operation. Either every committed event arrives in order under its own
-//! outbox's name, or `doctor` fails, and its printed fixes make that true. Events that cannot be recovered are reported.
-//! No role gains privileges.
+//! outbox's name, or `doctor` fails, and its printed fixes make that true. Events that cannot be recovered are
+//! reported. No role gains privileges.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,7 @@
 //! `BREW_CELLS=N` runs a sample of N cells, which `BREW_FAULT_SEED` selects. `BREW_CELL=TEXT` runs the cells whose
 //! names contain the text.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
+#![allow(clippy::print_stdout, reason = "reports each cell")]
 
 mod cases;
 mod cell;

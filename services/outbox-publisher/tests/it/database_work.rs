@@ -48,7 +48,8 @@ async fn functions_of_a_renamed_schema_never_use_the_schema_that_took_its_name()
     writer.batch_execute(&call_all("t_b")).await.unwrap();
     let unblock = "
         update t_b.outbox set held = true; select t_b.outbox_set_source('renamed');
-        insert into t_b.outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason) values ('a', 1, now(), 't', '');
+        insert into t_b.outbox_blocked (aggregate_id, outbox_id, created_at, topic, reason)
+        values ('a', 1, now(), 't', '');
         delete from t_b.outbox_blocked";
     writer.batch_execute(unblock).await.unwrap();
 
@@ -85,7 +86,8 @@ async fn migrate_repairs_the_functions_of_a_schema_that_was_renamed_under_versio
 
 #[tokio::test]
 async fn tenants_get_distinct_names_and_doctor_reports_a_copied_name() {
-    let names = "select count(distinct name) from unnest(array[t_ö.outbox_source_name(), t_ü.outbox_source_name()]) name";
+    let names = "select count(distinct name)
+                   from unnest(array[t_ö.outbox_source_name(), t_ü.outbox_source_name()]) name";
     for options in ["", "--name shop"] {
         let database = testkit::database(Vec::new()).await;
         let url = add_tenants(&database, &["t_ö", "t_ü"], options).await;
@@ -181,7 +183,8 @@ async fn locked_tenant_is_ready_again_without_waiting_for_the_next_status_check(
     locker.batch_execute("begin; lock table t_a.outbox_shard").await.unwrap();
     let observer = database.client().await;
     let waiting = "select from pg_stat_activity
-                    where datname = current_database() and wait_event_type = 'Lock' and query like '%outbox_shard having%'";
+                    where datname = current_database() and wait_event_type = 'Lock'
+                      and query like '%outbox_shard having%'";
     for is_waiting in [true, false] {
         let has_state =
             async || (observer.query(waiting, &[]).await.unwrap().is_empty() != is_waiting).then_some(());

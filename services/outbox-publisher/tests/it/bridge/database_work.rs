@@ -205,7 +205,8 @@ async fn data_only_restore_of_a_bridged_table_publishes_nothing_again() {
 async fn bridge_refuses_a_done_that_fails_in_a_trigger_of_the_table() {
     let audit = "
         create table audit (id integer not null);
-        create function audit() returns trigger language plpgsql as 'begin insert into audit values (new.id); return new; end';
+        create function audit() returns trigger language plpgsql
+            as 'begin insert into audit values (new.id); return new; end';
         create trigger audit before update on events for each row execute function audit()";
     let fixture = Bridged::new(&format!("{POLLED_TABLE} {audit}")).await;
     let refusal = fixture.run(BRIDGE_POLLED).await.unwrap_err();
@@ -245,7 +246,8 @@ async fn bridge_of_a_renamed_tenant_ignores_the_table_of_the_tenant_that_took_it
 async fn bridge_of_a_renamed_table_leaves_rows_alone_that_are_not_pending() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     fixture.run(&BRIDGE_POLLED.replace("'sent_at = now()'", "delete")).await.unwrap();
-    let writes = "alter table events rename to journal; insert into journal (key, sent_at) values ('k', now()), ('k', null)";
+    let writes = "alter table events rename to journal;
+                  insert into journal (key, sent_at) values ('k', now()), ('k', null)";
     fixture.execute(writes).await;
     fixture.apply_fix().await;
     assert_eq!(fixture.database.number("select sum(id) from journal").await, 1);
