@@ -200,3 +200,21 @@ async fn transaction_that_is_open_while_its_bridge_is_upgraded_can_commit() {
     assert!(String::from_utf8_lossy(&migrated.stdout).contains("repaired the bridge"), "{migrated:?}");
     assert_eq!(database.number("select count(*) from box.outbox where topic <> '(unmapped)'").await, 4);
 }
+
+/// The statements are those of "Roll back to 1.1.0" in `docs/operations/upgrade.md`.
+#[tokio::test]
+async fn bridge_with_the_single_trigger_of_a_rollback_appends_each_row_once() {
+    let database = testkit::database(Vec::new()).await;
+    database.execute(&fixture(V1_1.commit, "outboxes/bridge.sql")).await;
+    let url = format!("{}?schema=box", database.url);
+    let migrated = run_to_end(&binary("outbox-publisher"), &["migrate"], &[("DATABASE_URL", &url)]).await;
+    assert!(migrated.status.success(), "{migrated:?}");
+    let roll_back = "drop trigger brew_bridge_replica on public.events;
+                     alter table public.events enable always trigger brew_bridge";
+    database.execute(roll_back).await;
+    for role in ["origin", "replica"] {
+        let insert = "insert into public.events (cup, size) values ('cup-1', 1)";
+        database.execute(&format!("set session_replication_role = {role}; {insert}")).await;
+    }
+    assert_eq!(database.number("select count(*) from box.outbox where topic <> '(unmapped)'").await, 4);
+}

@@ -11,9 +11,10 @@ declare
 begin
     -- A function's new owner needs CREATE on the schema during the transfer only.
     execute format('grant usage %s on schema %s to %s', case when not could_create then ', create' end, home, owner);
+    -- Match whole signatures, because another role may have created a function with a similar name.
     for item in
         select oid::regprocedure as name from pg_proc
-         where pronamespace = home and proname in ({names})
+         where pronamespace = home and (proname, pg_get_function_arguments(oid)) in ({signatures})
     loop
         execute format('alter function %s owner to %s', item.name, owner);
         -- Revoke access from PUBLIC, and from any role that received it through default privileges.

@@ -22,6 +22,12 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
                 and has_sequence_privilege(p.proowner, to_regclass('outbox_id_seq'), 'usage')
                 and has_function_privilege(p.proowner, to_regproc('outbox_binary_enabled'), 'execute'),
                     false) as can_append,
+       exists (select from pg_class o, pg_roles r
+                where o.oid = to_regclass('outbox') and r.oid = p.proowner
+                  and o.relrowsecurity and not (rolsuper or rolbypassrls)
+                  and (o.relforcerowsecurity or not pg_has_role(r.oid, o.relowner, 'usage'))
+                  and not exists (select from pg_policy where polrelid = o.oid and polcmd in ('a', '*')))
+           as lacks_policy,
        (select jsonb_object_agg(attname, typcategory)
           from pg_attribute join pg_type t on t.oid = atttypid where attrelid = c.oid) as columns,
        has_schema_privilege(p.proowner, home, 'create') as can_create,
@@ -34,7 +40,7 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
  cross join lateral (
      select coalesce(bool_or(tgname <> 'brew_bridge_replica' and tgenabled in ('D', 'R')), false) as is_disabled,
             -- ENABLE TRIGGER ALL does not restore ENABLE REPLICA, so it leaves this trace.
-            coalesce(bool_or(tgname = 'brew_bridge_replica' and tgenabled = 'O'), false) as was_disabled,
+            coalesce(bool_or(tgname = 'brew_bridge_replica' and tgenabled in ('O', 'D')), false) as was_disabled,
             count(distinct tgname) = 2
                 and bool_and(:is_current and tgenabled = case tgname when 'brew_bridge' then 'O' else 'R' end)
                 as is_current

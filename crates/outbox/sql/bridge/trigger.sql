@@ -40,7 +40,7 @@ begin
     -- Find this function through the trigger, because its schema may have been renamed, and another schema may have
     -- taken the name. The trigger is invisible if the writer's snapshot is older than the bridge.
     select tgfoid into brew_function from pg_trigger where tgrelid = tg_relid and tgname = tg_name;
-    if brew_function is not null and brew_function is distinct from to_regproc({function_literal}) then
+    if brew_function::text <> {function_literal} then
         brew_home := (pg_identify_object('pg_proc'::regclass, brew_function, 0)).schema;
     end if;
 

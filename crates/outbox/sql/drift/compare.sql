@@ -105,6 +105,8 @@ found (kind, name, change, repair) as (
       from functions f,
            lateral (select refobjid as helper from pg_depend
                      where classid = 'pg_proc'::regclass and objid = f.oid and refclassid = classid
+                       -- Another role's overload could name any function, to be granted access to it.
+                       and refobjid in (select oid from functions)
                        -- outbox_schema and inbox_schema only name a function, and do not call it.
                        and proname !~ '_schema$' offset 0) used,
            aclexplode(coalesce(proacl, acldefault('f', proowner))) granted,

@@ -64,6 +64,10 @@ impl Function {
         Self { suffix, signature: signature.to_owned(), is_definer: true, settings, body }
     }
 
+    fn parameters(&self) -> &str {
+        self.signature.split(['(', ')']).nth(1).unwrap_or_default()
+    }
+
     fn create_sql(&self, prefix: &str) -> String {
         let Self { suffix, signature, .. } = self;
         let security = if self.is_definer { "definer" } else { "invoker" };
@@ -251,10 +255,10 @@ impl Bridge {
         let Self { table, alias, schema, name, .. } = self;
         let function = self.function();
         let definition = Definition::new(schema, table, alias, mapping, payload);
-        let create: String = functions(&definition, schema, name, purpose)
-            .iter()
-            .map(|one| one.create_sql(&function))
-            .collect();
+        let functions = functions(&definition, schema, name, purpose);
+        let create: String = functions.iter().map(|one| one.create_sql(&function)).collect();
+        let signatures: Vec<_> =
+            functions.iter().map(|one| format!("('{name}{}', '{}')", one.suffix, one.parameters())).collect();
         let describe = format!(
             include_str!("../../sql/bridge/describe.sql"),
             table_literal = quoted(table),
@@ -267,7 +271,7 @@ impl Bridge {
             table_literal = quoted(table),
             schema_literal = quoted(schema),
             name = name,
-            names = SUFFIXES.map(|suffix| format!("'{name}{suffix}'")).join(", "),
+            signatures = signatures.join(", "),
         );
         format!("{}{create}do {};\ndo {};\n", self.prepare_outbox, quoted(&describe), quoted(&grant))
     }

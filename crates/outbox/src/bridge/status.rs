@@ -194,6 +194,11 @@ impl Found {
                 return Ok(Some(Problem::new(found, BRIDGE_AGAIN)));
             }
         }
+        if self.is("lacks_policy")? {
+            let found = "row-level security on the outbox refuses its rows, so writers fail at commit";
+            let fix = format!("let the owner of {table} insert into {}.outbox with a policy", self.schema);
+            return Ok(Some(Problem::new(found, fix)));
+        }
         // A role that may create functions in this schema could have forged the bridge, to be granted access.
         if self.is("can_create")? && !self.is("can_append")? && self.definition.is_some() {
             let fix = format!("if this bridge is yours, run: {}", repair_command(table));
@@ -242,8 +247,13 @@ impl Found {
     /// Whether the functions' owner has the privileges of the owner of the table for which they were generated. Only
     /// then may the stored mapping run as that owner. Returns `None` if no unbridged table has that name.
     pub(super) async fn owns_named_table(&self, client: &Client) -> Result<Option<bool>, Error> {
-        // If the outbox's schema was renamed too, the old name now belongs to another tenant.
-        if self.definition.as_ref().is_some_and(|definition| definition.schema != self.schema) {
+        // If the schemas of both the outbox and the table were renamed, the old name belongs to another tenant.
+        let is_in_same_schema =
+            |attached: &str, old: &str| attached.split('.').next() == old.split('.').next();
+        if let Some(definition) = &self.definition
+            && definition.schema != self.schema
+            && !self.attached_to.as_ref().is_some_and(|table| is_in_same_schema(table, &definition.table))
+        {
             return Ok(None);
         }
         let owner: u32 = self.row.try_get("owner")?;

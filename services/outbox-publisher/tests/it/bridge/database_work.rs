@@ -269,3 +269,68 @@ async fn migrate_grants_nothing_for_a_bridge_that_its_owner_could_have_forged() 
     assert_eq!(fixture.database.number(&can_insert).await, 0);
     fixture.apply_fix().await;
 }
+
+#[tokio::test]
+async fn migrate_gives_no_privileges_to_functions_that_another_role_planted() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    let role = fixture.database.name();
+    let plant = format!(
+        "create role {role}; grant usage, create on schema brew to {role};
+         create function secret() returns integer return 1; revoke all on function secret from public;
+         alter table events enable trigger all;
+         set role {role};
+         create function brew.outbox_append(integer) returns integer return public.secret();
+         do $$ begin
+             execute format('create function %s_trial() returns integer security definer return 1',
+                            (select tgfoid::regproc from pg_trigger where tgname = 'brew_bridge'));
+         end $$"
+    );
+    fixture.execute(&plant).await;
+    assert!(fixture.run("migrate").await.unwrap().contains("repaired the bridge"));
+    let planted = format!("select count(*) from pg_proc where proowner = '{role}'::regrole");
+    assert_eq!(fixture.database.number(&planted).await, 2);
+    let can_call = format!("select count(*) where has_function_privilege('{role}', 'secret()', 'execute')");
+    assert_eq!(fixture.database.number(&can_call).await, 0);
+}
+
+#[tokio::test]
+async fn writers_commit_after_a_schema_that_they_cannot_use_takes_the_name_of_the_outbox() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    let role = fixture.database.name();
+    fixture.execute(&format!("create role {role}; alter table events owner to {role}")).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture.execute("alter schema brew rename to moved; create schema brew").await;
+    fixture.execute(INSERT).await;
+    assert_eq!(
+        fixture.database.number("select count(*) from moved.outbox where topic <> '(unmapped)'").await,
+        1
+    );
+}
+
+#[tokio::test]
+async fn replaced_table_is_reported_after_a_rename_of_the_outbox_schema() {
+    let mut fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    let change = "alter schema brew rename to moved; alter table events rename to events_old";
+    fixture.execute(&format!("{change}; {POLLED_TABLE}")).await;
+    fixture.url = format!("{}?schema=moved", fixture.database.url);
+    fixture.run("migrate").await.unwrap();
+    assert!(fixture.run("doctor").await.unwrap_err().contains("the new public.events has no bridge"));
+}
+
+#[tokio::test]
+async fn doctor_reports_row_security_that_refuses_the_rows_of_a_bridge() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    let role = fixture.database.name();
+    fixture.execute(&format!("create role {role}; alter table events owner to {role}")).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture.execute("alter table brew.outbox enable row level security").await;
+    assert!(fixture.run("doctor").await.unwrap_err().contains("row-level security on the outbox"));
+    fixture
+        .execute(&format!("create policy bridge on brew.outbox for insert to {role} with check (true)"))
+        .await;
+    fixture.run("doctor").await.unwrap();
+    fixture.execute(INSERT).await;
+    assert_eq!(ids(&fixture.drain().await), [1]);
+}
