@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use cli_common::profile::{Addresses, Profile, shop_servers};
 use config::{Config, Environment, File, FileFormat};
 use database::ConnectionString;
-use futures::future::try_join_all;
+use futures::future::join_all;
 use messaging::{KafkaOptions, parse_brokers};
 use operations::{
     Database, Databases,
@@ -190,8 +190,9 @@ impl Target {
             }
         }
         let servers = shop_servers(&self.profile)?;
-        try_join_all(DATABASES[..SERVICES.len()].iter().map(|name| refuse_foreign_database(&servers, name)))
-            .await?;
+        let checks = DATABASES[..SERVICES.len()].iter().map(|name| refuse_foreign_database(&servers, name));
+        // Wait for every check, so that the error always names the same database.
+        join_all(checks).await.into_iter().collect::<anyhow::Result<()>>()?;
         Ok(Databases::Shop(shop_databases(&servers, default)?))
     }
 

@@ -136,7 +136,8 @@ async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_th
         async |command, url: &str| brew(command, &[("DATABASE_URL", url), ("KAFKA_BROKERS", &brokers)]).await;
     let paused = "select count(paused_at) from outbox_control";
 
-    assert!(run("outbox pause", &plain.url).await.unwrap_err().contains("order_service is not the shop's"));
+    let refusal = run("outbox pause", &plain.url).await.unwrap_err();
+    assert!(refusal.contains("order_service is not the shop's"), "{refusal}");
     let mistyped = payments.url.replace("payment_service", "payments");
     assert!(run("outbox pause", &mistyped).await.unwrap_err().contains("cannot connect to DATABASE_URL"));
     for tables in ["", "create table payments (); create table gateway_calls ()"] {
