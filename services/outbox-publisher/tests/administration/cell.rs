@@ -33,7 +33,8 @@ const PRIVILEGES: &str = "
       from pg_class, unnest('{writer, outsider, publisher}'::text[]) role,
            unnest('{select, insert, update, delete, truncate, trigger}'::text[]) privilege
      where relkind in ('r', 'p') and (role <> 'publisher' or relname !~ '^outbox') and relname !~ '^(pg|sql)_'
-       and has_table_privilege(role, oid, privilege)
+       -- The temporary table belongs to trap.sql.
+       and relpersistence <> 't' and has_table_privilege(role, oid, privilege)
      union
     select concat_ws(' ', member::regrole, 'is a member of', roleid::regrole) from pg_auth_members";
 
