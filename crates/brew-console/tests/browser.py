@@ -201,6 +201,8 @@ class Console(unittest.TestCase):
         row = page.locator("main").get_by_role("listitem")
         expect(row).to_contain_text(note)
         self.check_page("tail")
+        # The next page is not live, so its banner shows only a sample that was taken before it opened.
+        expect(page.locator("#attention")).to_contain_text("1 failed row")
         row.get_by_role("link").click()
         expect(page.locator("pre")).to_have_text([note, note])
         expect(page.locator("article")).to_contain_text("1 failed attempt")
