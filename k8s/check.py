@@ -240,11 +240,13 @@ RULES: list[Rule] = [restricted, deployments, services, namespaces]
 
 
 def alerts() -> Iterator[str]:
-    """The Prometheus operator's rules are the others, one for one."""
+    """Checks that the Prometheus operator's rules and the chart's alerts match alerts.yml."""
     folder = ROOT / "deploy" / "prometheus"
     plain, resource = (yaml.safe_load((folder / name).read_text()) for name in ("alerts.yml", "prometheus-rule.yaml"))
     if plain["groups"] != resource["spec"]["groups"]:
         yield "prometheus-rule.yaml is not alerts.yml; its head says how it is made"
+    if (CHART / "alerts.yml").read_text() != (folder / "alerts.yml").read_text():
+        yield f"the chart's alerts differ; copy alerts.yml to {CHART.relative_to(ROOT)}"
 
 
 def chart() -> Iterator[str]:
@@ -271,6 +273,8 @@ def chart() -> Iterator[str]:
     for mistake, named in [("kafka.brokers=", "brokers"), ("replica=3", "replica"), ("console.enabled=true", "tokenSecret")]:
         if named not in helm_template(*required, mistake).stderr:
             yield f"{mistake} is not refused with a message that names {named}"
+    if subprocess.run([CHART.parent / "package_test.sh"], cwd=ROOT, check=False).returncode:
+        yield "package_test.sh failed"
 
 
 def main() -> int:

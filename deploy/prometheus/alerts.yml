@@ -1,6 +1,7 @@
 # Severity `page` needs an immediate response. Severity `ticket` can wait for working hours.
 # Each alert has an entry in docs/operations/runbook.md and a test in alerts_test.yml (`make test-alerts`).
-# After a change, regenerate prometheus-rule.yaml with the command at the top of that file.
+# Edit this file in deploy/prometheus. Then copy it to deploy/helm/outbox-publisher, and regenerate prometheus-rule.yaml
+# with the command at the top of that file. `make manifests` checks that the three match.
 groups:
   - name: outbox
     rules:

@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Packages a copy of the chart and renders it as another chart's dependency. Run it from the repository root.
+set -euo pipefail
+
+ALERTS=(OutboxDoesNotFlow NobodyPublishes PublishingFails RowsAreParked SchemaHasDrifted SlotKeepsLog
+    ServiceIsNotReady RecordsFailForTopic NotifyQueueIsFilling CredentialRefreshFails)
+
+fail() {
+    echo "packaged chart: $1" >&2
+    exit 1
+}
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+
+# -P copies a symbolic link as a link, so one that leaves the chart breaks.
+cp -RP deploy/helm/outbox-publisher "$scratch"
+helm package "$scratch/outbox-publisher" --destination "$scratch/parent/charts" >/dev/null
+
+cat >"$scratch/parent/Chart.yaml" <<'YAML'
+apiVersion: v2
+name: parent
+version: 1.0.0
+dependencies:
+  - { name: outbox-publisher, version: ">=0.0.0-0", condition: outbox-publisher.enabled }
+YAML
+cat >"$scratch/parent/values.yaml" <<'YAML'
+outbox-publisher:
+  enabled: true
+  image: { registry: example.com/brew }
+  kafka: { brokers: "kafka:9092" }
+  sources: { ratings: { secret: database } }
+  monitoring: { enabled: true }
+YAML
+
+render() {
+    helm template test "$scratch/parent" --kube-version=1.34 "$@"
+}
+
+rendered=$(render)
+alerts=$(sed -n 's/.*"alert":"\([^"]*\)".*/\1/p' <<<"$rendered" | sort)
+diff <(printf '%s\n' "${ALERTS[@]}" | sort) - <<<"$alerts" >&2 || fail "alerts are missing (<) or unexpected (>)"
+
+rendered=$(render --set outbox-publisher.enabled=false)
+[[ $rendered != *kind:* ]] || fail "enabled: false still renders resources"
+
+echo "packaged chart: renders as a dependency, with ${#ALERTS[@]} alerts"
