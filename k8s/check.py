@@ -265,8 +265,10 @@ def chart() -> Iterator[str]:
         yield rendered.stderr
     objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
     yield from (text for rule in (schema, restricted, services) for text in rule(objects))
-    if [name for name, _, spec in pods(objects) if "/etc/brew/owner" in str(spec)] != ["Job test-migration"]:
+    if [name for name, _, spec in pods(objects) if "/etc/brew/owner" in str(spec)] != ["Job test-brew-migrate"]:
         yield "only the migration Job may mount migrationSecret"
+    if "Job test-migration" in map(name_of, objects):
+        yield "the hook would delete a parent chart's Job named RELEASE-migration"
     rules = [rule for one in of_kind(objects, "PrometheusRule") for rule in one["spec"]["groups"][0]["rules"]]
     if not rules or any('pod=~"test-publisher-.*"' not in rule["expr"] or "}{" in rule["expr"] for rule in rules):
         yield "every alert must have one selector, for the release's pods"

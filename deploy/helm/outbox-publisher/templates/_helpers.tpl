@@ -1,7 +1,11 @@
 {{/* Each of these templates takes a list of the root context and a component: publisher, migration or console. */}}
 
+{{/*
+Helm deletes any Job that has the hook's name, so that name must differ from a parent chart's RELEASE-migration.
+The longest name has 63 characters, which is the limit for a Job.
+*/}}
 {{- define "brew.name" -}}
-{{ (first .).Release.Name | trunc 50 | trimSuffix "-" }}-{{ last . }}
+{{ (first .).Release.Name | trunc 50 | trimSuffix "-" }}-{{ last . | replace "migration" "brew-migrate" }}
 {{- end }}
 
 {{- define "brew.selector" -}}
