@@ -249,18 +249,21 @@ def alerts() -> Iterator[str]:
         yield f"the chart's alerts differ; copy alerts.yml to {CHART.relative_to(ROOT)}"
 
 
+REQUIRED_VALUES = ["image.registry=example.com/brew", "kafka.brokers=kafka:9092", "sources.ratings.secret=database"]
+OPTIONAL_VALUES = ["serviceAccountName=cloud", "sources.ratings.migrationSecret=owner", "env.BREW__KAFKA__MAX_MESSAGE_BYTES=2000000"]
+OPTIONAL_VALUES += [f"{part}.enabled=true" for part in ("autoscaling", "monitoring", "console")]
+OPTIONAL_VALUES += ["autoscaling.prometheusUrl=http://prometheus", "console.tokenSecret=console"]
+
+
+def helm_template(*values: str) -> subprocess.CompletedProcess[str]:
+    command = ["helm", "template", "test", str(CHART), f"--kube-version={SCHEMA}"]
+    command += [f"--set={one}" for one in (*REQUIRED_VALUES, *values)]
+    return subprocess.run(command, check=False, capture_output=True, text=True)
+
+
 def chart() -> Iterator[str]:
-    """Renders the Helm chart with every option turned on, and then with values that it must refuse."""
-    required = ["image.registry=example.com/brew", "kafka.brokers=kafka:9092", "sources.ratings.secret=database"]
-    optional = ["serviceAccountName=cloud", "sources.ratings.migrationSecret=owner", "env.BREW__KAFKA__MAX_MESSAGE_BYTES=2000000"]
-    optional += [f"{part}.enabled=true" for part in ("autoscaling", "monitoring", "console")]
-    optional += ["autoscaling.prometheusUrl=http://prometheus", "console.tokenSecret=console"]
-
-    def helm_template(*values: str) -> subprocess.CompletedProcess[str]:
-        command = ["helm", "template", "test", str(CHART), f"--kube-version={SCHEMA}", *(f"--set={one}" for one in values)]
-        return subprocess.run(command, check=False, capture_output=True, text=True)
-
-    rendered = helm_template(*required, *optional)
+    """Renders the Helm chart with every option turned on, with values that it must refuse, and as a dependency."""
+    rendered = helm_template(*OPTIONAL_VALUES)
     if rendered.returncode:
         yield rendered.stderr
     objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
@@ -272,11 +275,36 @@ def chart() -> Iterator[str]:
     rules = [rule for one in of_kind(objects, "PrometheusRule") for rule in one["spec"]["groups"][0]["rules"]]
     if not rules or any('pod=~"test-publisher-.*"' not in rule["expr"] or "}{" in rule["expr"] for rule in rules):
         yield "every alert must have one selector, for the release's pods"
-    for mistake, named in [("kafka.brokers=", "brokers"), ("replica=3", "replica"), ("console.enabled=true", "tokenSecret")]:
-        if named not in helm_template(*required, mistake).stderr:
+    for mistake, named in [
+        ("kafka.brokers=", "brokers"),
+        ("replica=3", "replica"),
+        ("console.enabled=true", "tokenSecret"),
+        ("image.digest=1.2.0", "digest"),
+        ("fullnameOverride=My_Name", "fullnameOverride"),
+    ]:
+        if named not in helm_template(mistake).stderr:
             yield f"{mistake} is not refused with a message that names {named}"
     if subprocess.run([CHART.parent / "package_test.sh"], cwd=ROOT, check=False).returncode:
         yield "package_test.sh failed"
+
+
+def chart_overrides() -> Iterator[str]:
+    """Checks that a name, a security context, a priority class and the digests reach every workload."""
+    prefix, publisher, console = "n" * 50, "sha256:" + "a" * 64, "sha256:" + "b" * 64
+    values = [f"fullnameOverride={prefix}-too-long", "podSecurityContext.runAsUser=20000", "priorityClassName=high"]
+    rendered = helm_template(*OPTIONAL_VALUES, *values, f"image.digest={publisher}", f"image.consoleDigest={console}")
+    if rendered.returncode:
+        yield rendered.stderr
+    objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    yield from (text for rule in (schema, restricted, services) for text in rule(objects))
+    for one in objects:
+        if re.search(r"\btest\b", str(one)) or not re.fullmatch(prefix + ".{,13}", one["metadata"]["name"]):
+            yield f"{name_of(one)}: ignores fullnameOverride, or its name exceeds 63 characters"
+    for name, _, spec in pods(objects):
+        if spec["securityContext"]["runAsUser"] != 20000 or spec.get("priorityClassName") != "high":
+            yield f"{name}: ignores podSecurityContext or priorityClassName"
+        if spec["containers"][0]["image"].partition("@")[2] != (console if name.endswith("-console") else publisher):
+            yield f"{name}: does not have its image's digest"
 
 
 def main() -> int:
@@ -293,7 +321,7 @@ def main() -> int:
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
     complaints += [*production_rules.marks(), *production_rules.checklist()]
-    complaints += [f"Helm chart: {text}" for text in chart()]
+    complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides())]
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

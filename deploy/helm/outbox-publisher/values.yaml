@@ -1,8 +1,15 @@
+# Replaces the release's name in selectors and resource names: NAME-publisher, NAME-console and NAME-brew-migrate.
+fullnameOverride: ""
+
 image:
   # Required. `make push` builds the images and pushes them to your registry.
   registry: ""
   # The default is the chart's appVersion.
   tag: ""
+  # Pins the image `outbox-publisher`, as sha256:HEX. A digest takes precedence over the tag.
+  digest: ""
+  # The same for the image `brew`, which the console runs.
+  consoleDigest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
@@ -34,7 +41,7 @@ migration:
   args: []
 
 # Containers that start before every Brew container and keep running, for example to renew a token. They can mount the
-# in-memory volume `tokens`, which Brew sees at /run/brew.
+# in-memory volume `tokens`, which Brew sees at /run/brew, and the scratch volume `tmp`.
 sidecars: []
 # An existing service account, for example one that is bound to a cloud identity.
 serviceAccountName: ""
@@ -45,6 +52,9 @@ resources:
   limits: { memory: 256Mi }
 podLabels: {}
 podAnnotations: {}
+# Merged over the defaults: runAsNonRoot, user and group 10001, and the seccomp profile RuntimeDefault.
+podSecurityContext: {}
+priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 

@@ -1,16 +1,21 @@
 {{/* Each of these templates takes a list of the root context and a component: publisher, migration or console. */}}
 
+{{/* Selectors use it too, so that two aliases of this chart in one release do not select each other's pods. */}}
+{{- define "brew.instance" -}}
+{{ (first .).Values.fullnameOverride | default (first .).Release.Name }}
+{{- end }}
+
 {{/*
 Helm deletes any Job that has the hook's name, so that name must differ from a parent chart's RELEASE-migration.
 The longest name has 63 characters, which is the limit for a Job.
 */}}
 {{- define "brew.name" -}}
-{{ (first .).Release.Name | trunc 50 | trimSuffix "-" }}-{{ last . | replace "migration" "brew-migrate" }}
+{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ last . | replace "migration" "brew-migrate" }}
 {{- end }}
 
 {{- define "brew.selector" -}}
 app.kubernetes.io/name: outbox-publisher
-app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "brew.instance" . | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
@@ -45,6 +50,9 @@ spec:
   {{- with $values.serviceAccountName }}
   serviceAccountName: {{ quote . }}
   {{- end }}
+  {{- with $values.priorityClassName }}
+  priorityClassName: {{ quote . }}
+  {{- end }}
   automountServiceAccountToken: false
   enableServiceLinks: false
   imagePullSecrets: {{ toJson $values.image.pullSecrets }}
@@ -56,11 +64,9 @@ spec:
       whenUnsatisfiable: ScheduleAnyway
       labelSelector:
         matchLabels: {{- include "brew.selector" . | nindent 10 }}
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 10001
-    runAsGroup: 10001
-    seccompProfile: { type: RuntimeDefault }
+  {{- /* The defaults are here because `helm upgrade --reuse-values` ignores new defaults in values.yaml. */}}
+  {{- $security := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "seccompProfile" (dict "type" "RuntimeDefault") }}
+  securityContext: {{ mergeOverwrite $security ($values.podSecurityContext | default dict) | toJson }}
   volumes:
     - { name: tmp, emptyDir: {} }
     - { name: tokens, emptyDir: { medium: Memory, sizeLimit: 1Mi } }
@@ -79,7 +85,9 @@ spec:
   containers:
     - name: {{ $component }}
       {{- $program := ternary "brew" "outbox-publisher" (eq $component "console") }}
-      image: {{ printf "%s/%s:%s" $values.image.registry $program ($values.image.tag | default $root.Chart.AppVersion) | quote }}
+      {{- $image := printf "%s/%s:%s" $values.image.registry $program ($values.image.tag | default $root.Chart.AppVersion) }}
+      {{- $digest := ternary $values.image.consoleDigest $values.image.digest (eq $component "console") }}
+      image: {{ list $image $digest | compact | join "@" | quote }}
       imagePullPolicy: {{ $values.image.pullPolicy }}
       resources: {{ toJson $values.resources }}
       securityContext:
