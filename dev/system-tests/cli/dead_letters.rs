@@ -7,7 +7,9 @@ use messaging::{Headers, KafkaOptions, Producer, Record};
 
 use crate::harness::Lab;
 
-pub(crate) async fn a_dead_letter_is_listed_shown_redriven_and_discarded(lab: &Lab) {
+#[tokio::test]
+async fn a_dead_letter_is_listed_shown_redriven_and_discarded() {
+    let lab = &Lab::for_shop().await;
     const DLQ_TOPIC: &str = "brew.orders.v1.inventory-service.dlq";
     for step in ["local up", "lab db-init", "lab topic-create"] {
         lab.brew(step).await;

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use tokio::process::Command;
+use tokio::{
+    process::Command,
+    sync::{Mutex, MutexGuard},
+};
 
 pub(crate) const BREW: &str = env!("CARGO_BIN_EXE_brew");
 
@@ -11,6 +14,7 @@ pub(crate) struct Lab {
     pub(crate) state: PathBuf,
     pub(crate) database: String,
     pub(crate) brokers: String,
+    pub(crate) _shop_lock: Option<MutexGuard<'static, ()>>,
 }
 
 impl Lab {
@@ -21,7 +25,14 @@ impl Lab {
             state: std::env::temp_dir().join(format!("brew-{name}-test-{}", std::process::id())),
             database: variable("BREW_TEST_POSTGRES"),
             brokers: variable("BREW_TEST_KAFKA"),
+            _shop_lock: None,
         }
+    }
+
+    /// Waits until no other test uses the shop, whose database and topic names are fixed.
+    pub(crate) async fn for_shop() -> Self {
+        static SHOP: Mutex<()> = Mutex::const_new(());
+        Self { _shop_lock: Some(SHOP.lock().await), ..Self::new("lab") }
     }
 
     /// Runs a command that must succeed, and returns its standard output.

@@ -7,7 +7,9 @@ fn count_lines(text: &str, prefix: &str) -> usize {
     text.lines().filter(|line| line.starts_with(prefix)).count()
 }
 
-pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
+#[tokio::test]
+async fn each_step_prints_the_expected_counts() {
+    let lab = &Lab::for_shop().await;
     for (count, batch) in [(20, 5), (100, 20)] {
         lab.brew("local up").await;
         lab.brew("lab db-init").await;
@@ -51,7 +53,9 @@ pub(crate) async fn each_step_prints_the_expected_counts(lab: &Lab) {
 
 /// The publisher crashes after it commits a Kafka transaction, but before it marks the rows. The next publisher must
 /// not send that batch again.
-pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
+#[tokio::test]
+async fn exactly_once_delivery_survives_a_crash() {
+    let lab = &Lab::for_shop().await;
     for step in ["local up", "lab db-init", "lab topic-create", "lab run-service"] {
         lab.brew(step).await;
     }
@@ -74,7 +78,9 @@ pub(crate) async fn exactly_once_delivery_survives_a_crash(lab: &Lab) {
 
 /// `brewctl dual-write` shows what goes wrong when a service writes to Postgres and Kafka without an outbox. The
 /// command itself checks that the expected inconsistency appears.
-pub(crate) async fn dual_writes_lose_or_invent_events(lab: &Lab) {
+#[tokio::test]
+async fn dual_writes_lose_or_invent_events() {
+    let lab = &Lab::for_shop().await;
     let stdout = lab.brew("dual-write kafka-first").await;
     assert!(
         stdout.contains("verify, after kafka-first: ") && stdout.contains("has no matching outbox row"),

@@ -17,7 +17,9 @@ use crate::harness::Lab;
 /// The commands under test delete the shop's databases and topics when they clean up. They must therefore refuse to
 /// touch someone else's shop. A shop counts as someone else's if it was created with a different state folder
 /// (`BREW_STATE`).
-pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
+#[tokio::test]
+async fn commands_refuse_another_state_folders_shop() {
+    let lab = &Lab::for_shop().await;
     let other = Lab::new("other");
     lab.brew("local up").await;
     for (step, found) in [("lab topic-create", "has Brew topics"), ("lab db-init", "has Brew databases")] {
@@ -36,7 +38,9 @@ pub(crate) async fn commands_refuse_another_state_folders_shop(lab: &Lab) {
     lab.brew("local reset").await;
 }
 
-pub(crate) async fn an_interrupted_run_stops_its_servers(lab: &Lab) {
+#[tokio::test]
+async fn an_interrupted_run_stops_its_servers() {
+    let lab = &Lab::for_shop().await;
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let mut command = lab.command("local run -- sh -c");
         command.arg("echo $BREW_TEST_KAFKA; exec sleep 600");
@@ -53,7 +57,9 @@ pub(crate) async fn an_interrupted_run_stops_its_servers(lab: &Lab) {
     }
 }
 
-pub(crate) async fn a_run_reports_a_server_that_stopped(lab: &Lab) {
+#[tokio::test]
+async fn a_run_reports_a_server_that_stopped() {
+    let lab = &Lab::for_shop().await;
     let mut command = lab.command("local run -- sh -c");
     command.arg("echo started; read -r line");
     command.env_remove("KAFKA_BROKERS").env("BREW_KAFKA", "embedded");

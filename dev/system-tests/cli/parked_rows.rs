@@ -5,7 +5,9 @@ use serde_json::Value;
 
 use crate::harness::Lab;
 
-pub(crate) async fn a_parked_row_is_listed_explained_and_resolved(lab: &Lab) {
+#[tokio::test]
+async fn a_parked_row_is_listed_explained_and_resolved() {
+    let lab = &Lab::for_shop().await;
     for step in ["local up", "lab db-init", "lab topic-create"] {
         lab.brew(step).await;
     }

@@ -15,7 +15,9 @@ async fn storm(lab: &Lab, arguments: &str) -> String {
     stdout
 }
 
-pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
+#[tokio::test]
+async fn load_reports_completed_orders() {
+    let lab = &Lab::for_shop().await;
     lab.brew("local up").await;
     let load = "load --shop --rate 20 --duration 1s --provider-delay-ms 100 --stored-orders 5000 --json";
     let figures: serde_json::Value = serde_json::from_str(&lab.brew(load).await).unwrap();
@@ -30,7 +32,9 @@ pub(crate) async fn load_reports_completed_orders(lab: &Lab) {
     lab.brew("local reset").await;
 }
 
-pub(crate) async fn invariants_hold_under_random_kills(lab: &Lab) {
+#[tokio::test]
+async fn invariants_hold_under_random_kills() {
+    let lab = &Lab::for_shop().await;
     let stdout = storm(lab, "--orders 500 --kills 8").await;
     assert!(stdout.contains("accepted=500"), "{stdout}");
     for service in ["order", "inventory", "payment"].map(|name| format!("killed {name}-service=")) {
@@ -42,12 +46,16 @@ pub(crate) async fn invariants_hold_under_random_kills(lab: &Lab) {
     );
 }
 
-pub(crate) async fn invariants_hold_with_a_faulty_provider(lab: &Lab) {
+#[tokio::test]
+async fn invariants_hold_with_a_faulty_provider() {
+    let lab = &Lab::for_shop().await;
     let stdout = storm(lab, "--orders 150 --misbehave 30").await;
     assert!(stdout.contains("orders completed="), "{stdout}");
 }
 
-pub(crate) async fn concurrent_orders_do_not_oversell(lab: &Lab) {
+#[tokio::test]
+async fn concurrent_orders_do_not_oversell() {
+    let lab = &Lab::for_shop().await;
     // The initial stock of panettone is five, so after a restock of 95 exactly 100 orders can complete.
     let stdout = storm(lab, "--orders 500 --sku panettone --restock 95").await;
     assert!(stdout.contains("orders completed=100\n"), "{stdout}");
@@ -74,7 +82,9 @@ const BUGS: [(&str, &str, &str); 11] = [
 
 /// This scenario needs services that were built with the `seeded-bugs` feature of the `runtime` crate. `make test`
 /// enables that feature.
-pub(crate) async fn verify_detects_each_seeded_bug(lab: &Lab) {
+#[tokio::test]
+async fn verify_detects_each_seeded_bug() {
+    let lab = &Lab::for_shop().await;
     let mut invariants = BTreeSet::new();
     for (bug, more, invariant) in BUGS {
         lab.brew("local up").await;
