@@ -53,9 +53,7 @@ fn check_with_promtool(text: &str) {
         .stderr(Stdio::piped())
         .spawn();
     let Ok(mut promtool) = promtool else {
-        // Write to stderr directly, because the test harness hides the output of a passing test.
-        let _ignored =
-            writeln!(std::io::stderr(), "not run: promtool check metrics (promtool is not installed)");
+        testkit::not_run("promtool is not installed");
         return;
     };
     promtool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();

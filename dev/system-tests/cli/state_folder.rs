@@ -12,7 +12,7 @@ async fn brewctl_local_works_in_a_folder_with_special_characters_in_its_name() {
     std::fs::create_dir(&state).unwrap();
     let jars = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.brew/kafka-4.1.0");
     if !jars.join("complete").exists() {
-        eprintln!("not run: Kafka does not run from its jars here");
+        testkit::not_run("Kafka does not run from its jars here");
         return;
     }
     assert!(Command::new("cp").arg("-r").args([&jars, &state]).status().await.unwrap().success());

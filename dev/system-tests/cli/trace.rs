@@ -24,7 +24,7 @@ async fn each_order_is_one_trace_in_jaeger() {
     let lab = &Lab::for_shop().await;
     let variable = |name| std::env::var(name).ok();
     let (Some(jaeger), Some(otlp)) = (variable("BREW_TEST_JAEGER"), variable("BREW_TEST_OTLP")) else {
-        // `brewctl local run --jaeger` has already printed why Jaeger is unavailable.
+        testkit::not_run("no Jaeger is running");
         return;
     };
     let traced = Traced { lab, jaeger, otlp, started: Instant::now() };

@@ -170,7 +170,6 @@ impl TestDatabase {
     ///
     /// # Panics
     /// Panics if the script fails.
-    #[allow(clippy::print_stderr, reason = "reports a skipped test")]
     pub async fn run_with_pg_dump(&self, script: &str, folder: &Path) -> bool {
         let bin = std::env::var("BREW_POSTGRES_BIN").map(|bin| format!("{bin}:")).unwrap_or_default();
         let run = async |script: &str| {
@@ -181,7 +180,7 @@ impl TestDatabase {
         };
         let major = self.number("select current_setting('server_version_num')::bigint / 10000").await;
         if !String::from_utf8_lossy(&run("pg_dump --version").await.stdout).contains(&format!(") {major}.")) {
-            eprintln!("not run: pg_dump {major} is not installed");
+            crate::not_run(&format!("pg_dump {major} is not installed"));
             return false;
         }
         let output = run(script).await;

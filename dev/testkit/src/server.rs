@@ -70,14 +70,13 @@ impl Server {
     ///
     /// # Panics
     /// Panics if the server does not start.
-    #[allow(clippy::print_stderr, reason = "reports a skipped test")]
     pub async fn if_any() -> Option<Self> {
         let profile = profile();
         let proxy = Proxy::start().await;
         let postgres = match up(&profile).await {
             Ok(postgres) => postgres,
             Err(stderr) if stderr.contains("no PostgreSQL on this machine") => {
-                eprintln!("not run: {stderr}");
+                crate::not_run("the Postgres server package is not installed");
                 return None;
             }
             Err(stderr) => panic!("{stderr}"),
