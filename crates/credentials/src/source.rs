@@ -73,7 +73,10 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 async fn run(program: &str, arguments: &[String], limit: Duration) -> io::Result<Vec<u8>> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let (mut child, mut output) = (command.spawn()?, Vec::new());
+    #[cfg(unix)]
+    command.process_group(0);
+    let mut child = command.spawn()?;
+    let mut output = Vec::new();
     let finished = async {
         if let Some(stdout) = child.stdout.take() {
             stdout.take(MAX_BYTES).read_to_end(&mut output).await?;
@@ -84,6 +87,12 @@ async fn run(program: &str, arguments: &[String], limit: Duration) -> io::Result
         Ok(Ok(status)) if status.success() => Ok(output),
         Ok(status) => Err(io::Error::other(format!("it ended with {}", status?))),
         Err(_) => {
+            // A script's children would outlive it, and each retry would leave more of them.
+            #[cfg(unix)]
+            if let Some(id) = child.id() {
+                use nix::{sys::signal, unistd::Pid};
+                let _may_have_ended = signal::killpg(Pid::from_raw(id.cast_signed()), signal::SIGKILL);
+            }
             child.kill().await?;
             Err(io::Error::other(format!("it did not finish within {limit:?}")))
         }
@@ -119,5 +128,18 @@ mod tests {
     async fn command_that_does_not_finish_is_killed() {
         let error = run("tail", &["-f".into(), "/dev/null".into()], Duration::from_millis(50)).await;
         assert_eq!(error.unwrap_err().to_string(), "it did not finish within 50ms");
+    }
+
+    #[tokio::test]
+    async fn children_of_a_command_that_does_not_finish_are_killed() {
+        let folder = tempfile::tempdir().unwrap();
+        let pipe = folder.path().join("pipe");
+        assert!(Command::new("mkfifo").arg(&pipe).status().await.unwrap().success());
+        let script = r#"(echo started; sleep 20; echo survived) >"$0" & wait"#;
+        let arguments = ["-c".into(), script.into(), pipe.display().to_string()];
+        // The read ends when the last child has closed the pipe.
+        let output = tokio::spawn(tokio::fs::read_to_string(pipe));
+        run("sh", &arguments, Duration::from_secs(2)).await.unwrap_err();
+        assert_eq!(output.await.unwrap().unwrap(), "started\n");
     }
 }
