@@ -80,6 +80,10 @@ impl MigrateOptions {
     }
 }
 
+async fn has_outbox(client: &Client) -> Result<bool, outbox::Error> {
+    Ok(client.query_typed_one("select to_regclass('outbox_default') is not null", &[]).await?.try_get(0)?)
+}
+
 /// Returns the name that the outbox of the source `source` gets if it is new. A name that was `given` is changed only
 /// for a tenant, because all tenants of a pattern get the same `--name`.
 pub(crate) async fn new_outbox_name(
@@ -89,8 +93,7 @@ pub(crate) async fn new_outbox_name(
 ) -> Result<String, outbox::Error> {
     let wanted = given.map_or_else(|| names::derive(source), str::to_owned);
     let is_tenant = source.contains('/');
-    let is_installed = "select to_regclass('outbox_default') is not null";
-    if given.is_some() && !is_tenant || client.query_typed_one(is_installed, &[]).await?.try_get(0)? {
+    if given.is_some() && !is_tenant || has_outbox(client).await? {
         return Ok(wanted);
     }
     Ok(names::unused(&wanted, &names::outboxes(client).await?))
@@ -185,14 +188,21 @@ async fn migrate_source(
     }
     let mut drift = internal::drift(&client).await?;
     drift.retain(|drift| !drift.object.starts_with("migration "));
+    let missing = outbox::missing_migrations(&client, &migrations).await?;
     if options.dry_run {
-        let missing = outbox::missing_migrations(&client, &migrations).await?;
         print_line(format_args!("{name}: would apply {} migration(s)", missing.len()));
         drift.iter().for_each(|drift| print_line(format_args!("{name}: {drift}; fix: {}", drift.fix)));
         return Ok(Vec::new());
     }
     let schema = internal::own_schema(&client, &url).await?;
+    let creates_outbox = !options.no_outbox && drift.is_empty() && !has_outbox(&client).await?;
     outbox::install(&client, &migrations, schema.as_deref()).await?;
+    if creates_outbox {
+        print_line(format_args!("{name}: created the outbox {outbox_name}"));
+    }
+    if !missing.is_empty() {
+        print_line(format_args!("{name}: applied {} migration(s)", missing.len()));
+    }
     if let Some(role) = &options.publisher_role {
         internal::grant_publisher(&client, role, &url, settings.upkeep.enabled).await?;
         print_line(format_args!("{name}: the role {role} can publish"));

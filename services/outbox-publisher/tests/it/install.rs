@@ -110,3 +110,14 @@ async fn migration_script_restores_the_lock_timeout_of_the_transaction_that_runs
     client.batch_execute(&format!("begin; set local lock_timeout = '7s'; {script}")).await.unwrap();
     assert_eq!(client.query_one("show lock_timeout", &[]).await.unwrap().get::<_, &str>(0), "7s");
 }
+
+#[tokio::test]
+async fn migrate_reports_what_it_did() {
+    let database = testkit::database(Vec::new()).await;
+    let first = run(&database.url, "migrate --name billing").await.unwrap();
+    let count = outbox::migrations("billing").len();
+    assert!(first.contains("default: created the outbox billing\n"), "{first}");
+    assert!(first.contains(&format!("default: applied {count} migration(s)\n")), "{first}");
+    let second = run(&database.url, "migrate --name other").await.unwrap();
+    assert!(!second.contains("created") && !second.contains("applied"), "{second}");
+}
