@@ -153,6 +153,11 @@ impl Target {
         }
     }
 
+    /// Whether a publisher with these settings would read `DATABASE_URL`, as its source `default`.
+    pub(crate) fn uses_default_source(&self) -> anyhow::Result<bool> {
+        Ok(self.settings()?.sources.keys().all(|name| name == "_"))
+    }
+
     /// Returns the database at `url` if it has Brew's tables. If it is one of the shop's, the shop's other databases
     /// follow it. A database without Brew's tables only tells which server has the shop.
     async fn databases_at(&self, url: &str) -> anyhow::Result<Databases> {

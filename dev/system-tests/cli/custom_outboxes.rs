@@ -147,3 +147,27 @@ async fn brewctl_acts_on_the_named_database_although_others_have_the_names_of_th
         run("outbox resume", &payments.url).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn of_option_takes_each_name_of_a_tenant_unless_two_tenants_share_it() {
+    let database = testkit::database(Vec::new()).await;
+    for (schema, name) in [("tenant_a", "default-tenant-a"), ("tenant_b", "copied"), ("tenant_c", "copied")] {
+        let client = outbox::connect_to_primary(&format!("{}?schema={schema}", database.url)).await.unwrap();
+        outbox::install(&client, &outbox::migrations(name), Some(schema)).await.unwrap();
+    }
+    let url = format!("{}?schema=tenant_*", database.url);
+    let pause =
+        async |name: &str| brew(&format!("outbox pause --of {name}"), &[("DATABASE_URL", &url)]).await;
+    for name in [&format!("{}/tenant_a", database.name()), "default/tenant_a", "default-tenant-a"] {
+        pause(name).await.unwrap();
+        assert_eq!(
+            database.number("select count(paused_at) from tenant_a.outbox_control").await,
+            1,
+            "{name}"
+        );
+        database.execute("update tenant_a.outbox_control set paused_at = null, paused_by = null").await;
+    }
+    for name in ["copied", "other/tenant_a", "default"] {
+        assert!(pause(name).await.unwrap_err().contains("--of must be one of"), "{name}");
+    }
+}

@@ -1,5 +1,6 @@
 //! `brewctl outbox`: the commands that inspect and manage outboxes.
 
+mod alias;
 mod control;
 mod explain;
 mod find;
@@ -123,8 +124,8 @@ pub(crate) enum Command {
 pub(crate) struct OutboxSelector {
     #[command(flatten)]
     pub(crate) target: Target,
-    /// The outbox to use: the name of a source in --config, or one of the shop's services, which are order-service (the
-    /// default), inventory-service and payment-service.
+    /// The outbox to use, by its name in `outbox status`, in the publisher's log or in the outbox-source header. In the
+    /// shop, the default is order-service.
     #[arg(long)]
     of: Option<String>,
     /// URL of the outbox's database (postgres://user:password@host:port/name). --of and --config take precedence.
@@ -177,7 +178,15 @@ impl OutboxSelector {
 
     async fn one(&self) -> anyhow::Result<Database> {
         let option = if self.url().is_some() { "?schema= in --url" } else { "--of" };
-        Ok(self.known().await?.select(self.of.as_deref(), option)?)
+        let known = self.known().await?;
+        let selected = known.select(self.of.as_deref(), option);
+        if selected.is_err()
+            && let (Some(name), Databases::Own(all)) = (&self.of, &known)
+            && let Some(found) = alias::find(all, name, self.target.uses_default_source()?).await
+        {
+            return Ok(found.clone());
+        }
+        Ok(selected?)
     }
 
     /// Returns the outbox that `--of` selects. Without `--of`, returns the outboxes at `--url`. Without either option,
