@@ -11,6 +11,7 @@
 mod link;
 mod rejections;
 mod strategy;
+mod waiting;
 
 use std::time::{Duration, SystemTime};
 
@@ -36,22 +37,13 @@ use link::KafkaLink;
 pub(crate) use link::refresh_unknown_topics;
 use rejections::{DeferredRejections, Rejections};
 pub(crate) use strategy::{Batch, Choice, Strategy};
+use waiting::{Iteration, Wait};
 
 const SAVE_WATERMARK_INTERVAL: Duration = Duration::from_secs(5);
-const TRUST_WAKE_UPS_FOR: Duration = Duration::from_millis(200);
-/// An idle worker goes to sleep once its poll interval has grown to this value. A shorter interval means that the
-/// worker has recently found rows, so more are likely to arrive soon.
-const SLEEP_AFTER: Duration = Duration::from_millis(50);
 /// A sleeping worker still polls at this interval, to find rows that have been made pending again. It polls less often
 /// if the database has many outboxes (see `shared/mod.rs`).
 const SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The wait after finding that other workers are publishing the pending rows ([`Turn::Elsewhere`]). It is short,
-/// because new rows may have been committed since those workers fetched their batches.
-const CONTENDED_WAIT: Duration = Duration::from_millis(10);
-/// The wait after [`Turn::Standby`], when another replica owns this worker's lane. A lane is a group of shards in
-/// exactly-once delivery.
-const STANDBY_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
     setup: RunSetup,
@@ -199,12 +191,11 @@ impl<S: Strategy> Worker<S> {
     /// Iterates until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the outbox is drained.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Report {
         let setup = self.setup.clone();
-        let [gather, poll_min, poll_max] =
-            [setup.options.gather_ms, setup.options.poll_min_ms, setup.options.poll_max_ms]
-                .map(Duration::from_millis);
-        let (mut tracker, mut wake_ups, mut poll_interval) =
-            (Tracker::new(&setup), setup.wake.subscribe(), poll_min);
-
+        let poll_min = Duration::from_millis(setup.options.poll_min_ms);
+        let poll_max = Duration::from_millis(setup.options.poll_max_ms);
+        let mut tracker = Tracker::new(&setup);
+        let mut wake_ups = setup.wake.subscribe();
+        let mut poll_interval = poll_min;
         let mut woken_at: Option<Instant> = None;
         while stop.run_until_cancelled(self.strategy.wait_until_needed()).await == Some(true) {
             wake_ups.mark_unchanged();
@@ -214,26 +205,19 @@ impl<S: Strategy> Worker<S> {
                 Ok(Turn::Idle) if setup.mode == Mode::UntilDrained && !self.has_scheduled_retries().await => {
                     break;
                 }
-                // A writer has recently woken this worker, and will do so again after its next commit. Frequent polls
-                // are therefore unnecessary, so wait for `poll_max`.
-                Ok(Turn::Idle) if woken_at.is_some_and(|at| at.elapsed() < TRUST_WAKE_UPS_FOR) => poll_max,
-                Ok(Turn::Idle | Turn::Held) => {
-                    let next = (poll_interval * 2).min(poll_max);
-                    std::mem::replace(&mut poll_interval, next)
+                Ok(turn) => {
+                    let iteration = Iteration {
+                        turn: *turn,
+                        duration: started.elapsed(),
+                        is_truncated: self.truncated,
+                        since_wake_up: woken_at.map(|at| at.elapsed()),
+                    };
+                    Wait::after(iteration, poll_interval, &setup.options)
                 }
-                Ok(Turn::Moved { .. }) => {
-                    poll_interval = poll_min;
-                    // Wait briefly so that the next batch has more rows, unless the last fetch left rows behind.
-                    if self.truncated { Duration::ZERO } else { gather.saturating_sub(started.elapsed()) }
-                }
-                Ok(Turn::Elsewhere) => CONTENDED_WAIT,
-                Ok(Turn::Standby) => STANDBY_WAIT,
-                Err(error) => tracker.failed(error, S::EXCLUSIVE),
+                Err(error) => Wait::fixed(tracker.failed(error, S::EXCLUSIVE), poll_interval),
             };
-            let quiet_at = match result {
-                Ok(Turn::Idle) if poll_interval >= poll_max.min(SLEEP_AFTER) => self.quiet_at().await,
-                _ => None,
-            };
+            poll_interval = wait.poll_interval;
+            let quiet_at = if wait.may_sleep { self.quiet_at().await } else { None };
             self.give_back(result.as_ref().is_ok_and(|turn| turn.published() > 0)).await;
             if let Some(sequence) = quiet_at {
                 tokio::select! {
@@ -242,11 +226,10 @@ impl<S: Strategy> Worker<S> {
                     Ok(()) = wake_ups.changed() => woken_at = Some(Instant::now()),
                     () = stop.cancelled() => {}
                 }
-            } else if !wait.is_zero() {
-                let waits_for_rows = matches!(result, Ok(Turn::Idle | Turn::Held | Turn::Elsewhere));
+            } else if !wait.duration.is_zero() {
                 tokio::select! {
-                    () = sleep(wait) => {}
-                    Ok(()) = wake_ups.changed(), if waits_for_rows => woken_at = Some(Instant::now()),
+                    () = sleep(wait.duration) => {}
+                    Ok(()) = wake_ups.changed(), if wait.ends_on_wake_up => woken_at = Some(Instant::now()),
                     () = stop.cancelled() => {}
                 }
             }
