@@ -9,6 +9,16 @@ use crate::Transaction;
 /// For Brew's records, `event_id` is the header `event-id`. The inbox's schema must be in the connection's
 /// `search_path`. A concurrent call for the same event waits until `tx` ends.
 ///
+/// ```
+/// async fn count_rating(pool: &sqlx::PgPool, event_id: &str) -> sqlx::Result<()> {
+///     let mut tx = pool.begin().await?;
+///     if brew_outbox::accept(&mut tx, "statistics", event_id).await? {
+///         sqlx::query("update totals set ratings = ratings + 1").execute(&mut *tx).await?;
+///     }
+///     tx.commit().await
+/// }
+/// ```
+///
 /// # Errors
 /// Returns the database driver's error, for example if `consumer` or `event_id` is empty. At isolation levels above
 /// read committed, the second of two concurrent calls may get a serialization failure.

@@ -80,6 +80,17 @@ impl Event {
 ///
 /// Other appends to the same aggregate wait until `tx` ends, which keeps the aggregate's events in commit order.
 ///
+/// ```
+/// use brew_outbox::{Event, append};
+///
+/// async fn rate(db: &mut tokio_postgres::Client) -> Result<(), Box<dyn std::error::Error>> {
+///     let tx = db.transaction().await?;
+///     tx.execute("update ratings set stars = 5 where order_id = 'order-42'", &[]).await?;
+///     append(&tx, Event::json("ratings", "order-42", &5)?.event_type("coffee.rated")).await?;
+///     Ok(tx.commit().await?)
+/// }
+/// ```
+///
 /// # Errors
 /// Returns the database driver's error. If a field of the event is invalid, the message names the field. After an
 /// error, the transaction can only be rolled back.

@@ -7,8 +7,11 @@
 //! | `relay` | `Relay`, which publishes in this process. `outbox-publisher` does the same as a separate program. |
 //! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
 //!
-//! The `relay` and `consumer` features also provide `migrate` and `create_topic`. `examples/library.rs` shows all parts
-//! together.
+//! The `relay` and `consumer` features also provide `migrate` and `create_topic`.
+#![cfg_attr(
+    all(feature = "relay", feature = "consumer"),
+    doc = concat!("\n# Example\n\n```no_run\n", include_str!("../examples/library.rs"), "```")
+)]
 
 mod accept;
 mod append;
