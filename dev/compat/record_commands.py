@@ -46,8 +46,8 @@ SAMPLES = {
 
 def entries(help_text: str, heading: str) -> list[str]:
     """Returns the entries under a heading of clap's short help, each joined into one line."""
-    section = re.search(rf"^{heading}:\n((?: .*\n)+)", help_text, re.MULTILINE)
-    return re.sub(r"\n {8,}", " ", section[1]).strip().split("\n") if section else []
+    section = "".join(re.findall(rf"^{heading}.*:\n((?: .*\n)+)", help_text, re.MULTILINE))
+    return re.sub(r"\n {8,}", " ", section).strip().split("\n") if section else []
 
 
 def values(name: str, entry: str) -> list[str]:

@@ -2,13 +2,13 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::interrupt::Interrupt;
 
 use crate::{audit, console, dlq, end_offsets, inbox, outbox, shop, topics};
 
-/// Run, operate and test Brew, a coffee shop built on the transactional outbox.
+/// Operate Brew, a transactional outbox for Postgres and Kafka.
 #[derive(Parser)]
 #[command(name = "brew", version)]
 pub(crate) struct Args {
@@ -18,15 +18,15 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Serve the web console and the HTTP API, for the shop or for your own outbox (docs/operations/console.md).
+    /// Inspect and manage outboxes.
+    #[command(subcommand)]
+    Outbox(outbox::Command),
+    /// Serve the web console and the HTTP API (docs/operations/console.md).
     Console(console::Args),
     /// Place, show, watch, list and cancel orders.
     Order(shop::order::OrderArgs),
     /// Show or add stock.
     Stock(shop::stock::StockArgs),
-    /// Inspect and manage the services' outboxes.
-    #[command(subcommand)]
-    Outbox(outbox::Command),
     /// Test a consumer.
     #[command(subcommand)]
     Inbox(inbox::Command),
@@ -35,7 +35,7 @@ enum Command {
     Dlq(dlq::Command),
     /// Show the audit trail of operator actions, newest first.
     Audit(audit::Args),
-    /// Create any missing Kafka topics. Run this before the services start.
+    /// Create any missing Kafka topics. Run this before the publisher starts.
     Topics(topics::Args),
     /// Sleep until SIGTERM. Keeps a pod alive for `kubectl exec`.
     Wait,
@@ -57,6 +57,31 @@ enum Command {
         /// The shell to generate the script for.
         shell: Shell,
     },
+}
+
+/// The help lists these commands first, and all others under the demo's heading.
+const OUTBOX_COMMANDS: [&str; 9] =
+    ["outbox", "console", "inbox", "dlq", "audit", "topics", "end-offsets", "wait", "completions"];
+
+/// Parses the process's arguments. The help needs a template, because clap has only one heading for subcommands.
+pub(crate) fn parse() -> Args {
+    let program = Args::command();
+    let list = |is_for_outbox| {
+        let commands = program
+            .get_subcommands()
+            .filter(|command| OUTBOX_COMMANDS.contains(&command.get_name()) == is_for_outbox);
+        let summaries = commands.map(|command| {
+            format!("  {:<12} {}\n", command.get_name(), command.get_about().cloned().unwrap_or_default())
+        });
+        summaries.collect::<String>()
+    };
+    let template = format!(
+        "{{about}}\n\nUsage: {{usage}}\n\nCommands:\n{}\nCommands of the coffee-shop demo:\n{}\nOptions:\n{{options}}",
+        list(true),
+        list(false)
+    );
+    Args::from_arg_matches(&program.help_template(template).get_matches())
+        .unwrap_or_else(|error| error.exit())
 }
 
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {

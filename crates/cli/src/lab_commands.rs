@@ -4,17 +4,11 @@ use std::process::ExitCode;
 
 use lab::{bench, demo, dual_write, load, local, shop, steps, trace};
 
-/// The position of the `order` command in the `--help` list. A command with this `display_order` is listed next to
-/// `order`. If several commands have the same position, clap sorts them by name.
-const NEXT_TO_ORDER: usize = 1;
-
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Show an order's trace from Jaeger.
-    #[command(display_order = NEXT_TO_ORDER)]
     Trace(trace::Args),
     /// Start a temporary shop with Jaeger, place one order, then show and check its trace.
-    #[command(display_order = NEXT_TO_ORDER)]
     TraceDemo(trace::DemoArgs),
     /// Manage a local Postgres and Kafka, with or without Docker.
     #[command(subcommand)]

@@ -16,12 +16,10 @@ mod topics;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 /// Parses this process's arguments, runs the subcommand and returns its exit code.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    match commands::run(commands::Args::parse()).await {
+    match commands::run(commands::parse()).await {
         Ok(code) => code,
         Err(error) => {
             cli_common::output::note(format_args!("error: {error:#}"));
