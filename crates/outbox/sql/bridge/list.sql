@@ -17,6 +17,7 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
        coalesce(relkind = 'r' and exists (select from pg_inherits where inhparent = c.oid), false) as has_children,
        coalesce(relowner <> p.proowner, false) as has_other_owner,
        coalesce(pg_has_role(relowner, p.proowner, 'member'), false) as is_trusted,
+       coalesce(not pg_has_role(p.proowner, relowner, 'member'), false) as would_gain_privileges,
        coalesce(has_schema_privilege(p.proowner, home, 'usage')
                 and has_table_privilege(p.proowner, to_regclass('outbox'), 'insert')
                 and has_sequence_privilege(p.proowner, to_regclass('outbox_id_seq'), 'usage')

@@ -95,7 +95,7 @@ found (kind, name, change, repair) as (
     select 'function', f.oid::regproc::text, format('runs as %s, which cannot read outbox_control', proowner::regrole),
            format('alter function %s owner to %s', f.oid::regprocedure, relowner::regrole)
       from functions f, pg_class c
-     where prosecdef and proname = 'outbox_binary_enabled'
+     where prosecdef and proname = 'outbox_binary_enabled' and pg_get_function_arguments(f.oid) = ''
        and c.oid = (select to_regclass(home::regnamespace || '.outbox_control') from scope)
        and not has_table_privilege(proowner, c.oid, 'select')
      union all

@@ -25,6 +25,7 @@ use crate::{
 const BRIDGE_AGAIN: &str =
     "run `outbox-publisher bridge` again for this table, or remove the bridge with --remove";
 
+const HAS_OTHER_OWNER: &str = "the table has a new owner, but the trigger still runs as the old one";
 const CANNOT_APPEND: &str = "its owner lacks privileges on the outbox, so writers fail at commit";
 
 /// The type category of each column, by the column's name.
@@ -212,6 +213,13 @@ impl Found {
             format!("its mapping uses the column {name}, which is missing or has another type")
         } else if self.definition.is_none() {
             "its functions were changed, and its mapping cannot be read from them".to_owned()
+        } else if self.is("would_gain_privileges")? {
+            // The old owner controls the mapping and the functions that it calls.
+            let fix = format!(
+                "if the old owner's mapping may run as the new owner, run: {}",
+                repair_command(table)
+            );
+            return Ok(Some(Problem::new(HAS_OTHER_OWNER, fix)));
         } else {
             return Ok(None);
         };
@@ -278,10 +286,7 @@ impl Found {
         let was_disabled =
             format!("its trigger was disabled for a time, and now skips replica sessions{}", self.loss());
         let problems = [
-            (
-                self.is("has_other_owner")?,
-                "the table has a new owner, but the trigger still runs as the old one",
-            ),
+            (self.is("has_other_owner")?, HAS_OTHER_OWNER),
             (!self.is("can_append")?, CANNOT_APPEND),
             (self.is("was_disabled")?, &was_disabled),
             (

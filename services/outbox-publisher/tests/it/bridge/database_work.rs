@@ -334,3 +334,34 @@ async fn doctor_reports_row_security_that_refuses_the_rows_of_a_bridge() {
     fixture.execute(INSERT).await;
     assert_eq!(ids(&fixture.drain().await), [1]);
 }
+
+#[tokio::test]
+async fn migrate_does_not_give_a_planted_definer_function_to_the_owner_of_the_outbox() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run("migrate").await.unwrap();
+    let role = fixture.database.name();
+    let plant = format!(
+        "create role {role}; grant usage, create on schema brew to {role}; set role {role};
+         create function brew.outbox_binary_enabled(text) returns integer security definer return 1"
+    );
+    fixture.execute(&plant).await;
+    fixture.run("migrate").await.unwrap();
+    let planted = format!("select count(*) from pg_proc where proowner = '{role}'::regrole");
+    assert_eq!(fixture.database.number(&planted).await, 1);
+}
+
+#[tokio::test]
+async fn migrate_does_not_run_a_mapping_as_a_new_owner_with_more_privileges() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    let role = fixture.database.name();
+    fixture.execute(&format!("create role {role}; alter table events owner to {role}")).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture.execute("alter table events owner to current_user").await;
+    fixture.run("migrate").await.unwrap();
+    let moved =
+        format!("select count(*) from pg_proc where proname ~ '^bridge_' and proowner <> '{role}'::regrole");
+    assert_eq!(fixture.database.number(&moved).await, 0);
+    fixture.apply_fix().await;
+    fixture.execute(INSERT).await;
+    assert_eq!(ids(&fixture.drain().await), [1]);
+}
