@@ -27,7 +27,9 @@ select p.proname::text as name, quote_ident((select nspname from pg_namespace wh
                 where o.oid = to_regclass('outbox') and r.oid = p.proowner
                   and o.relrowsecurity and not (rolsuper or rolbypassrls)
                   and (o.relforcerowsecurity or not pg_has_role(r.oid, o.relowner, 'usage'))
-                  and not exists (select from pg_policy where polrelid = o.oid and polcmd in ('a', '*')))
+                  and not exists (select from pg_policy, unnest(polroles) role
+                                   where polrelid = o.oid and polcmd in ('a', '*') and polpermissive
+                                     and case role when 0 then true else pg_has_role(r.oid, role, 'usage') end))
            as lacks_policy,
        (select jsonb_object_agg(attname, typcategory)
           from pg_attribute join pg_type t on t.oid = atttypid where attrelid = c.oid) as columns,

@@ -327,6 +327,10 @@ async fn doctor_reports_row_security_that_refuses_the_rows_of_a_bridge() {
     fixture.run(BRIDGE_POLLED).await.unwrap();
     fixture.execute("alter table brew.outbox enable row level security").await;
     assert!(fixture.run("doctor").await.unwrap_err().contains("row-level security on the outbox"));
+    let useless = "create policy other on brew.outbox to pg_monitor using (true);
+                   create policy narrow on brew.outbox as restrictive using (true)";
+    fixture.execute(useless).await;
+    assert!(fixture.run("doctor").await.unwrap_err().contains("row-level security on the outbox"));
     fixture
         .execute(&format!("create policy bridge on brew.outbox for insert to {role} with check (true)"))
         .await;
