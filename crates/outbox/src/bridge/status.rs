@@ -220,6 +220,10 @@ impl Found {
                 repair_command(table)
             );
             return Ok(Some(Problem::new(HAS_OTHER_OWNER, fix)));
+        } else if self.is("was_disabled")? {
+            let found =
+                format!("its trigger was disabled for a time, and now skips replica sessions{}", self.loss());
+            return Ok(Some(Problem::new(found, repair_command(table))));
         } else {
             return Ok(None);
         };
@@ -283,12 +287,9 @@ impl Found {
         let is_current =
             self.is("is_current")? && self.description.is_some() && self.has_functions_of(definition);
         let is_outdated = !is_current && !definition.is_of_later_release();
-        let was_disabled =
-            format!("its trigger was disabled for a time, and now skips replica sessions{}", self.loss());
         let problems = [
             (self.is("has_other_owner")?, HAS_OTHER_OWNER),
             (!self.is("can_append")?, CANNOT_APPEND),
-            (self.is("was_disabled")?, &was_disabled),
             (
                 is_outdated,
                 "its trigger or its functions differ from what this version generates for this schema",

@@ -278,7 +278,7 @@ async fn migrate_gives_no_privileges_to_functions_that_another_role_planted() {
     let plant = format!(
         "create role {role}; grant usage, create on schema brew to {role};
          create function secret() returns integer return 1; revoke all on function secret from public;
-         alter table events enable trigger all;
+         drop trigger brew_bridge_replica on events;
          set role {role};
          create function brew.outbox_append(integer) returns integer return public.secret();
          do $$ begin
@@ -367,5 +367,20 @@ async fn migrate_does_not_run_a_mapping_as_a_new_owner_with_more_privileges() {
     assert_eq!(fixture.database.number(&moved).await, 0);
     fixture.apply_fix().await;
     fixture.execute(INSERT).await;
+    assert_eq!(ids(&fixture.drain().await), [1]);
+}
+
+#[tokio::test]
+async fn migrate_does_not_hide_that_a_disabled_trigger_has_missed_rows() {
+    let fixture = Bridged::new(POLLED_TABLE).await;
+    fixture.run(BRIDGE_POLLED).await.unwrap();
+    fixture
+        .execute(&format!(
+            "alter table events disable trigger all; {INSERT}; alter table events enable trigger all"
+        ))
+        .await;
+    let migrated = fixture.run("migrate").await.unwrap();
+    assert!(migrated.contains("1 difference(s) remain"), "{migrated}");
+    fixture.apply_fix().await;
     assert_eq!(ids(&fixture.drain().await), [1]);
 }
