@@ -125,6 +125,11 @@ fn shop_databases(servers: &Servers, default: usize) -> anyhow::Result<Vec<Datab
     Ok(all)
 }
 
+fn is_same_server(one: &str, other: &str) -> bool {
+    let part = |url: &str, key| Some(url.parse::<ConnectionString>().ok()?.get(key)?.to_owned());
+    ["host", "port"].into_iter().all(|key| part(one, key) == part(other, key))
+}
+
 impl Target {
     /// Returns the databases to operate on. With `--config`, these are the outboxes that the file lists. If the file
     /// lists none, `DATABASE_URL` is used. Without `--config`, `DATABASE_URL` decides, or else the local shop.
@@ -164,11 +169,12 @@ impl Target {
         if ConnectionString::schema_pattern(url).is_some() {
             return own_databases([Database::at(url)?]).await;
         }
-        let has_addresses = Addresses::find(&self.profile)?.is_some();
+        let shop_url = Addresses::find(&self.profile)?.and_then(|addresses| addresses.postgres);
+        let is_shop_server = shop_url.is_some_and(|shop_url| is_same_server(&shop_url, url));
         let mut default = 0;
         match operations::connect(url).await {
             Ok(client) => match contents(&client).await? {
-                Contents::Shop(service) if has_addresses => {
+                Contents::Shop(service) if is_shop_server => {
                     let mut all = shop_databases(&shop_servers(&self.profile)?, service)?;
                     if Addresses::from_environment().is_none() {
                         url.clone_into(&mut all[0].url);
@@ -182,14 +188,18 @@ impl Target {
                             "there is no outbox in the search path; add ?schema={schema} to DATABASE_URL"
                         );
                     }
+                    anyhow::ensure!(
+                        is_shop_server,
+                        "DATABASE_URL has no outbox or inbox; for the shop, unset it or also set KAFKA_BROKERS"
+                    );
                 }
             },
             // An operator's role may lack CONNECT on the maintenance database, and one service's database may be down.
             Err(error) => {
                 let name = Database::at(url)?.name;
                 match DATABASES[..SERVICES.len()].iter().position(|database| *database == name) {
-                    Some(service) if has_addresses => default = service,
-                    None if has_addresses && name == "postgres" => {}
+                    Some(service) if is_shop_server => default = service,
+                    None if is_shop_server && name == "postgres" => {}
                     _ => return Err(error).context("cannot connect to DATABASE_URL"),
                 }
             }

@@ -3,7 +3,7 @@
 use messaging::{DeadLetters, Received};
 use serde_json::Value;
 
-use crate::harness::BREW;
+use crate::harness::{BREW, Lab};
 
 async fn brew(arguments: &str, variables: &[(&str, &str)]) -> Result<String, String> {
     let run = testkit::run_to_end(BREW, &arguments.split(' ').collect::<Vec<_>>(), variables).await;
@@ -170,4 +170,23 @@ async fn of_option_takes_each_name_of_a_tenant_unless_two_tenants_share_it() {
     for name in ["copied", "other/tenant_a", "default"] {
         assert!(pause(name).await.unwrap_err().contains("--of must be one of"), "{name}");
     }
+}
+
+#[tokio::test]
+async fn brewctl_does_not_fall_back_to_the_local_shop_if_database_url_names_another_server() {
+    let Some(server) = testkit::Server::if_any().await else { return };
+    let plain = server.database(Vec::new()).await;
+    let lab = Lab::for_shop().await;
+    lab.brew("local up").await;
+    lab.brew("lab db-init").await;
+    let pause = async |url: &str| {
+        let mut command = lab.command("outbox pause");
+        let output = command.env("DATABASE_URL", url).env_remove("KAFKA_BROKERS").output().await.unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let without_outbox = pause(&plain.url).await;
+    let unreachable = pause(&plain.url.replace(plain.name(), "payment_service")).await;
+    lab.brew("local reset").await;
+    assert!(without_outbox.contains("DATABASE_URL has no outbox"), "{without_outbox}");
+    assert!(unreachable.contains("cannot connect to DATABASE_URL"), "{unreachable}");
 }
