@@ -3,11 +3,37 @@
 use std::{sync::Arc, time::Duration};
 
 use runtime::Health;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Mode, Observer, Options, RunSetup, Setup, SharedOptions, Source, Target, Turn, TurnError, Wake,
-    polling::Polling, publish, shared::Database,
+    Config, Error, Mode, Observer, Options, RecordFormat, Report, Setup, SharedOptions, Source, Target, Turn,
+    TurnError, UpkeepOptions, Wake, polling::Polling, publish, run_all, shared::Database,
 };
+
+/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. At
+/// shutdown, the relay finishes its current batch before it returns. Failures are logged and retried, with a backoff
+/// that grows from 50 ms to 5 s.
+///
+/// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
+///
+/// # Errors
+/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
+pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
+    run_with_format(setup, RecordFormat::Brew, shutdown).await
+}
+
+/// Publishes an outbox as [`run`] does, with the headers that `format` selects.
+///
+/// # Errors
+/// Returns the same errors as [`run`].
+pub async fn run_with_format(
+    setup: Setup,
+    format: RecordFormat,
+    shutdown: CancellationToken,
+) -> Result<Report, Error> {
+    let upkeep = UpkeepOptions { enabled: false, ..UpkeepOptions::default() };
+    run_all(vec![setup], SharedOptions { format, upkeep, ..SharedOptions::default() }, shutdown).await
+}
 
 /// A polling worker that the caller drives one iteration at a time.
 pub struct Worker(publish::Worker<Polling>);
@@ -19,7 +45,7 @@ impl Worker {
         let database = Arc::new(Database::new(&source.name, false, 1));
         let (mode, health, wake) = (Mode::Forever, Health::default(), Wake::default());
         let setup = Setup { source, target, options, observer, mode, health, wake };
-        let setup = RunSetup::new(setup, &SharedOptions::default(), database);
+        let setup = Config::new(setup, &SharedOptions::default(), database);
         let strategy = Polling::single(&setup);
         Self(publish::Worker::new(setup, strategy))
     }

@@ -1,4 +1,4 @@
-//! The relay's entry points. They group the outboxes by database, and start each database's shared tasks.
+//! The relay's entry point. It groups the outboxes by database, and starts each database's shared tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Delivery, Error, Mode, RecordFormat, Report, RunSetup, Setup, Source, UpkeepOptions, Wake, WantedMode,
+    Config, Delivery, Error, Mode, RecordFormat, Report, Setup, Source, UpkeepOptions, Wake, WantedMode,
     driver,
     notify_listener::listen,
     options::check_rules,
@@ -44,37 +44,12 @@ impl SharedOptions {
     }
 }
 
-/// Publishes an outbox until `shutdown` is cancelled, or until the outbox is drained in [`Mode::UntilDrained`]. At
-/// shutdown, the relay finishes its current batch before it returns. Failures are logged and retried, with a backoff
-/// that grows from 50 ms to 5 s.
-///
-/// This does not maintain the outbox's partitions. Run [`upkeep`](crate::upkeep) as a separate task for that.
-///
-/// # Errors
-/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
-pub async fn run(setup: Setup, shutdown: CancellationToken) -> Result<Report, Error> {
-    run_with_format(setup, RecordFormat::Brew, shutdown).await
-}
-
-/// Publishes an outbox as [`run`] does, with the headers that `format` selects.
-///
-/// # Errors
-/// Returns the same errors as [`run`].
-pub async fn run_with_format(
-    setup: Setup,
-    format: RecordFormat,
-    shutdown: CancellationToken,
-) -> Result<Report, Error> {
-    let upkeep = UpkeepOptions { enabled: false, ..UpkeepOptions::default() };
-    run_all(vec![setup], SharedOptions { format, upkeep, ..SharedOptions::default() }, shutdown).await
-}
-
-/// Publishes several outboxes as [`run`] does, and maintains their partitions. Outboxes whose URLs differ only in
+/// Publishes several outboxes until `shutdown`, and maintains their partitions. Outboxes whose URLs differ only in
 /// `?schema=` share their connections. A URL with a pattern, such as `?schema=tenant_*`, stands for the outboxes in all
 /// matching schemas, including those that are created later.
 ///
 /// # Errors
-/// Returns the same errors as [`run`].
+/// Returns an error if the options are invalid or a worker panics. The options are checked before connecting.
 pub async fn run_all(
     setups: Vec<Setup>,
     shared: SharedOptions,
@@ -131,7 +106,7 @@ async fn run_database(
 
     let mut relays = JoinSet::new();
     for setup in group {
-        let setup = RunSetup::new(setup, shared, Arc::clone(&database));
+        let setup = Config::new(setup, shared, Arc::clone(&database));
         if let Some(pattern) = ConnectionString::schema_pattern(&setup.source.url) {
             relays.spawn(tenants::run(setup, pattern, shutdown.clone()));
         } else {

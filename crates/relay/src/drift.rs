@@ -7,10 +7,10 @@ use opentelemetry::KeyValue;
 use outbox::internal::{Drift, drift, drift_interval};
 use telemetry::{catalogue, metrics};
 
-use crate::RunSetup;
+use crate::Config;
 
 /// Checks for drift periodically. Logs each problem when it appears, and keeps the gauge up to date.
-pub(crate) async fn watch(setup: &RunSetup) -> Infallible {
+pub(crate) async fn watch(setup: &Config) -> Infallible {
     let source = &setup.source.name;
     let mut known = Vec::new();
     loop {
@@ -31,7 +31,7 @@ pub(crate) async fn watch(setup: &RunSetup) -> Infallible {
     }
 }
 
-async fn problems(setup: &RunSetup) -> Result<Vec<Drift>, outbox::Error> {
+async fn problems(setup: &Config) -> Result<Vec<Drift>, outbox::Error> {
     let borrowed = setup.database.checks.client(&setup.options.direct_session(&setup.source)).await?;
     let mut found = drift(&borrowed.client).await?;
     borrowed.give_back();
@@ -39,7 +39,7 @@ async fn problems(setup: &RunSetup) -> Result<Vec<Drift>, outbox::Error> {
     Ok(found)
 }
 
-pub(crate) fn record(setup: &RunSetup, problems: usize) {
+pub(crate) fn record(setup: &Config, problems: usize) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
     metrics::gauge(&catalogue::OUTBOX_DRIFT).record(problems as f64, &label);
 }

@@ -7,8 +7,8 @@ use outbox::{Decider, Mode as PublishMode};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Delivery, Error, Mode, Report, RunSetup, TurnError, cdc, drift, exactly_once, gauges, maintenance,
-    metrics, polling, presence::registered, seeded_bugs, tracker::Tracker,
+    Config, Delivery, Error, Mode, Report, TurnError, cdc, drift, exactly_once, gauges, maintenance, metrics,
+    polling, presence::registered, seeded_bugs, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -19,7 +19,7 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Publishes one outbox until `shutdown`, or until it is drained in [`Mode::UntilDrained`]. In [`Mode::Forever`], this
 /// also updates its gauges, checks it for drift and maintains its partitions.
-pub(crate) async fn run_outbox(setup: RunSetup, shutdown: CancellationToken) -> Result<Report, Error> {
+pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Result<Report, Error> {
     let is_forever = setup.mode == Mode::Forever;
     tokio::select! {
         report = follow_mode(&setup, &shutdown) => report,
@@ -30,7 +30,7 @@ pub(crate) async fn run_outbox(setup: RunSetup, shutdown: CancellationToken) -> 
     }
 }
 
-async fn follow_mode(setup: &RunSetup, shutdown: &CancellationToken) -> Result<Report, Error> {
+async fn follow_mode(setup: &Config, shutdown: &CancellationToken) -> Result<Report, Error> {
     let mut tracker = Tracker::new(setup);
     let mut setting_applied = false;
     while !shutdown.is_cancelled() {
@@ -55,7 +55,7 @@ async fn follow_mode(setup: &RunSetup, shutdown: &CancellationToken) -> Result<R
 /// Returns the publish mode to run in. In CDC mode, the shards are reserved for the CDC leader, so a switch to polling
 /// must first release them. Returns `None` if the switch has to wait because another replica is still reading the WAL.
 async fn prepare_mode(
-    setup: &RunSetup,
+    setup: &Config,
     setting_applied: &mut bool,
 ) -> Result<Option<PublishMode>, outbox::Error> {
     let session = setup.options.direct_session(&setup.source);
@@ -72,7 +72,7 @@ async fn prepare_mode(
 }
 
 /// Switches the outbox to the publish mode that the publisher's settings ask for, if any. This happens once per run.
-async fn apply_mode_setting(setup: &RunSetup, setting_applied: &mut bool) -> Result<(), outbox::Error> {
+async fn apply_mode_setting(setup: &Config, setting_applied: &mut bool) -> Result<(), outbox::Error> {
     let (Some(mode), false) = (setup.source.mode.wanted(), *setting_applied) else { return Ok(()) };
     let session = setup.options.direct_session(&setup.source);
     let decider = Decider { who: "publisher", why: "its settings" };
@@ -95,7 +95,7 @@ async fn apply_mode_setting(setup: &RunSetup, setting_applied: &mut bool) -> Res
 /// Publishes in `mode` until the relay finishes or the stored mode changes. Returns the totals, and whether the relay
 /// has finished.
 async fn run_mode(
-    setup: &RunSetup,
+    setup: &Config,
     mode: PublishMode,
     setting_applied: &mut bool,
     shutdown: &CancellationToken,
@@ -141,7 +141,7 @@ async fn run_mode(
 
 /// Waits until the stored publish mode differs from `mode`. In polling mode, this also returns if some shards are still
 /// reserved for the CDC leader, which happens when that leader dies during a switch.
-async fn mode_changed(setup: &RunSetup, mode: PublishMode, setting_applied: &mut bool) {
+async fn mode_changed(setup: &Config, mode: PublishMode, setting_applied: &mut bool) {
     let session = setup.options.direct_session(&setup.source);
     let mut last_error = String::new();
     loop {

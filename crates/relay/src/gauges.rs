@@ -12,7 +12,7 @@ use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
 use tokio_postgres::error::SqlState;
 
-use crate::RunSetup;
+use crate::Config;
 
 /// The minimum wait between two checks of the outbox's status, which update the gauges.
 const MIN_STATUS_WAIT: Duration = Duration::from_secs(5);
@@ -37,8 +37,8 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 /// Reports the relay as not ready while a Kafka ACL denies writes to a topic. The relay is also not ready if a row that
 /// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the
 /// outbox is locked, the gauges keep their last values, and the workers report the failure.
-pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
-    let RunSetup { source, health, .. } = setup;
+pub(crate) async fn record_status(setup: &Config) -> Infallible {
+    let Config { source, health, .. } = setup;
     let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));
     let mut previous_duration = Duration::ZERO;
     loop {
@@ -90,18 +90,18 @@ pub(crate) async fn record_status(setup: &RunSetup) -> Infallible {
 
 /// Called when an outbox no longer exists. Clears the readiness checks and gauges that [`record_status`] set for it. A
 /// metric series cannot be removed, so the gauges are set to 0, which resolves their alerts.
-pub(crate) fn clear(setup: &RunSetup) {
+pub(crate) fn clear(setup: &Config) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());
     crate::drift::record(setup, 0);
 }
 
-fn health_parts(setup: &RunSetup) -> [String; 2] {
+fn health_parts(setup: &Config) -> [String; 2] {
     ["schema", "topics"].map(|part| format!("{part} of {}", setup.source.name))
 }
 
 /// Records `values`, which are in the order of [`STATUS_GAUGES`].
-fn record(setup: &RunSetup, values: [f64; STATUS_GAUGES.len()]) {
+fn record(setup: &Config, values: [f64; STATUS_GAUGES.len()]) {
     let label = [KeyValue::new("source", setup.source.name.clone())];
     for (metric, value) in STATUS_GAUGES.into_iter().zip(values) {
         metrics::gauge(metric).record(value, &label);
@@ -109,7 +109,7 @@ fn record(setup: &RunSetup, values: [f64; STATUS_GAUGES.len()]) {
 }
 
 /// Periodically requeues the pending rows below the watermark.
-pub(crate) async fn scan_for_late_rows(setup: &RunSetup) -> Infallible {
+pub(crate) async fn scan_for_late_rows(setup: &Config) -> Infallible {
     let (source, session) = (&setup.source.name, setup.options.direct_session(&setup.source));
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
     loop {

@@ -1,7 +1,7 @@
 //! The relay: moves outbox rows to Kafka, at least once and in order per aggregate, with any number of replicas.
 //!
 //! Start reading at `publish/mod.rs`, which has the loop: lock shards, fetch, produce, mark, commit. Three independent
-//! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run`] picks one of them.
+//! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run_all`] picks one of them.
 //! `shared/` lets idle outboxes sleep, and lets the outboxes of one database share their connections.
 
 mod cdc;
@@ -27,12 +27,12 @@ mod turn;
 
 pub use outbox::Wake;
 
-pub use compat::Worker;
-pub use databases::{SharedOptions, run, run_all, run_with_format};
+pub use compat::{Worker, run, run_with_format};
+pub use databases::{SharedOptions, run_all};
 pub use maintenance::{UpkeepOptions, upkeep};
 pub use options::{Delivery, Options, Source, Target, WantedMode};
 pub use records::RecordFormat;
-use setup::RunSetup;
+use setup::Config;
 pub use setup::{Mode, Report, Setup};
 pub use turn::{Observer, Published, Turn, TurnError};
 

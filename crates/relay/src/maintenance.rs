@@ -7,7 +7,7 @@ use serde::Deserialize;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Options, RunSetup, Source, options::check_rules, shared::Pool};
+use crate::{Config, Error, Options, Source, options::check_rules, shared::Pool};
 
 /// The settings for partition maintenance, which creates daily partitions and drops expired ones.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -91,7 +91,7 @@ pub async fn upkeep(
 
 /// Maintains one outbox's partitions. The first run is delayed, so that the outboxes of a database do not all start at
 /// the same time (see the slow round in `shared/mod.rs`).
-pub(crate) async fn in_slow_round(setup: &RunSetup) -> Infallible {
+pub(crate) async fn in_slow_round(setup: &Config) -> Infallible {
     tokio::time::sleep(setup.round_wait(Duration::ZERO)).await;
     let session = setup.options.direct_session(&setup.source);
     maintain(&setup.source.name, &setup.database.maintenance, &session, &setup.upkeep).await

@@ -48,7 +48,7 @@ pub(crate) struct BatchMetrics {
 }
 
 impl BatchMetrics {
-    pub(crate) fn new(setup: &crate::RunSetup) -> Self {
+    pub(crate) fn new(setup: &crate::Config) -> Self {
         let source = KeyValue::new("source", setup.source.name.clone());
         let label = std::slice::from_ref(&source);
         // All outboxes that match one schema pattern share their histograms. This limits the number of time series,

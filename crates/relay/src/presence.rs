@@ -6,7 +6,7 @@ use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
 use outbox::shared::{announce_replica, withdraw_replica};
 use uuid::Uuid;
 
-use crate::RunSetup;
+use crate::Config;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -17,7 +17,7 @@ pub(crate) fn replica_name() -> String {
 }
 
 /// Registers this replica until `work` has finished. A failure to update the list does not affect `work`.
-pub(crate) async fn registered<T>(setup: &RunSetup, work: impl Future<Output = T>) -> T {
+pub(crate) async fn registered<T>(setup: &Config, work: impl Future<Output = T>) -> T {
     let id = Uuid::new_v4();
     let result = tokio::select! {
         result = work => result,
@@ -32,7 +32,7 @@ pub(crate) async fn registered<T>(setup: &RunSetup, work: impl Future<Output = T
     result
 }
 
-async fn announce(setup: &RunSetup, id: Uuid) -> Infallible {
+async fn announce(setup: &Config, id: Uuid) -> Infallible {
     let (session, name) = (setup.options.direct_session(&setup.source), replica_name());
     loop {
         let announced = async {

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::{
-    Report, RunSetup, TurnError,
+    Config, Report, TurnError,
     publish::{Batch, Choice, Strategy, Worker},
 };
 
@@ -18,14 +18,14 @@ pub(crate) fn any_armed() -> bool {
         .any(seeded)
 }
 
-pub(crate) async fn run(setup: &RunSetup, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Report {
     Worker::new(setup.clone(), Buggy).run(stop.clone()).await
 }
 
 struct Buggy;
 
 impl Strategy for Buggy {
-    async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
         Session::connect(&setup.options.session(&setup.source)).await
     }
 

@@ -57,10 +57,10 @@ pub struct Setup {
     pub wake: Wake,
 }
 
-/// A [`Setup`] plus the settings that were added after `Setup` was released. They are kept here because a new field in
-/// `Setup` would break users' struct literals.
+/// The configuration of one running outbox. A new setting goes here, and into [`SharedOptions`] if callers choose it. A
+/// new field in [`Setup`] would break users' struct literals.
 #[derive(Clone)]
-pub(crate) struct RunSetup {
+pub(crate) struct Config {
     pub(crate) source: Source,
     pub(crate) target: Target,
     pub(crate) options: Options,
@@ -82,7 +82,7 @@ pub(crate) struct RunSetup {
     pub(crate) unannounced_rows: Arc<AtomicI64>,
 }
 
-impl RunSetup {
+impl Config {
     pub(crate) fn new(setup: Setup, shared: &SharedOptions, database: Arc<Database>) -> Self {
         let Setup { source, target, options, mode, health, observer, wake } = setup;
         Self {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
-use crate::{Report, RunSetup, TurnError, metrics};
+use crate::{Config, Report, TurnError, metrics};
 
 /// A replica that cannot reach Kafka releases the CDC leader lock, or the lock of its lane (a group of shards in
 /// exactly-once delivery). It waits this long before it tries to retake the lock. The other replicas try every second,
@@ -13,13 +13,13 @@ use crate::{Report, RunSetup, TurnError, metrics};
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tracker<'a> {
-    setup: &'a RunSetup,
+    setup: &'a Config,
     pub(crate) report: Report,
     delays: ExponentialBackoff,
 }
 
 impl<'a> Tracker<'a> {
-    pub(crate) fn new(setup: &'a RunSetup) -> Self {
+    pub(crate) fn new(setup: &'a Config) -> Self {
         Self { setup, report: Report::default(), delays: delays() }
     }
 

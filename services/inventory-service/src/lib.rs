@@ -8,11 +8,13 @@ pub mod domain;
 pub mod app;
 mod store;
 
+mod compat;
 mod consumer;
 mod error;
 mod grpc;
 mod serve;
 
+pub use compat::serve;
 pub use error::Error;
-pub use serve::{Options, serve, serve_with};
+pub use serve::{Options, serve_with};
 pub use store::migrations;

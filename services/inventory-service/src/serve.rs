@@ -28,19 +28,6 @@ pub struct Options {
 ///
 /// # Errors
 /// Returns an error if a setting is invalid or a task fails.
-pub async fn serve(
-    settings: Settings,
-    options: Options,
-    tally: Arc<Tally>,
-    shutdown: CancellationToken,
-) -> Result<(), Error> {
-    serve_with(settings, Guard::default(), options, tally, shutdown).await
-}
-
-/// Runs the service until `shutdown`. Unlike [`serve`], it supports authentication and TLS.
-///
-/// # Errors
-/// Returns an error if a setting is invalid or a task fails.
 pub async fn serve_with(
     settings: Settings,
     guard: Guard,

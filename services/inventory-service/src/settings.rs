@@ -6,6 +6,8 @@ use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use serde::Deserialize;
 
+pub use crate::compat::load;
+
 /// The settings of inventory-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -46,16 +48,6 @@ pub struct Grpc {
 pub struct Topics {
     /// The topic for stock events.
     pub inventory: String,
-}
-
-/// Loads the settings from the defaults, `file` and the environment.
-///
-/// # Errors
-/// Returns an error that lists every unknown key and invalid value.
-pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    let (settings, security) = load_all(file)?;
-    security.require_off()?;
-    Ok(settings)
 }
 
 /// Loads the settings from the defaults, `file` and the environment. Unlike [`load`], it also returns the `[auth]` and

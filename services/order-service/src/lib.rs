@@ -9,6 +9,7 @@ pub mod app;
 mod store;
 
 mod admission;
+mod compat;
 mod consumer;
 mod error;
 mod group_commit;
@@ -17,6 +18,7 @@ mod serve;
 mod sweeper;
 mod watches;
 
+pub use compat::serve;
 pub use error::Error;
-pub use serve::{serve, serve_with};
+pub use serve::serve_with;
 pub use store::migrations;

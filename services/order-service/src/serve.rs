@@ -29,21 +29,7 @@ use crate::{
     watches::WatchedOrders,
 };
 
-/// Runs the service until `shutdown`, then finishes the gRPC calls in progress. The caller binds `listener` itself,
-/// which lets it use port 0 and learn the assigned port.
-///
-/// # Errors
-/// Returns an error if a setting is invalid, the admin port is in use or a task fails.
-pub async fn serve(
-    settings: Settings,
-    listener: TcpListener,
-    shutdown: CancellationToken,
-) -> Result<(), Error> {
-    serve_with(settings.into(), Guard::default(), listener, shutdown).await
-}
-
-/// Runs the service until `shutdown`. Unlike [`serve`], it supports authentication, TLS and the other settings in
-/// [`AllSettings`].
+/// Runs the service until `shutdown`, then finishes the gRPC calls in progress.
 ///
 /// # Errors
 /// Returns an error if a setting is invalid, the admin port is in use or a task fails.

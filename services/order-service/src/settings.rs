@@ -7,6 +7,8 @@ use runtime::AdminOptions;
 use secrecy::SecretString;
 use serde::Deserialize;
 
+pub use crate::compat::load;
+
 /// The settings of order-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -89,16 +91,6 @@ pub struct Topics {
     pub orders: String,
 }
 
-/// Loads the settings from the defaults, `file` and the environment.
-///
-/// # Errors
-/// Returns an error that lists every unknown key and invalid value.
-pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    let all = load_all(file)?;
-    all.security.require_off()?;
-    Ok(all.base)
-}
-
 /// All settings of order-service: [`Settings`] and the settings that were added after the first release. The newer
 /// settings are separate, because adding a field to [`Settings`] would break code that constructs it.
 #[derive(Debug, Clone)]
@@ -116,18 +108,6 @@ pub struct AllSettings {
     pub max_open: u64,
     /// The `[auth]` and `[tls]` tables.
     pub security: auth::Options,
-}
-
-impl From<Settings> for AllSettings {
-    fn from(base: Settings) -> Self {
-        Self {
-            base,
-            max_wait_ms: 3_600_000,
-            max_backlog_ms: 5000,
-            max_open: 100_000,
-            security: auth::Options::default(),
-        }
-    }
 }
 
 /// Loads the settings from the defaults, `file` and the environment. Unlike [`load`], it also returns the settings that

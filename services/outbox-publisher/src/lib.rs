@@ -7,6 +7,7 @@
 pub mod settings;
 
 mod bridge;
+mod compat;
 mod doctor;
 mod error;
 mod migrate;
@@ -16,8 +17,9 @@ mod publish;
 mod setup_cdc;
 
 pub use bridge::{BridgeError, BridgeOptions, bridge};
+pub use compat::{migrate, publish};
 pub use doctor::doctor;
 pub use error::Error;
-pub use migrate::{MigrateOptions, await_schema, migrate, migrate_with};
-pub use publish::{Options, publish, publish_all};
+pub use migrate::{MigrateOptions, await_schema, migrate_with};
+pub use publish::{Options, publish_all};
 pub use setup_cdc::setup_cdc;

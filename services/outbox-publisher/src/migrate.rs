@@ -99,14 +99,6 @@ pub(crate) async fn new_outbox_name(
     Ok(names::unused(&wanted, &names::outboxes(client).await?))
 }
 
-/// Migrates the outbox of every source to this version's schema. A new outbox gets the name `name`.
-///
-/// # Errors
-/// Returns the same errors as [`migrate_with`].
-pub async fn migrate(settings: Settings, name: &str) -> Result<(), Error> {
-    migrate_with(settings, &MigrateOptions { name: Some(name.to_owned()), ..MigrateOptions::default() }).await
-}
-
 /// Runs `outbox-publisher migrate`.
 ///
 /// # Errors

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::Error,
     output::print_line,
-    settings::{AllSettings, Settings, SourceSettings},
+    settings::{AllSettings, SourceSettings},
 };
 
 /// The name of the readiness check that passes once a Kafka broker has responded. It is separate from the readiness
@@ -33,15 +33,6 @@ pub struct Options {
 /// # Errors
 /// Returns an error if the settings are invalid or a task fails. The settings are checked before any connection is
 /// opened.
-pub async fn publish(settings: Settings, options: Options, shutdown: CancellationToken) -> Result<(), Error> {
-    publish_all(settings.into(), options, shutdown).await
-}
-
-/// Publishes every source until `shutdown` is cancelled, as [`publish`] does. It also refuses to write to a topic whose
-/// partition count differs from the count in `kafka.topic_partitions`.
-///
-/// # Errors
-/// Returns the same errors as [`publish`].
 pub async fn publish_all(
     all: AllSettings,
     options: Options,

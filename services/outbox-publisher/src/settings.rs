@@ -10,6 +10,7 @@ use runtime::AdminOptions;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
+pub use crate::compat::load;
 use crate::error::Error;
 
 /// The name of the source that `DATABASE_URL` sets.
@@ -172,15 +173,6 @@ impl SourceSettings {
 ///
 /// # Errors
 /// Returns one error that lists all unknown keys and invalid values.
-pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    Ok(load_all(file)?.base)
-}
-
-/// Loads the settings from the defaults, `file` and the environment, as [`load`] does. The result also has the
-/// partition counts in `kafka.topic_partitions`.
-///
-/// # Errors
-/// Returns the same errors as [`load`].
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
     let configured = read(file, std::env::vars())?;
     let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());

@@ -1,8 +1,35 @@
-//! Deprecated aliases that keep the public names of earlier releases working.
+//! The entry points and public names of earlier releases.
 
+use std::path::Path;
+
+use auth::Guard;
 use events::Event;
+use tokio_util::sync::CancellationToken;
 
-use crate::domain::{Impossible, Next, Payment};
+use crate::{
+    Error,
+    domain::{Impossible, Next, Payment},
+    serve_with,
+    settings::{Settings, load_all},
+};
+
+/// Loads the settings from the defaults, `file` and the environment.
+///
+/// # Errors
+/// Returns an error that lists every unknown key and invalid value.
+pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
+    let (settings, security) = load_all(file)?;
+    security.require_off()?;
+    Ok(settings)
+}
+
+/// Runs the service until `shutdown`.
+///
+/// # Errors
+/// Returns an error if a setting is invalid or a task fails.
+pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<(), Error> {
+    serve_with(settings, Guard::default(), shutdown).await
+}
 
 impl Payment {
     #[doc(hidden)]

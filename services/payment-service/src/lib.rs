@@ -17,6 +17,7 @@ mod grpc;
 mod serve;
 mod worker;
 
+pub use compat::serve;
 pub use error::Error;
-pub use serve::{serve, serve_with};
+pub use serve::serve_with;
 pub use store::migrations;

@@ -23,18 +23,10 @@ use crate::{
     settings::Settings, store::calls::oldest_age_s, worker::Worker,
 };
 
-/// Runs the service until `shutdown`.
-///
-/// # Errors
-/// Returns an error if a setting is invalid or a task fails.
-pub async fn serve(settings: Settings, shutdown: CancellationToken) -> Result<(), Error> {
-    serve_with(settings, Guard::default(), shutdown).await
-}
-
 /// Runs the service until `shutdown`, with the authentication and TLS that `guard` provides.
 ///
 /// # Errors
-/// Returns the same errors as [`serve`].
+/// Returns an error if a setting is invalid or a task fails.
 pub async fn serve_with(settings: Settings, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
     let timeout = Duration::from_millis(settings.gateway.timeout_ms);
     let key_retention = Duration::from_millis(settings.gateway.key_retention_ms);

@@ -6,6 +6,8 @@ use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use serde::Deserialize;
 
+pub use crate::compat::load;
+
 /// The settings of payment-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -73,16 +75,6 @@ pub struct Gateway {
 pub struct Topics {
     /// The topic for payment events.
     pub payments: String,
-}
-
-/// Loads the settings from the defaults, `file` and the environment.
-///
-/// # Errors
-/// Returns an error that lists every unknown key and invalid value.
-pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
-    let (settings, security) = load_all(file)?;
-    security.require_off()?;
-    Ok(settings)
 }
 
 /// Loads the settings from the defaults, `file` and the environment, together with the authentication and TLS settings

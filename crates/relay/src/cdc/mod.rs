@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Mode, Options, Report, RunSetup, TurnError,
+    Config, Mode, Options, Report, TurnError,
     gauges::StreamGauges,
     metrics::BatchMetrics,
     publish::{self, Worker, refresh_unknown_topics},
@@ -73,11 +73,11 @@ enum Exit {
 
 /// Publishes from the WAL until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the outbox is
 /// drained.
-pub(crate) async fn run(setup: &RunSetup, stop: &CancellationToken) -> Report {
+pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Report {
     let options = Options { max_shards: 64, ..setup.options.clone() };
     let mut stream = Stream {
         setup,
-        sweeper: Worker::new(RunSetup { options, ..setup.clone() }, Sweep),
+        sweeper: Worker::new(Config { options, ..setup.clone() }, Sweep),
         gauges: StreamGauges::new(&setup.source.name),
         leader: None,
         avoided: Avoided::default(),
@@ -111,7 +111,7 @@ pub(crate) async fn run(setup: &RunSetup, stop: &CancellationToken) -> Report {
 }
 
 struct Stream<'s> {
-    setup: &'s RunSetup,
+    setup: &'s Config,
     sweeper: Worker<Sweep>,
     gauges: StreamGauges,
     /// While this replica stands by, it keeps this Postgres connection open for its next attempt to take the leader
@@ -226,7 +226,7 @@ impl Stream<'_> {
     }
 
     async fn open(&self, started: StartedStream) -> Result<StreamState, TurnError> {
-        let RunSetup { source, target, options, .. } = self.setup;
+        let Config { source, target, options, .. } = self.setup;
         let mut producer =
             Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
         target.check(|topic| producer.partitions(topic))?;
@@ -343,7 +343,7 @@ impl Stream<'_> {
     }
 
     async fn send(&mut self, state: &mut StreamState, changes: &[Change]) -> Result<(), TurnError> {
-        let RunSetup { options, target, format, .. } = self.setup;
+        let Config { options, target, format, .. } = self.setup;
         target.check(|topic| state.producer.partitions(topic))?;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);

@@ -11,7 +11,7 @@ use messaging::{
 use outbox::{CaughtUp, LANES, Progress, Session};
 use tokio::time::Instant;
 
-use crate::{RunSetup, Target, TurnError, metrics};
+use crate::{Config, Target, TurnError, metrics};
 
 const _: () = assert!(PROGRESS_PARTITIONS == LANES as usize, "a partition for each lane");
 
@@ -37,9 +37,9 @@ impl Lane {
     pub(crate) async fn open(
         &mut self,
         session: &mut Session,
-        setup: &RunSetup,
+        setup: &Config,
     ) -> Result<Producer, TurnError> {
-        let RunSetup { target, options, .. } = setup;
+        let Config { target, options, .. } = setup;
         let timeout = options.connect_timeout();
         let (source, offset) = session.lane(self.number).await?;
         self.topic = topic::progress(&source);

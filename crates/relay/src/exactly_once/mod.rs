@@ -16,7 +16,7 @@ use outbox::{Claim, LANES, SHARDS, Session, lane_of};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Report, RunSetup, Turn, TurnError,
+    Config, Error, Report, Turn, TurnError,
     publish::{self, Batch, Choice, Strategy, Worker},
 };
 use lane::Lane;
@@ -28,7 +28,7 @@ const PROGRESS_OVERHEAD_BYTES: usize = 500;
 
 /// Runs one worker per lane until `stop` is cancelled. In `Mode::UntilDrained`, this also returns once the outbox is
 /// drained.
-pub(crate) async fn run(setup: &RunSetup, stop: &CancellationToken) -> Result<Report, Error> {
+pub(crate) async fn run(setup: &Config, stop: &CancellationToken) -> Result<Report, Error> {
     // Limit the batch size, because the progress record that lists a batch's events must fit into one Kafka record.
     let mut setup = setup.clone();
     let room = setup.target.kafka.max_message_bytes.saturating_sub(PROGRESS_OVERHEAD_BYTES);
@@ -46,7 +46,7 @@ struct ExactlyOnce {
 impl Strategy for ExactlyOnce {
     const EXCLUSIVE: bool = true;
 
-    async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error> {
+    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error> {
         self.owned = false;
         Session::connect(&setup.options.direct_session(&setup.source)).await
     }
@@ -63,7 +63,7 @@ impl Strategy for ExactlyOnce {
 
     async fn connect_producer(
         &mut self,
-        setup: &RunSetup,
+        setup: &Config,
         session: &mut Session,
     ) -> Result<Producer, TurnError> {
         self.lane.open(session, setup).await

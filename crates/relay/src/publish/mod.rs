@@ -28,7 +28,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Mode, Report, RunSetup, Turn, TurnError,
+    Config, Error, Mode, Report, Turn, TurnError,
     metrics::BatchMetrics,
     shared::{Connections, Lease},
     tracker::Tracker,
@@ -46,7 +46,7 @@ const SLEEP_INTERVAL: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Worker<S> {
-    setup: RunSetup,
+    setup: Config,
     strategy: S,
     /// The `Session` is taken out of this field during an iteration. A database error or a cancellation therefore drops
     /// the `Session`, which closes its connection.
@@ -67,7 +67,7 @@ pub(crate) struct Worker<S> {
 
 impl<S: Strategy> Worker<S> {
     /// Creates a worker without connecting. It connects to Postgres and Kafka when it first needs them.
-    pub(crate) fn new(setup: RunSetup, strategy: S) -> Self {
+    pub(crate) fn new(setup: Config, strategy: S) -> Self {
         Self {
             strategy,
             session: None,
@@ -90,7 +90,7 @@ impl<S: Strategy> Worker<S> {
         mut producer: Producer,
         shards: &[i16],
     ) -> Result<Turn, TurnError> {
-        let RunSetup { source, options, .. } = &self.setup;
+        let Config { source, options, .. } = &self.setup;
 
         // 1. Lock shards, starting after the previous claim's last shard. Lock at most `max_rows` shards, which is the
         //    batch's row limit. If send timeouts have shrunk the batch, this cap makes successive claims rotate through
@@ -336,7 +336,7 @@ impl<S: Strategy> Worker<S> {
 /// Reports the acknowledged rows to the observer and returns their positions in `rows`. Fault injection can crash the
 /// process here, after the acks and before the rows are marked.
 pub(crate) fn report_acks(
-    setup: &RunSetup,
+    setup: &Config,
     rows: &[outbox::PendingRow<'_>],
     outcome: &messaging::SendOutcome,
 ) -> Vec<usize> {

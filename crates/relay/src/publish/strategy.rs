@@ -6,7 +6,7 @@ use messaging::{Producer, RefusedReason, SendOutcome};
 use outbox::{Claim, PendingRow, Session};
 use tokio::time::Instant;
 
-use crate::{RecordFormat, RunSetup, Turn, TurnError, records::Decoded};
+use crate::{Config, RecordFormat, Turn, TurnError, records::Decoded};
 
 /// What a worker does in this iteration.
 pub(crate) enum Choice {
@@ -53,7 +53,7 @@ pub(crate) trait Strategy {
         true
     }
 
-    async fn connect_session(&mut self, setup: &RunSetup) -> Result<Session, outbox::Error>;
+    async fn connect_session(&mut self, setup: &Config) -> Result<Session, outbox::Error>;
 
     /// Chooses the shards to lock in this iteration. `truncated` is true if the previous iteration left pending rows
     /// behind in its shards.
@@ -61,7 +61,7 @@ pub(crate) trait Strategy {
 
     async fn connect_producer(
         &mut self,
-        setup: &RunSetup,
+        setup: &Config,
         _session: &mut Session,
     ) -> Result<Producer, TurnError> {
         Ok(Producer::connect(&setup.target.kafka, &setup.client_id(), setup.options.connect_timeout())

@@ -9,7 +9,7 @@ use outbox::shared::{Schemas, matching_schemas};
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, Mode, Report, RunSetup, driver, gauges};
+use crate::{Config, Error, Mode, Report, driver, gauges};
 
 /// How often the schemas are listed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
@@ -17,7 +17,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 /// Runs until `shutdown` is cancelled. Starts a relay when a tenant appears, and stops that relay when the tenant is
 /// removed. In [`Mode::UntilDrained`], this lists the tenants once, and returns when they are drained.
 pub(crate) async fn run(
-    setup: RunSetup,
+    setup: Config,
     pattern: String,
     shutdown: CancellationToken,
 ) -> Result<Report, Error> {
@@ -75,7 +75,7 @@ pub(crate) async fn run(
 
 async fn next_list(
     ticks: &mut tokio::time::Interval,
-    setup: &RunSetup,
+    setup: &Config,
     pattern: &str,
 ) -> Result<BTreeSet<String>, outbox::Error> {
     ticks.tick().await;
@@ -86,7 +86,7 @@ async fn next_list(
 }
 
 /// Publishes one tenant until `stop` is cancelled, and then clears its readiness checks and gauges.
-async fn publish(tenant: RunSetup, stop: CancellationToken) -> Result<Report, Error> {
+async fn publish(tenant: Config, stop: CancellationToken) -> Result<Report, Error> {
     tracing::debug!(source = tenant.source.name, "found an outbox");
     let report = driver::run_outbox(tenant.clone(), stop).await;
     tenant.database.count_outboxes(-1);
