@@ -30,7 +30,8 @@ demo: build ## Crash a publisher and check that no event is lost (uses temporary
 
 test: ## Run the main test suite on a temporary Postgres and Kafka
 	@$(CARGO) build $(TESTED) --bins
-	@$(BREW) local run --profile test --fast --jaeger -- $(CARGO) test $(TESTED)
+	@$(CARGO) test $(TESTED) --no-run
+	@CARGO=$(CARGO) $(BREW) local run --profile test --fast --jaeger -- dev/test.sh $(TESTED)
 
 ##@ Local servers
 
@@ -169,7 +170,7 @@ test-unit: ## Run the tests that need no server
 
 test-cli: ## Run only the lab, storm and benchmark tests of the brew command
 	@$(CARGO) build $(TESTED) --bins
-	@$(BREW) local run --profile test --fast -- $(CARGO) test $(TESTED) --test cli
+	@$(BREW) local run --profile test --fast --jaeger -- $(CARGO) test $(TESTED) --test cli
 
 test-console: $(VENV)/ready ## Test the web console in Chromium; SCREENSHOTS=<folder> saves every page
 	@$(CARGO) build $(TESTED) --bins
@@ -313,7 +314,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
-	@$(VENV)/shellcheck --external-sources .ci/run dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
+	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    services/outbox-publisher/tests/administration/*.sh
 	@$(VENV)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js

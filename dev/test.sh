@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Runs the tests of `cargo test ARGUMENT...` side by side. `make test` calls it inside `brew local run`.
+#
+# Each worker has its own Postgres and Kafka, and runs one test at a time on them. Threads of one test binary cannot do
+# that: the shop's names are fixed, and an open transaction delays every relay on its server.
+set -euo pipefail
+
+CARGO=${CARGO:-cargo}
+SELF=$(realpath "$0")
+
+# Cargo calls this with each test binary, in the folder of the binary's package.
+list() {
+    local name
+    "$1" --list --format terse | while read -r name; do
+        printf '%s\t%s\t%s\n' "$PWD" "$1" "${name%: test}"
+    done
+}
+
+work() {
+    local folder binary name log result
+    local number=0
+    while IFS=$'\t' read -r folder binary name; do
+        number=$((number + 1))
+        # Only one worker can create the folder.
+        mkdir "$RESULTS/$number" 2>/dev/null || continue
+        log=$RESULTS/$number/log
+        SECONDS=0
+        result=FAILED
+        if (cd "$folder" && "$binary" --exact "$name") </dev/null >"$log" 2>&1 &&
+            grep -q '^test result: ok. 1 passed' "$log"; then
+            result=ok
+            grep -o 'test not run: .*' "$log" && result=skipped
+        else
+            cat "$log"
+        fi
+        printf '%-7s %3d s  %s %s\n' "$result" "$SECONDS" "${folder##*/}" "$name" | tee -a "$RESULTS/summary"
+    done <"$RESULTS/tests"
+}
+
+run() {
+    # More workers than cores starve the tests' own brokers. Each worker also needs about 1 GB of memory.
+    local cores
+    cores=$(nproc)
+    local workers=${BREW_TEST_WORKERS:-$((cores < 4 ? cores : 4))}
+    # The workers cannot share the servers that these variables name.
+    [[ -z ${DATABASE_URL:-}${KAFKA_BROKERS:-} ]] || workers=1
+    local target
+    target=$(realpath "${CARGO_TARGET_DIR:-target}")
+    export RESULTS=$target/test-results
+    rm -rf "$RESULTS"
+    mkdir "$RESULTS"
+    touch "$RESULTS/summary"
+    "$CARGO" test --quiet "$@" --doc
+    "$CARGO" test --quiet "$@" --tests --config "target.'cfg(all())'.runner = ['''$SELF''', 'list']" >"$RESULTS/tests"
+
+    local worker
+    for ((worker = 2; worker <= workers; worker++)); do
+        "$target/debug/brew" local run --profile "test-$worker" --fast -- "$SELF" work &
+    done
+    work
+    wait
+
+    grep '^FAILED' "$RESULTS/summary" || true
+    # A test without a result has lost its worker, and counts as failed.
+    awk -v listed="$(wc -l <"$RESULTS/tests")" '{ count[$1]++ } END {
+        failed = listed - count["ok"] - count["skipped"]
+        printf "%d passed, %d failed, %d skipped\n", count["ok"], failed, count["skipped"]
+        exit (failed > 0 || listed == 0)
+    }' "$RESULTS/summary"
+}
+
+case ${1:-} in
+list) list "$2" ;;
+work) work ;;
+*) run "$@" ;;
+esac
