@@ -181,7 +181,7 @@ test-faults: ## Run the slow tests that kill, freeze and disconnect publishers a
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2
 
-test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 14 and 18 (needs micromamba)
+test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 14, 16 and 18 (needs micromamba)
 	@$(CARGO) build $(TESTED) --bins
 	@CARGO=$(CARGO) dev/compat/postgres.sh $(TESTED)
 

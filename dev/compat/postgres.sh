@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the outbox, relay, inbox and publisher suites on the oldest and the newest supported Postgres, and checks that
+# Runs the outbox, relay, inbox and publisher suites on Postgres 14, 16 and 18, and checks that
 # Postgres 13 is refused. micromamba installs the servers from conda-forge. The arguments go to `cargo test`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -40,6 +40,6 @@ on_postgres 13 dev/compat/postgres.sh is-refused
 # Selecting packages with -p would build the dependencies again, with other features. This runner skips the others.
 # shellcheck disable=SC2016
 runner='["sh", "-c", "case $CARGO_PKG_NAME in outbox|relay|inbox|outbox-publisher) exec \"$@\";; esac", "sh"]'
-for version in ${POSTGRES_VERSIONS:-14 18}; do
+for version in ${POSTGRES_VERSIONS:-14 16 18}; do
     on_postgres "$version" "${CARGO:-cargo}" test --config "target.'cfg(all())'.runner = $runner" --test it "$@"
 done
