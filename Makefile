@@ -320,7 +320,7 @@ lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/soak
 	@MYPYPATH=dev/soak $(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
-	@$(VENV)/ruff check --no-cache dev/compat && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat
+	@$(VENV)/ruff check --no-cache dev/compat install && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat install
 	@$(VENV)/ruff check --no-cache $(EXAMPLES) docs/outbox/orms services/outbox-publisher/tests/debezium
 	@$(VENV)/mypy --strict --ignore-missing-imports --allow-subclassing-any --exclude 'tests\.py$$' --cache-dir $(TARGET)/mypy docs/outbox/orms/django
 	@$(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(EXAMPLES)
@@ -339,8 +339,8 @@ manifests: $(VENV)/ready ## Validate the Dockerfile, docker-compose.yml, every K
 dist: ## Build a release archive with the programs and shell completions, in target/archives
 	@OPENSSL_NO_VENDOR=0 $(RELEASE) --locked && install/dist.sh $(TARGET)/release $(TARGET)/archives
 
-package: ## Pack the crates, without building them again
-	@$(CARGO) package --quiet --workspace --exclude brewctl --exclude testkit --exclude xtask --no-verify
+package: ## Pack brew-outbox and its dependencies under their published names, in target/package
+	@CARGO="$(CARGO)" python3 install/package.py $(TARGET)
 
 push: ## Build release images and push them to REGISTRY with the tag VERSION
 	@bash deploy/push_images.sh "$(REGISTRY)" "$(VERSION)"
