@@ -198,8 +198,8 @@ test-compat: build ## Check the library APIs, a rolling upgrade and a rollback a
 	@CARGO=$(CARGO) dev/compat/semver.sh
 	@CARGO=$(CARGO) dev/compat/rolling.sh
 
-PARTS ?= archive install library
-test-install: build ## Test the archive, `cargo install --git` and the Rust guide outside the checkout
+PARTS ?= archive install library crates chart
+test-install: build ## Test the archive, `cargo install --git`, the Rust guide, the crates and the chart outside the checkout
 	@$(BREW) local run --profile install --fast -- install/test.sh $(PARTS)
 
 test-pooler: ## Test the relay behind PgBouncer in transaction mode (needs pgbouncer)
@@ -315,7 +315,7 @@ DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildc
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
-	    services/outbox-publisher/tests/administration/*.sh
+	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh
 	@$(VENV)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
 	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/soak

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Uses the last commit from outside the checkout: as an archive, through `cargo install --git`, and as a git dependency.
-# `make test-install` provides the servers. Arguments choose among: archive, install, library.
+# Also uses the crates and the chart, packaged from the working tree.
+# `make test-install` provides the servers. Arguments choose among: archive, install, library, crates, chart.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 checkout=$PWD
@@ -44,16 +45,51 @@ test_install() {
     publish_and_demo install "$work/installed/bin"
 }
 
-test_library() (
-    cargo new --vcs none library
-    cd library
+# Usage: run_example NAME SOURCE...
+# Runs the Rust guide's example in a new project. SOURCE are the options of `cargo add` that locate brew-outbox.
+run_example() (
+    cargo new --vcs none "$1"
+    cd "$1"
     cp "$checkout/crates/brew-outbox/examples/library.rs" src/main.rs
+    cargo add brew-outbox "${@:2}" --features relay,consumer
+    cargo add serde@1 --features derive
+    cargo add tokio@1 --features macros,rt-multi-thread
+    # Cargo reuses a dependency's build only with the same version and profile.
     cp "$checkout/Cargo.lock" .
-    cargo add brew-outbox --git "file://$checkout" --rev "$revision" --features relay,consumer
-    cargo add serde tokio --features serde/derive,tokio/macros,tokio/rt-multi-thread
-    new_database library
-    cargo run --config 'profile.dev.package."*".debug = false'
+    sed -n '/^\[profile\.dev/,/^$/p' "$checkout/Cargo.toml" >>Cargo.toml
+    new_database "$1"
+    cargo run
     [[ $(psql -qXtA "$DATABASE_URL" -c 'table reminders') == Dune ]]
+)
+
+test_library() {
+    run_example library --git "file://$checkout" --rev "$revision"
+}
+
+# The registry holds only Brew's crates, because replacing all of crates.io would compile every dependency again.
+# Its URL differs in each run, so Cargo cannot reuse the build of an older crate with the same version.
+test_crates() (
+    env -u CARGO_BUILD_BUILD_DIR make -C "$checkout" package TARGET="$work/target"
+    mkdir -p packaged/{.cargo,registry}
+    cd packaged
+    cat >.cargo/config.toml <<TOML
+registries.local.index = "file://$PWD/registry"
+source.local = { registry = "file://$PWD/registry", replace-with = "unpacked" }
+source.unpacked.directory = "registry"
+[patch.crates-io]
+TOML
+    for archive in "$work"/target/package/*.crate; do
+        crate=$(basename "$archive" .crate)
+        tar -xzf "$archive" -C registry
+        echo '{"files": {}}' >"registry/$crate/.cargo-checksum.json"
+        echo "${crate%-*} = { version = '${crate##*-}', registry = 'local' }" >>.cargo/config.toml
+    done
+    run_example crates --registry local
+)
+
+test_chart() (
+    cd "$checkout"
+    deploy/helm/package_test.sh
 )
 
 for part in "$@"; do
