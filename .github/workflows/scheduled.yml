@@ -1,0 +1,54 @@
+# Runs the slow suites in full, once a week. dev/README.md describes them.
+name: Slow suites
+
+on:
+  schedule:
+    - cron: "17 2 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [compat, consumers, failover, faults, fuzz, install, operations, orms, postgres, rotation, soak]
+    runs-on: ubuntu-24.04
+    env:
+      BREW_POSTGRES: system
+      BREW_KAFKA: jars
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # test-compat builds an earlier release.
+      - name: Install the prerequisites
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes cmake libssl-dev maven openjdk-17-jre-headless pgbouncer pkg-config postgresql
+      - if: matrix.suite == 'operations' || matrix.suite == 'postgres'
+        uses: mamba-org/setup-micromamba@v2
+      - if: matrix.suite == 'compat'
+        run: cargo install --locked cargo-semver-checks
+      - if: matrix.suite == 'fuzz'
+        run: cargo install --locked cargo-fuzz
+      - run: make test-${{ matrix.suite }}
+
+  kubernetes:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [helm, production]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: BREW_REGISTRY='' BREW_VERSION=dev docker compose build
+      - run: kind create cluster --wait 5m
+      - run: make k8s-${{ matrix.suite }}
+        env:
+          # The cluster pulls the other images itself.
+          K8S_LOAD_IMAGE: sh -c 'case $0 in brew/*) kind load docker-image $0;; esac'
