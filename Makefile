@@ -334,7 +334,7 @@ manifests: $(VENV)/ready ## Validate the Dockerfile, docker-compose.yml, every K
 	@$(VENV)/check-jsonschema --quiet --builtin-schema vendor.compose-spec docker-compose.yml
 	@$(VENV)/python deploy/check_compose.py && $(VENV)/python k8s/check.py
 
-##@ Release
+##@ Release (dev/releasing.md)
 
 dist: ## Build a release archive with the programs and shell completions, in target/archives
 	@OPENSSL_NO_VENDOR=0 $(RELEASE) --locked && install/dist.sh $(TARGET)/release $(TARGET)/archives
@@ -344,6 +344,33 @@ package: ## Pack brew-outbox and its dependencies under their published names, i
 
 push: ## Build release images and push them to REGISTRY with the tag VERSION
 	@bash deploy/push_images.sh "$(REGISTRY)" "$(VERSION)"
+
+RELEASE_FILES := $(TARGET)/release-files
+RELEASE_NOTES := $(TARGET)/release-notes.md
+
+release-notes: ## Check that TAG matches the versions, and write its notes to target/release-notes.md
+	@mkdir -p $(TARGET) && install/release_notes.sh "$(TAG)" >$(RELEASE_NOTES)
+
+release-files: release-notes package ## Collect TAG's archives (from `make dist`), crates, chart and checksums in target/release-files
+	@rm -rf $(RELEASE_FILES) && helm package deploy/helm/outbox-publisher --destination $(RELEASE_FILES)
+	@cp $(TARGET)/archives/brew-$(TAG:v%=%)-*.tar.gz $(TARGET)/package/*.crate $(RELEASE_FILES)
+	@cd $(RELEASE_FILES) && shasum --algorithm 256 *gz *.crate >SHA256SUMS
+
+.PHONY: require-registry
+require-registry:
+	@$(if $(REGISTRY),:,$(error Set REGISTRY to a host and a path, such as registry.example.com/brew))
+
+publish-images: release-notes ## Join TAG's x86-64 and ARM images in REGISTRY under one tag
+	@bash deploy/push_images.sh "$(REGISTRY)" $(TAG:v%=%) --join
+
+publish-chart: require-registry release-files ## Push TAG's chart to REGISTRY/charts
+	@helm push $(RELEASE_FILES)/*.tgz "oci://$(REGISTRY:/=)/charts"
+
+publish-release: release-files ## Create TAG's GitHub release (needs gh)
+	@gh release create $(TAG) --verify-tag --title "Brew $(TAG:v%=%)" --notes-file $(RELEASE_NOTES) $(RELEASE_FILES)/*
+
+publish-crates: release-notes package ## Build TAG's crates and publish them on crates.io, except those in EXCLUDE
+	@$(CARGO) publish --manifest-path $(TARGET)/crates/Cargo.toml --workspace $(addprefix --exclude=,$(EXCLUDE))
 
 # The released names of the test suites.
 OLD_NAMES := alerts compat debezium failover fuzz pooler soak writers

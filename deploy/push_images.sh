@@ -1,5 +1,7 @@
 #!/usr/bin/env bash
 # Builds Brew's images with the release profile and pushes them: `make push REGISTRY=registry.example.com/brew`.
+# TAG_SUFFIX, such as -arm64, is added to the tag but not to the version that the programs report.
+# With --join as the third argument, it builds nothing, and joins the pushed -amd64 and -arm64 images under one tag.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -14,20 +16,28 @@ registry=${1:-}
 registry=${registry%/}
 revision=$(git describe --always --dirty --exclude '*' 2>/dev/null) || revision=
 version=${2:-$revision}
+tag=$version${TAG_SUFFIX:-}
 
 # Without a host, Docker would push to an account of that name on Docker Hub.
 registry_format='^(localhost|[a-zA-Z0-9.-]+(\.[a-zA-Z0-9-]+|:[0-9]+))(/[a-z0-9._-]+)*$'
 tag_format='^[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,127}$'
 [[ $registry =~ $registry_format ]] || usage "REGISTRY must be a host and a lower-case path, such as docker.io/yourname, without https://."
-[[ $version =~ $tag_format ]] || usage "VERSION must be an image tag, such as 1.2.0. In a git checkout, it defaults to the commit."
+[[ $tag =~ $tag_format ]] || usage "VERSION must be an image tag, such as 1.2.0. In a git checkout, it defaults to the commit."
+
+if [[ ${3:-} == --join ]]; then
+    for image in "${IMAGES[@]}"; do
+        docker buildx imagetools create --tag "$registry/$image:$version" "$registry/$image:$version"-{amd64,arm64}
+    done
+    exit
+fi
 
 # Build every image first, so that a failed build pushes nothing.
 for image in "${IMAGES[@]}"; do
-    docker build --target "$image" --tag "$registry/$image:$version" \
+    docker build --target "$image" --tag "$registry/$image:$tag" \
         --build-arg PROFILE=release --build-arg "VERSION=$version" --build-arg "REVISION=${revision:-unknown}" .
 done
 for image in "${IMAGES[@]}"; do
-    docker push "$registry/$image:$version"
+    docker push "$registry/$image:$tag"
 done
 
-printf '\nTo run these images with Compose, set in .env:\n\nBREW_REGISTRY=%s\nBREW_VERSION=%s\n' "$registry" "$version"
+printf '\nTo run these images with Compose, set in .env:\n\nBREW_REGISTRY=%s\nBREW_VERSION=%s\n' "$registry" "$tag"
