@@ -29,7 +29,7 @@ jobs:
       - name: Install the prerequisites
         run: |
           sudo apt-get update
-          sudo apt-get install --yes cmake libssl-dev maven openjdk-17-jre-headless pkg-config postgresql
+          sudo apt-get install --yes cmake libssl-dev maven openjdk-17-jre-headless pkg-config postgresql prometheus
       - run: make demo
       - run: make test
 
