@@ -135,8 +135,8 @@ impl Connections {
     }
 
     /// Checks that a relay worker could publish. A worker locks shards and publishes their rows in one transaction,
-    /// called a claim. This check runs a claim with an empty list of shards. One claim per connection is enough, because
-    /// the checks for drift and for privileges cover what can differ between the outboxes of a database.
+    /// called a claim. This check runs a claim with an empty list of shards. One claim per connection is enough,
+    /// because the checks for drift and for privileges cover what can differ between the outboxes of a database.
     pub(super) async fn try_claim(
         &mut self,
         settings: &Settings,
