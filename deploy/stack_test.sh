@@ -102,7 +102,7 @@ sleep "$OUTAGE_S"
 dc start kafka
 # `up --wait` would give up on those that say, rightly, that they are not ready.
 deadline=$((SECONDS + 120))
-while dc ps --format '{{.Name}} {{.Health}}' | grep --quiet --invert-match ' healthy$'; do
+while grep --quiet --invert-match ' healthy$' <<<"$(dc ps --format '{{.Name}} {{.Health}}')"; do
     [ $SECONDS -lt $deadline ] || { dc ps; die "some services are still unhealthy after the Kafka outage"; }
     sleep 1
 done
