@@ -10,16 +10,26 @@ use crate::{Brew, RELEASES, fixture, serve_http};
 /// Maps a path such as `$[].cancel_reason` to its types, such as `null|string`.
 type Fields = BTreeMap<String, String>;
 
-/// Runs the commands in one section of `json_fields.json` and checks their output.
-pub(crate) async fn check(brew: &Brew, release: &str, section: &str) {
-    let sections: BTreeMap<String, BTreeMap<String, Fields>> =
-        serde_json::from_str(&fixture(release, "json_fields.json")).unwrap();
-    for (command, baseline) in &sections[section] {
-        let output = brew.json(command).await;
-        // Allow null in the output of `bench`, because some figures cannot be measured on every machine or server.
-        let allow_null = command.starts_with("bench ");
-        let changes = breaking_changes(baseline, &output, allow_null);
-        assert!(changes.is_empty(), "{release}: brew {command} --json:\n{}\n{output:#}", changes.join("\n"));
+/// Runs each command in one section of the releases' `json_fields.json` once, and checks its output for every release.
+pub(crate) async fn check(brew: &Brew, releases: &[&str], section: &str) {
+    let mut outputs = BTreeMap::new();
+    for release in releases {
+        let sections: BTreeMap<String, BTreeMap<String, Fields>> =
+            serde_json::from_str(&fixture(release, "json_fields.json")).unwrap();
+        for (command, baseline) in &sections[section] {
+            if !outputs.contains_key(command) {
+                outputs.insert(command.clone(), brew.json(command).await);
+            }
+            let output = &outputs[command];
+            // Allow null in the output of `bench`, because some figures cannot be measured on every machine or server.
+            let allow_null = command.starts_with("bench ");
+            let changes = breaking_changes(baseline, output, allow_null);
+            assert!(
+                changes.is_empty(),
+                "{release}: brew {command} --json:\n{}\n{output:#}",
+                changes.join("\n")
+            );
+        }
     }
 }
 
@@ -74,9 +84,7 @@ async fn standalone_brewctl_commands_keep_the_json_fields_of_earlier_releases() 
     let mut brew = Brew::new();
     brew.env.insert("BREW_OUTBOX_URL", database.url);
     brew.env.insert("JAEGER_URL", format!("http://{jaeger}"));
-    for release in RELEASES {
-        check(&brew, release, "standalone").await;
-    }
+    check(&brew, &RELEASES, "standalone").await;
 }
 
 #[test]

@@ -64,7 +64,7 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     for table in &tables {
         table.assert_preserved().await;
     }
-    json_fields::check(brew, release, "stopped").await;
+    json_fields::check(brew, &[release], "stopped").await;
 
     let services = start_shop(brew, release).await;
     until("orders 9 to 12 finish without an operator", async || {
@@ -81,7 +81,7 @@ async fn upgrade(brew: &mut Brew, release: &str) {
     assert_eq!(retry["order_id"], "order-2", "the baseline's idempotency key returns the same order");
     // Check the JSON output of the commands that need a running shop. One of them is `brewctl load`, which places two
     // new orders and waits for them to finish.
-    json_fields::check(brew, release, "running").await;
+    json_fields::check(brew, &[release], "running").await;
     assert_eq!(column(ORDERS, "select status from orders where id > 12").await, ["completed"; 2]);
     assert_eq!(brew.json("dlq list").await, json!([]));
     assert_eq!(brew.json("outbox parked").await, json!([]));
