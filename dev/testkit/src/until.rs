@@ -3,19 +3,21 @@
 use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Polls `condition` until it returns a value, and returns that value.
 ///
 /// # Panics
 /// Panics if there is no value within a minute. The message includes `what`.
 pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
+    let started = Instant::now();
     loop {
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited {DEADLINE:?} for: {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        assert!(started.elapsed() < DEADLINE, "waited {DEADLINE:?} for: {what}");
+        // Most conditions open a connection or run a program. Polling them often would keep a core busy.
+        tokio::time::sleep((started.elapsed() / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }
 }
