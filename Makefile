@@ -28,10 +28,11 @@ build: ## Build everything
 demo: build ## Crash a publisher and check that no event is lost (uses temporary servers)
 	@$(BREW) demo
 
+BREW_TESTS := quick
 test: ## Run the main test suite on a temporary Postgres and Kafka
 	@$(CARGO) build $(TESTED) --bins
 	@$(CARGO) test $(TESTED) --no-run
-	@CARGO=$(CARGO) $(BREW) local run --profile test --fast --jaeger -- dev/test.sh $(TESTED)
+	@CARGO=$(CARGO) BREW_TESTS=$(BREW_TESTS) $(BREW) local run --profile test --fast --jaeger -- dev/test.sh $(TESTED)
 
 ##@ Local servers
 
@@ -168,6 +169,9 @@ k8s-down: ## Delete the namespace and everything in it
 test-unit: ## Run the tests that need no server
 	@$(CARGO) test $(TESTED) --lib
 
+test-slow: ## Run the tests that `make test` leaves out (dev/slow_tests.txt)
+	@$(MAKE) test BREW_TESTS=slow
+
 test-cli: ## Run only the lab, storm and benchmark tests of the brew command
 	@$(CARGO) build $(TESTED) --bins
 	@$(BREW) local run --profile test --fast --jaeger -- $(CARGO) test $(TESTED) --test cli
@@ -177,9 +181,10 @@ test-console: $(VENV)/ready ## Test the web console in Chromium; SCREENSHOTS=<fo
 	@BREW=$(BREW) $(BREW) local run --profile console --fast -- $(VENV)/python crates/brew-console/tests/browser.py
 
 # BREW_FAULT_SEED repeats a run's random choices. BREW_FAULT_ROUNDS sets the number of rounds.
+# FAULTS selects the tests whose names contain one of its words.
 test-faults: ## Run the slow tests that kill, freeze and disconnect publishers and brokers
 	@$(CARGO) build $(TESTED) --bins
-	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2
+	@$(BREW) local run --profile test-faults --fast -- $(CARGO) test $(TESTED) --test faults -- --nocapture --test-threads 2 $(FAULTS)
 
 test-postgres: ## Run the outbox, relay, inbox and publisher suites on Postgres 14, 16 and 18 (needs micromamba)
 	@$(CARGO) build $(TESTED) --bins
@@ -194,8 +199,12 @@ test-operations: $(CONDA_POSTGRES)/14/bin/postgres $(CONDA_POSTGRES)/18/bin/post
 	@BREW_OLD_POSTGRES_BIN=$(CONDA_POSTGRES)/14/bin BREW_NEW_POSTGRES_BIN=$(CONDA_POSTGRES)/18/bin $(addprefix BREW_CELLS=,$(CELLS)) \
 	    $(BREW) local run --profile operations --fast -- $(CARGO) test $(TESTED) --test administration -- --nocapture --test-threads 1
 
-test-compat: build ## Check the library APIs, a rolling upgrade and a rollback against version 1.1.0
+test-compat: test-api test-rolling ## Check the library APIs, a rolling upgrade and a rollback against version 1.1.0
+
+test-api: ## Check only the library APIs (needs cargo-semver-checks)
 	@CARGO=$(CARGO) dev/compat/semver.sh
+
+test-rolling: build ## Check only the rolling upgrade and the rollback
 	@CARGO=$(CARGO) dev/compat/rolling.sh
 
 PARTS ?= archive install library crates chart

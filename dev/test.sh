@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs the tests of `cargo test ARGUMENT...` side by side. `make test` calls it inside `brew local run`.
+# BREW_TESTS selects the tests of slow_tests.txt (`slow`), or all the others (`quick`).
 #
 # Each worker has its own Postgres and Kafka, and runs one test at a time on them. Threads of one test binary cannot do
 # that: the shop's names are fixed, and an open transaction delays every relay on its server.
@@ -10,8 +11,12 @@ SELF=$(realpath "$0")
 
 # Cargo calls this with each test binary, in the folder of the binary's package.
 list() {
-    local name
+    local name slow speed
+    slow=$(grep '^[a-z]' "${SELF%/*}/slow_tests.txt" | paste -sd '|' -)
     "$1" --list --format terse | while read -r name; do
+        speed=quick
+        [[ $name =~ ^($slow) ]] && speed=slow
+        [[ $speed == "$BREW_TESTS" ]] || continue
         printf '%s\t%s\t%s\n' "$PWD" "$1" "${name%: test}"
     done
 }
@@ -19,6 +24,8 @@ list() {
 work() {
     local folder binary name log result
     local number=0
+    # No test needs a public certificate authority, and loading them in every process takes a tenth of the CPU time.
+    export SSL_CERT_FILE=/dev/null
     while IFS=$'\t' read -r folder binary name; do
         number=$((number + 1))
         # Only one worker can create the folder.
@@ -50,7 +57,7 @@ run() {
     rm -rf "$RESULTS"
     mkdir "$RESULTS"
     touch "$RESULTS/summary"
-    "$CARGO" test --quiet "$@" --doc
+    [[ $BREW_TESTS == slow ]] || "$CARGO" test --quiet "$@" --doc
     "$CARGO" test --quiet "$@" --tests --config "target.'cfg(all())'.runner = ['''$SELF''', 'list']" >"$RESULTS/tests"
 
     local worker
