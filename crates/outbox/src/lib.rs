@@ -20,6 +20,7 @@ mod install;
 pub mod internal;
 mod lane;
 mod maintenance;
+mod pgoutput;
 mod replicas;
 mod requeue_scan;
 mod session;
@@ -28,6 +29,7 @@ pub mod shared;
 mod statements;
 mod tls;
 mod wake;
+mod wal;
 
 pub use admin::{
     control::{enable_binary, pause},

@@ -1,18 +1,17 @@
 //! Decodes outbox rows from pgoutput's Relation and Insert messages, with values in binary format.
-//!
-//! See "Logical Replication Message Formats" in the Postgres manual.
 
 use std::ops::Range;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use serde_json::value::RawValue;
-use time::{Duration, OffsetDateTime, macros::datetime};
+use time::{Duration, OffsetDateTime};
 use uuid::Uuid;
 
-use crate::{Error, PendingRow, claim::parse_headers};
-
-/// Postgres encodes a timestamp as the microseconds since this time.
-pub(super) const POSTGRES_EPOCH: OffsetDateTime = datetime!(2000-01-01 00:00 UTC);
+use crate::{
+    Error, PendingRow,
+    claim::parse_headers,
+    pgoutput::{BINARY, POSTGRES_EPOCH, Relation, value_ranges},
+};
 
 /// One inserted row, decoded from the WAL.
 #[derive(Debug, Clone)]
@@ -98,27 +97,11 @@ pub(super) struct Columns {
 
 /// Reads a Relation message: the relation's id, and its columns if it is the outbox.
 pub(super) fn relation(data: &Bytes) -> Result<(u32, Option<Columns>), Error> {
-    let mut rest = data.clone();
-    let read = |rest: &mut Bytes| -> Option<(u32, String, Vec<String>)> {
-        rest.try_get_u8().ok()?;
-        let id = rest.try_get_u32().ok()?;
-        c_string(rest)?;
-        let name = c_string(rest)?;
-        rest.try_get_u8().ok()?;
-        let count = rest.try_get_u16().ok()?;
-        let columns = (0..count).map(|_| {
-            rest.try_get_u8().ok()?;
-            let name = c_string(rest)?;
-            rest.try_get_u64().ok()?;
-            Some(name)
-        });
-        Some((id, name, columns.collect::<Option<_>>()?))
-    };
-    let (id, name, columns) = read(&mut rest).ok_or(Error::Decode("malformed Relation message"))?;
+    let Relation { id, name, columns, .. } = Relation::parse(data)?;
     if name != "outbox" {
         return Ok((id, None));
     }
-    let find = |name| columns.iter().position(|column| column == name);
+    let find = |name| columns.iter().position(|column| column.name == name);
     let position = |name| find(name).ok_or(Error::Decode("a column is missing"));
     let columns = Columns {
         count: columns.len(),
@@ -136,14 +119,10 @@ pub(super) fn relation(data: &Bytes) -> Result<(u32, Option<Columns>), Error> {
     Ok((id, Some(columns)))
 }
 
-/// Reads the relation id of an Insert message.
-pub(super) fn relation_id(data: &Bytes) -> Option<u32> {
-    data.get(1..5)?.try_into().ok().map(u32::from_be_bytes)
-}
-
 /// Reads an Insert message of transaction `xid`.
 pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change, Error> {
-    let values = value_ranges(&data, columns.count).ok_or(Error::Decode("malformed Insert message"))?;
+    let values =
+        value_ranges(&data, columns.count, BINARY).ok_or(Error::Decode("malformed Insert message"))?;
     let value = |column: usize| {
         values.get(column).cloned().flatten().ok_or(Error::Decode("a value is null or was not sent"))
     };
@@ -187,30 +166,6 @@ pub(super) fn insert(data: Bytes, columns: &Columns, xid: u32) -> Result<Change,
     })
 }
 
-/// Returns the byte range of each value in an Insert message. A null value has no range.
-fn value_ranges(data: &Bytes, count: usize) -> Option<Vec<Option<Range<usize>>>> {
-    let mut rest = data.get(5..)?;
-    if rest.try_get_u8().ok()? != b'N' || usize::from(rest.try_get_u16().ok()?) != count {
-        return None;
-    }
-    let mut values = Vec::with_capacity(count);
-    for _ in 0..count {
-        values.push(match rest.try_get_u8().ok()? {
-            b'n' => None,
-            b'b' => {
-                let length = usize::try_from(rest.try_get_u32().ok()?).ok()?;
-                let start = data.len() - rest.len();
-                rest = rest.get(length..)?;
-                Some(start..start + length)
-            }
-            // No other kind of value is expected. The connection requests binary values, and an insert has no unchanged
-            // TOAST values.
-            _ => return None,
-        });
-    }
-    Some(values)
-}
-
 /// Computes `coalesce(payload ->> 'type', 'unknown')`, as `fetch_pending.sql` does.
 fn payload_type(payload: &[u8]) -> String {
     #[derive(serde::Deserialize)]
@@ -226,14 +181,6 @@ fn payload_type(payload: &[u8]) -> String {
     }
 }
 
-/// Reads a null-terminated string.
-fn c_string(rest: &mut Bytes) -> Option<String> {
-    let end = rest.iter().position(|byte| *byte == 0)?;
-    let text = String::from_utf8(rest.split_to(end).to_vec()).ok()?;
-    rest.advance(1);
-    Some(text)
-}
-
 /// Decodes a Relation message and the Insert message that follows it.
 #[cfg(any(test, fuzzing))]
 pub fn decode_pair(relation_bytes: &[u8], insert_bytes: &[u8]) -> Option<Change> {
@@ -245,8 +192,10 @@ pub fn decode_pair(relation_bytes: &[u8], insert_bytes: &[u8]) -> Option<Change>
 mod tests {
     use bytes::BufMut;
     use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
+    use time::macros::datetime;
 
     use super::*;
+    use crate::pgoutput::relation_id;
 
     const NAMES: [&str; 10] = [
         "id",
