@@ -7,8 +7,9 @@ use messaging::Tally;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Options, serve_with,
-    settings::{Settings, load_all},
+    Error, Options,
+    internal::{Config, run},
+    settings::Settings,
 };
 
 /// Loads the settings from the defaults, `file` and the environment.
@@ -19,6 +20,29 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     let (settings, security) = load_all(file)?;
     security.require_off()?;
     Ok(settings)
+}
+
+/// Loads the settings from the defaults, `file` and the environment. Unlike [`load`], it also returns the `[auth]` and
+/// `[tls]` tables.
+///
+/// # Errors
+/// Returns an error that lists every unknown key and invalid value.
+pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
+    Config::load(file).map(|config| (config.base, config.security))
+}
+
+/// Runs the service until `shutdown`, and counts the consumed events in `tally`.
+///
+/// # Errors
+/// Returns an error if a setting is invalid or a task fails.
+pub async fn serve_with(
+    settings: Settings,
+    guard: Guard,
+    options: Options,
+    tally: Arc<Tally>,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
+    run(Config { base: settings, security: auth::Options::default() }, guard, options, tally, shutdown).await
 }
 
 /// Runs the service until `shutdown`, and counts the consumed events in `tally`.

@@ -1,6 +1,8 @@
 //! inventory-service reserves stock for orders, then commits or releases it. Each order event takes effect once, and
 //! the result is published as a stock event.
 
+#[doc(hidden)]
+pub mod internal;
 pub mod settings;
 
 pub mod domain;
@@ -14,7 +16,7 @@ mod error;
 mod grpc;
 mod serve;
 
-pub use compat::serve;
+pub use compat::{serve, serve_with};
 pub use error::Error;
-pub use serve::{Options, serve_with};
+pub use serve::Options;
 pub use store::migrations;

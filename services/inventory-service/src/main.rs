@@ -3,7 +3,11 @@
 use std::sync::Arc;
 
 use clap::Parser;
-use inventory_service::{Options, migrations, serve_with, settings};
+use inventory_service::{
+    Options,
+    internal::{Config, run},
+    migrations,
+};
 use shop_service::Program;
 
 /// Uses jemalloc for speed. The allocator matters here, because each consumed record needs about 30 small allocations.
@@ -32,7 +36,8 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let (settings, security) = settings::load_all(args.common.config.as_deref())?;
+    let config = Config::load(args.common.config.as_deref())?;
+    let settings = &config.base;
     let program = Program {
         name: "inventory-service",
         database: settings.database.clone(),
@@ -41,9 +46,9 @@ async fn main() -> anyhow::Result<()> {
         drain_grace_ms: settings.drain_grace_ms,
     };
     let serve = async |shutdown| {
-        let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
+        let guard = auth::Guard::for_listener(&config.security, config.base.grpc.address).await?;
         let options = Options { exit_when_idle: args.exit_when_idle, print_records: args.print_records };
-        Ok(serve_with(settings, guard, options, Arc::default(), shutdown).await?)
+        Ok(run(config, guard, options, Arc::default(), shutdown).await?)
     };
     program.run(args.common, serve).await
 }

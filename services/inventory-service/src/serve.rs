@@ -13,7 +13,7 @@ use shop_service::{Apply, Service, Subscription, serve_grpc};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, app::Rebuilder, consumer::Handler, grpc::Inventory, settings::Settings};
+use crate::{Error, app::Rebuilder, consumer::Handler, grpc::Inventory, internal::Config};
 
 /// The options that come from the command line.
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,16 +25,14 @@ pub struct Options {
 }
 
 /// Runs the service until `shutdown`, and counts the consumed events in `tally`.
-///
-/// # Errors
-/// Returns an error if a setting is invalid or a task fails.
-pub async fn serve_with(
-    settings: Settings,
+pub async fn run(
+    config: Config,
     guard: Guard,
     options: Options,
     tally: Arc<Tally>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    let settings = config.base;
     let listener = TcpListener::bind(settings.grpc.address).await?;
     let mut service = Service::start(&settings.database, &settings.admin, &settings.outbox, shutdown).await?;
     let (db, stop, topic) = (service.db.clone(), service.stop.clone(), settings.topics.inventory);

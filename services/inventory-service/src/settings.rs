@@ -1,12 +1,12 @@
 //! The service's settings.
 
-use std::{net::SocketAddr, path::Path};
+use std::net::SocketAddr;
 
 use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use serde::Deserialize;
 
-pub use crate::compat::load;
+pub use crate::compat::{load, load_all};
 
 /// The settings of inventory-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
@@ -48,13 +48,4 @@ pub struct Grpc {
 pub struct Topics {
     /// The topic for stock events.
     pub inventory: String,
-}
-
-/// Loads the settings from the defaults, `file` and the environment. Unlike [`load`], it also returns the `[auth]` and
-/// `[tls]` tables.
-///
-/// # Errors
-/// Returns an error that lists every unknown key and invalid value.
-pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
-    auth::load(include_str!("../config/default.toml"), file)
 }

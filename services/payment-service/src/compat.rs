@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error,
     domain::{Impossible, Next, Payment},
-    serve_with,
-    settings::{Settings, load_all},
+    internal::{Config, run},
+    settings::Settings,
 };
 
 /// Loads the settings from the defaults, `file` and the environment.
@@ -21,6 +21,23 @@ pub fn load(file: Option<&Path>) -> Result<Settings, settings::Error> {
     let (settings, security) = load_all(file)?;
     security.require_off()?;
     Ok(settings)
+}
+
+/// Loads the settings from the defaults, `file` and the environment, together with the authentication and TLS settings
+/// in `[auth]` and `[tls]`.
+///
+/// # Errors
+/// Returns an error that lists every unknown key and invalid value.
+pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
+    Config::load(file).map(|config| (config.base, config.security))
+}
+
+/// Runs the service until `shutdown`, with the authentication and TLS that `guard` provides.
+///
+/// # Errors
+/// Returns an error if a setting is invalid or a task fails.
+pub async fn serve_with(settings: Settings, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
+    run(Config { base: settings, security: auth::Options::default() }, guard, shutdown).await
 }
 
 /// Runs the service until `shutdown`.

@@ -1,6 +1,8 @@
 //! payment-service authorizes, captures, voids and refunds the payments of orders. It calls the payment provider
 //! outside of any database transaction.
 
+#[doc(hidden)]
+pub mod internal;
 pub mod settings;
 
 pub mod domain;
@@ -17,7 +19,6 @@ mod grpc;
 mod serve;
 mod worker;
 
-pub use compat::serve;
+pub use compat::{serve, serve_with};
 pub use error::Error;
-pub use serve::serve_with;
 pub use store::migrations;

@@ -1,7 +1,10 @@
 //! The `payment-service` program.
 
 use clap::Parser;
-use payment_service::{migrations, serve_with, settings};
+use payment_service::{
+    internal::{Config, run},
+    migrations,
+};
 use shop_service::Program;
 
 /// Takes payments for orders. Each call to the payment provider is stored before it is sent. A call that gets no
@@ -19,7 +22,8 @@ struct Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let (settings, security) = settings::load_all(args.common.config.as_deref())?;
+    let config = Config::load(args.common.config.as_deref())?;
+    let settings = &config.base;
     let program = Program {
         name: "payment-service",
         database: settings.database.clone(),
@@ -28,8 +32,8 @@ async fn main() -> anyhow::Result<()> {
         drain_grace_ms: settings.drain_grace_ms,
     };
     let serve = async |shutdown| {
-        let guard = auth::Guard::for_listener(&security, settings.grpc.address).await?;
-        Ok(serve_with(settings, guard, shutdown).await?)
+        let guard = auth::Guard::for_listener(&config.security, config.base.grpc.address).await?;
+        Ok(run(config, guard, shutdown).await?)
     };
     program.run(args.common, serve).await
 }

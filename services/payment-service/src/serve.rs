@@ -20,14 +20,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error, app::Rebuilder, circuit::Circuit, consumer::Handler, gateway::Gateway, grpc::Payments,
-    settings::Settings, store::calls::oldest_age_s, worker::Worker,
+    internal::Config, store::calls::oldest_age_s, worker::Worker,
 };
 
 /// Runs the service until `shutdown`, with the authentication and TLS that `guard` provides.
-///
-/// # Errors
-/// Returns an error if a setting is invalid or a task fails.
-pub async fn serve_with(settings: Settings, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
+pub async fn run(config: Config, guard: Guard, shutdown: CancellationToken) -> Result<(), Error> {
+    let settings = config.base;
     let timeout = Duration::from_millis(settings.gateway.timeout_ms);
     let key_retention = Duration::from_millis(settings.gateway.key_retention_ms);
     let gateway = Gateway::new(&settings.gateway.url, timeout, key_retention)?;

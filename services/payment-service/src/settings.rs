@@ -1,12 +1,12 @@
 //! The service's settings.
 
-use std::{net::SocketAddr, num::NonZeroU64, path::Path};
+use std::{net::SocketAddr, num::NonZeroU64};
 
 use messaging::{ConsumerOptions, KafkaOptions};
 use runtime::AdminOptions;
 use serde::Deserialize;
 
-pub use crate::compat::load;
+pub use crate::compat::{load, load_all};
 
 /// The settings of payment-service. `config/default.toml` describes each key.
 #[derive(Debug, Clone, Deserialize)]
@@ -75,13 +75,4 @@ pub struct Gateway {
 pub struct Topics {
     /// The topic for payment events.
     pub payments: String,
-}
-
-/// Loads the settings from the defaults, `file` and the environment, together with the authentication and TLS settings
-/// in `[auth]` and `[tls]`.
-///
-/// # Errors
-/// Returns an error that lists every unknown key and invalid value.
-pub fn load_all(file: Option<&Path>) -> Result<(Settings, auth::Options), settings::Error> {
-    auth::load(include_str!("../config/default.toml"), file)
 }
