@@ -41,6 +41,11 @@ impl Gate {
         Self { db, permits, max_connections, timeout: Duration::from_millis(options.acquire_timeout_ms) }
     }
 
+    /// Creates a gate that admits one caller at a time.
+    pub(crate) fn single(db: DatabaseConnection, options: &Options) -> Self {
+        Self { permits: Arc::new(Semaphore::new(1)), ..Self::new(db, options) }
+    }
+
     /// Waits for a permit and an open connection. Requests are admitted in order of arrival.
     ///
     /// This is cancellation safe: a connection attempt that has started continues in the background.

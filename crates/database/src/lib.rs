@@ -235,9 +235,13 @@ pub fn pinger(db: DatabaseConnection, options: &Options) -> impl Fn() -> PingFut
     let wait = Duration::from_millis(options.acquire_timeout_ms);
     let needs_primary =
         options.url.expose_secret().parse().is_ok_and(|url: ConnectionString| url.needs_primary());
+    // Without the gate, every check that timed out would abandon its connection attempt.
+    let gate = std::sync::Arc::new(Gate::single(db.clone(), options));
     move || {
         let db = db.clone();
+        let gate = gate.clone();
         let ping = async move {
+            let _permit = gate.enter().await?;
             if !needs_primary {
                 return db.ping().await;
             }
