@@ -24,8 +24,12 @@ list() {
 work() {
     local folder binary name log result
     local number=0
-    # No test needs a public certificate authority, and loading them in every process takes a tenth of the CPU time.
-    export SSL_CERT_FILE=/dev/null
+    # No test needs a public certificate authority, and loading all in every process takes a tenth of the CPU time.
+    local authorities=/etc/ssl/certs/ca-certificates.crt
+    if [[ -r $authorities ]]; then
+        export SSL_CERT_FILE=$RESULTS/authority-$$.pem
+        sed '/END CERTIFICATE/q' "$authorities" >"$SSL_CERT_FILE"
+    fi
     while IFS=$'\t' read -r folder binary name; do
         number=$((number + 1))
         # Only one worker can create the folder.
@@ -45,9 +49,10 @@ work() {
 }
 
 run() {
-    # More workers than cores starve the tests' own brokers. Each worker also needs about 1 GB of memory.
+    # More workers than cores starve the slow tests' own brokers. Each worker also needs about 1 GB of memory.
     local cores
     cores=$(nproc)
+    [[ $BREW_TESTS == slow ]] || cores=$((cores + 1))
     local workers=${BREW_TEST_WORKERS:-$((cores < 4 ? cores : 4))}
     # The workers cannot share the servers that these variables name.
     [[ -z ${DATABASE_URL:-}${KAFKA_BROKERS:-} ]] || workers=1
