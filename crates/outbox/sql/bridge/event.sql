@@ -11,6 +11,16 @@ declare
 begin
     begin
 {map}
+        -- These are the limits of outbox_append_bytes and outbox_check_size, which would fail the writer.
+        if octet_length(brew_bytes) > 700000 then
+            raise exception 'the event has % bytes, but the outbox accepts at most 700000', octet_length(brew_bytes);
+        end if;
+        brew_text := concat(brew_payload, brew_headers);
+        if octet_length(brew_text) > 6000000
+           or least(octet_length(brew_text), pg_column_size(brew_payload #> '{{}}') + pg_column_size(brew_headers)) > 966384
+        then
+            raise exception 'the event has % bytes, but the outbox accepts at most 966384', octet_length(brew_text);
+        end if;
     exception when others then
         -- The mapping can fail before it has evaluated --pending, as it does after the table was renamed.
         brew_cause := sqlerrm;
@@ -51,11 +61,6 @@ begin
         return;
     end;
 
-    if octet_length(brew_bytes) > 700000 then
-        raise exception using errcode = 'check_violation', message = format(
-            'the event with the key "%s" in %s has %s bytes, but Brew''s outbox accepts at most 700000',
-            brew_key, {table_literal}, octet_length(brew_bytes));
-    end if;
     if brew_topic is not null then
         return next;
     end if;

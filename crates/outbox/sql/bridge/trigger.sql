@@ -62,7 +62,9 @@ begin
         -- and so needs no transaction id.
         begin
 {map}
-            brew_is_mapped := brew_bytes is null or octet_length(brew_bytes) <= 700000;
+            -- `_event` parks an event that is too large. The outbox does not check one below 1,000 bytes.
+            brew_is_mapped := brew_topic is null or pg_column_size(brew_payload) + pg_column_size(brew_headers) <= 1000
+                or octet_length(concat(brew_payload, brew_headers)) <= 900000;
         exception when others then
             null;
         end;

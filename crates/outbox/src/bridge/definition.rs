@@ -6,7 +6,7 @@ use super::Mapping;
 
 /// Increase this number whenever a template in `sql/bridge/` changes. A release then leaves the bridges of a later
 /// release alone.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 /// In the trigger function's body, the definition follows this text as one line of JSON. A dump can omit an SQL
 /// `COMMENT`, but not a function's body.
 const MARKER: &str = "-- Generated from: ";

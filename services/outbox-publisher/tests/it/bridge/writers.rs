@@ -135,17 +135,22 @@ async fn bridge_publishes_each_pending_row_regardless_of_how_it_was_inserted() {
 }
 
 #[tokio::test]
-async fn insert_into_a_bridged_table_fails_only_if_the_event_exceeds_the_size_limit() {
+async fn bridge_parks_an_event_above_the_size_limit_and_lets_its_writer_commit() {
     let fixture = Bridged::new(POLLED_TABLE).await;
     let client = fixture.database.client().await;
     for (payload, fits, limit) in
-        [("body", 950_000, "at most 966384 bytes"), ("\"body #>> '{}'\"", 700_000, "at most 700000")]
+        [("body", 950_000, "at most 966384"), ("\"body #>> '{}'\"", 700_000, "at most 700000")]
     {
         fixture.run(&BRIDGE_POLLED.replace("body", payload)).await.unwrap();
-        let insert = "insert into events (key, body) values ('k', to_jsonb(repeat('x', $1)))";
-        client.execute(insert, &[&fits]).await.unwrap();
-        let error = client.execute(insert, &[&(fits + 20_000)]).await.unwrap_err();
-        assert!(error.as_db_error().unwrap().to_string().contains(limit), "{error:?}");
+        let insert = "insert into events (key, body) values ($2, to_jsonb(repeat('x', $1)))";
+        client.execute(insert, &[&fits, &"k"]).await.unwrap();
+        client.execute(insert, &[&(fits + 20_000), &limit]).await.unwrap();
+        fixture.drain().await;
+        let parked = outbox::parked(&fixture.outbox().await, 0, 10).await.unwrap();
+        assert!(
+            parked.iter().any(|row| row.aggregate_id == limit && row.reason.contains(limit)),
+            "{parked:?}"
+        );
     }
     let sizes: Vec<usize> = fixture.drain().await.iter().map(|record| record.payload.len()).collect();
     assert_eq!(sizes, [950_002, 700_000]);
@@ -156,6 +161,6 @@ async fn insert_into_a_bridged_table_fails_only_if_the_event_exceeds_the_size_li
         .execute("alter table events add notes text; insert into events (notes) values (repeat('é', 600000))")
         .await;
     let saved = "select length(string_agg(payload #>> '{}', '' order by id)::json ->> 'notes')::bigint
-                   from brew.outbox where topic = '(unmapped)'";
+                   from brew.outbox where aggregate_id ~ '^unmapped'";
     assert_eq!(fixture.database.number(saved).await, 600_000);
 }
