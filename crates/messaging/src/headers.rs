@@ -13,17 +13,42 @@ pub struct Headers {
     bytes: usize,
     /// Whether the tombstone header is present. If so, an empty record value is sent as null.
     pub(crate) is_tombstone: bool,
+    /// This is here because a new field in `Record` would break users' struct literals.
+    pub(crate) exact: Option<Exact>,
+}
+
+/// The parts of another producer's record that `Record` cannot express.
+#[derive(Debug, Clone, Copy)]
+pub struct Exact {
+    /// The record's timestamp, as a Unix time.
+    pub timestamp_ms: i64,
+    /// If set, `Record::key` only chooses the partition.
+    pub has_null_key: bool,
+    /// If set, `Record::payload` is ignored.
+    pub has_null_value: bool,
+}
+
+impl From<Exact> for Headers {
+    fn from(exact: Exact) -> Self {
+        Self { exact: Some(exact), ..Self::default() }
+    }
 }
 
 impl Headers {
     /// Appends a header.
     #[must_use]
     pub fn with(self, name: &str, value: impl AsRef<[u8]>) -> Self {
-        let value = value.as_ref();
+        self.with_nullable(name, Some(value.as_ref()))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_nullable(self, name: &str, value: Option<&[u8]>) -> Self {
         let list = self.list.unwrap_or_else(|| OwnedHeaders::new_with_capacity(INITIAL_CAPACITY));
         Self {
-            list: Some(list.insert(Header { key: name, value: Some(value) })),
-            bytes: self.bytes + name.len() + value.len(),
+            list: Some(list.insert(Header { key: name, value })),
+            bytes: self.bytes + name.len() + value.map_or(0, <[u8]>::len),
+            exact: self.exact,
             is_tombstone: self.is_tombstone || name == events::header::TOMBSTONE,
         }
     }

@@ -18,6 +18,8 @@ mod embedded;
 mod end_offsets;
 mod group;
 mod headers;
+#[doc(hidden)]
+pub mod internal;
 mod login;
 mod options;
 mod partition;

@@ -161,7 +161,9 @@ impl KafkaOptions {
         self.client.iter().filter_map(|(key, value)| Some((property(key)?, value.expose_secret())))
     }
 
-    pub(crate) fn value_of(&self, wanted: &str) -> Option<&str> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn value_of(&self, wanted: &str) -> Option<&str> {
         self.properties().find(|(name, _)| name == wanted).map(|(_, value)| value)
     }
 

@@ -34,7 +34,7 @@ use rdkafka::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::Instant};
 
-use crate::{Error, Headers, KafkaOptions, Partitioner, login::Login};
+use crate::{Error, Headers, KafkaOptions, Partitioner, headers::Exact, login::Login};
 
 pub use acks::Ack;
 use acks::Acks;
@@ -235,7 +235,7 @@ impl Producer {
             }
             let sent = phase.positions.iter().filter_map(|position| targets[*position]);
             let ack_timeout = phase.alone.then(|| self.ack_timeout(sent));
-            let enqueued = self.enqueue(&mut records, &phase.positions, &mut faults);
+            let enqueued = self.enqueue(&mut records, &targets, &phase.positions, &mut faults);
             let waited = self.wait_for_acks(deadline, ack_timeout).await;
             outcome.acks = self.acks.snapshot();
             outcome.failure = self.check_phase(&targets, &outcome.acks, enqueued.and(waited).err());
@@ -327,6 +327,7 @@ impl Producer {
     fn enqueue(
         &self,
         records: &mut [Record<'_>],
+        targets: &[Option<TopicPartition>],
         positions: &[usize],
         faults: &mut BTreeMap<usize, RefusedReason>,
     ) -> Result<(), ProducerFailure> {
@@ -340,7 +341,9 @@ impl Producer {
                 self.acks.abandon(*position);
                 continue;
             }
-            let Err((error, _)) = self.client.send(base_record(record, *position, timestamp_ms)) else {
+            let Err((error, _)) =
+                self.client.send(base_record(record, targets[*position], *position, timestamp_ms))
+            else {
                 fail::fail_point!("producer-enqueued", |_| std::process::abort());
                 continue;
             };
@@ -412,10 +415,21 @@ async fn close_when_dropped(
 /// It is a parameter so that the caller can read the clock once for a whole group of records.
 fn base_record<'a>(
     record: &mut Record<'a>,
+    target: Option<TopicPartition>,
     position: usize,
     timestamp_ms: i64,
 ) -> BaseRecord<'a, [u8], [u8], usize> {
-    let base = BaseRecord::with_opaque_to(record.topic, position).key(record.key).timestamp(timestamp_ms);
-    let payload = Some(record.payload).filter(|payload| !(payload.is_empty() && record.headers.is_tombstone));
-    BaseRecord { payload, headers: std::mem::take(&mut record.headers).into_list(), ..base }
+    let exact = record.headers.exact.unwrap_or(Exact {
+        timestamp_ms,
+        has_null_key: false,
+        has_null_value: record.payload.is_empty() && record.headers.is_tombstone,
+    });
+    BaseRecord {
+        key: (!exact.has_null_key).then_some(record.key),
+        payload: (!exact.has_null_value).then_some(record.payload),
+        // librdkafka would choose a random partition for a null key, but the phases must know the partition.
+        partition: target.filter(|_| exact.has_null_key).and_then(|target| target.partition.try_into().ok()),
+        headers: std::mem::take(&mut record.headers).into_list(),
+        ..BaseRecord::with_opaque_to(record.topic, position).timestamp(exact.timestamp_ms)
+    }
 }
