@@ -63,7 +63,8 @@ create table if not exists outbox_shard (
     -- Increases when rows become pending again. The CDC publisher then finds those rows by querying the outbox table.
     epoch    bigint  not null default 0,
     -- True while the CDC publisher owns the shard. Publishers in polling mode do not lock such a shard.
-    streamed boolean not null default false
+    -- Null in connector mode, so that only a publisher that has the connector's file locks the shard.
+    streamed boolean null default false
 );
 
 -- The stored watermark, `low`. Publishers search for pending rows above this id. No row at or below `low` is pending,
@@ -138,7 +139,7 @@ create table if not exists outbox_decisions (
     detail       text        null,
     constraint outbox_decisions_action
         check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                          'enable-binary', 'prune-adopted', 'rename'))
+                          'enable-binary', 'prune-adopted', 'rename', 'accept-gap'))
 );
 
 -- Dropped partitions and their row counts.
@@ -163,7 +164,9 @@ create table if not exists outbox_stream (
     only_row     boolean primary key default true constraint outbox_stream_one_row check (only_row),
     marked_lsn   pg_lsn  null,
     swept_lsn    pg_lsn  null,
-    swept_epochs bigint  not null default 0
+    swept_epochs bigint  not null default 0,
+    -- The slot and the position of connector mode (src/connector/state.rs). Null in the other modes.
+    connector    jsonb   null
 );
 
 -- A function must use the tables of its own schema, also after that schema is renamed or copied. PL/pgSQL resolves
@@ -354,12 +357,17 @@ $$;
 
 -- Rejects a new row that is too large, whether or not its values arrive compressed. `#> '{}'` decompresses a value.
 -- The size as text is limited too, because a jsonb number such as 1e131071 is far longer as text.
+-- The rows that a publisher spills in connector mode have no limit, because their source rows are already committed.
 create or replace function outbox_check_size() returns trigger language plpgsql as $$
 declare
     jsonb_bytes integer := pg_column_size(new.payload #> '{}') + pg_column_size(new.headers #> '{}');
     text_bytes  integer := octet_length(concat(new.payload, new.headers));
 begin
     if new.published_at is null and (least(jsonb_bytes, text_bytes) > 966384 or text_bytes > 6000000) then
+        if new.headers -> 'outbox-spilled' is not null
+           and has_table_privilege(to_regclass(format('%I.outbox_stream', tg_table_schema)), 'update') then
+            return new;
+        end if;
         raise exception using
             errcode = 'check_violation', schema = tg_table_schema, table = tg_table_name, constraint = 'outbox_payload_size',
             message = format('new row for relation "%s" violates check constraint "outbox_payload_size"', tg_table_name),

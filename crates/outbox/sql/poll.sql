@@ -1,6 +1,6 @@
 -- Finds the shards that have pending rows or a retry that is due. Locks no rows and writes nothing.
 -- $1: the lowest watermark of all shards. The search for pending rows starts above this id.
--- $2: only shards whose `streamed` column has this value are returned (true for CDC, false for polling).
+-- $2: only shards whose `streamed` column has this value are returned (see lock_shards.sql).
 with sample as materialized (
     select o.id, o.shard
       from outbox o
@@ -24,7 +24,7 @@ select found.oldest_id,
        array(select s.shard
                from outbox_shard s
               where (found.many or s.shard = any (found.shards) or s.shard = any (retried.shards))
-                and s.streamed = $2::boolean
+                and s.streamed is not distinct from $2::boolean
                 and (select paused_at is null from outbox_control)
               order by s.shard) as shards
   from found, retried

@@ -61,12 +61,14 @@ begin
         alter table if exists outbox_control
             add column if not exists binary_payloads boolean not null default false,
             add column if not exists keep_through_id bigint null;
+        alter table if exists outbox_shard alter streamed drop not null;
+        alter table if exists outbox_stream add column if not exists connector jsonb null;
         alter table if exists outbox_decisions
             add column if not exists detail text null,
             drop constraint if exists outbox_decisions_action,
             add constraint outbox_decisions_action
                 check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                                  'enable-binary', 'prune-adopted', 'rename')) not valid;
+                                  'enable-binary', 'prune-adopted', 'rename', 'accept-gap')) not valid;
         execute :schema;
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then

@@ -1,6 +1,7 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
 pub use crate::{
+    bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
     connection::{connect_as, own_schema},
     install::{
@@ -9,3 +10,8 @@ pub use crate::{
         privileges::{grant_publisher, grant_publisher_sql, missing_grants},
     },
 };
+
+/// The Postgres side of connector mode.
+pub mod connector {
+    pub use crate::connector::*;
+}

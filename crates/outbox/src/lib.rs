@@ -15,6 +15,7 @@ mod cdc;
 mod claim;
 mod compat;
 mod connection;
+mod connector;
 mod install;
 #[doc(hidden)]
 pub mod internal;

@@ -82,9 +82,8 @@ pub struct Session {
     pub(crate) idle_timeout: Duration,
     /// Whether a claim's transaction is open.
     pub(crate) in_claim: bool,
-    /// True if the session claims only the shards that are assigned to CDC, and false if it claims only those assigned
-    /// to polling. The column `outbox_shard.streamed` stores each shard's assignment.
-    pub(crate) streamed: bool,
+    /// The session claims only the shards that have this value in `outbox_shard.streamed`.
+    pub(crate) streamed: Option<bool>,
     /// Whether the connection serves several outboxes in turn. Such a connection has a lock timeout, so that one locked
     /// outbox cannot hold up the others.
     pub(crate) is_shared: bool,
@@ -143,7 +142,7 @@ impl Session {
             begin_sql,
             idle_timeout: options.idle_in_transaction_timeout,
             in_claim: false,
-            streamed: false,
+            streamed: Some(false),
             is_shared,
             scan: Box::default(),
             last_polled_id: None,
@@ -179,7 +178,15 @@ impl Session {
     /// [`Leader`](crate::Leader) may use such a session.
     #[must_use]
     pub fn of_stream(mut self) -> Self {
-        self.streamed = true;
+        self.streamed = Some(true);
+        self
+    }
+
+    /// Makes the session claim the shards of an outbox in connector mode.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_connector(mut self) -> Self {
+        self.streamed = None;
         self
     }
 

@@ -39,6 +39,7 @@ pub trait Decoder {
 }
 
 /// Rows in commit order. [`crate::Batch`] describes the fields.
+#[allow(missing_docs, reason = "see above")]
 pub struct WalBatch<R> {
     pub rows: Vec<R>,
     pub upto: Option<u64>,
@@ -142,7 +143,7 @@ impl<D: Decoder + Default> WalReader<D> {
     }
 
     /// Receives messages until the batch is full or the stream fails. This method is cancellation safe.
-    async fn fill(&mut self, max_rows: usize) {
+    pub async fn fill(&mut self, max_rows: usize) {
         while self.failure.is_none() && !self.is_full(max_rows) {
             let handled = match tokio::task::unconstrained(self.client.recv()).await {
                 Ok(Some(event)) => self.handle_event(event),

@@ -1,6 +1,6 @@
 -- Guesses a mapping for each table with `outbox` in its name, except Brew's own tables and bridged tables. The guess
 -- uses the column names of common outbox libraries. Returns one row per table, with the arguments of
--- `outbox-publisher bridge`.
+-- `outbox-publisher bridge`, and the columns that those arguments do not use.
 with columns as (
     select format('%I.%I', nspname, relname) as source, attnum, quote_ident(attname) as name,
            replace(lower(attname), '_', '') as plain, typcategory::text as category
@@ -35,10 +35,14 @@ rules (rank, flag, names, categories, value) as (values
     (19, '--order-by', 'id', 'N', '%s'),
     (20, '--order-by', '(created|occurred)(at|on)', 'D', '%s')),
 guesses as (
-    select distinct on (source, flag) source, flag, rank, format(value, name) as value
+    select distinct on (source, flag) source, flag, rank, format(value, name) as value,
+           case when value ~ '%s' then name end as used
       from columns join rules on plain ~ ('^(' || names || ')$') and category ~ categories
      order by source, flag, rank, attnum)
-select array['--table', source] || array_agg(word order by rank, position)
+select array['--table', source] || array_agg(word order by rank, position) as arguments,
+       array(select name from columns c
+              where c.source = g.source and array_position(array_agg(g.used), name) is null
+              order by attnum) as unused_columns
   from guesses g, unnest(array[flag, value]) with ordinality as words (word, position)
  -- Suggest --pending, --done and --order-by only together.
  where rank < 12 or (select count(*) = 3 from guesses where source = g.source and rank >= 12)

@@ -15,6 +15,7 @@
 //! repaired.
 
 mod definition;
+pub(crate) mod guess;
 mod mapping;
 pub(crate) mod repair;
 mod script;

@@ -346,6 +346,5 @@ pub(super) async fn count_pending(
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn suggestions(client: &Client) -> Result<Vec<Vec<String>>, Error> {
-    let rows = client.query_typed(include_str!("../../sql/bridge/suggest.sql"), &[]).await?;
-    Ok(rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+    Ok(super::guess::guesses(client).await?.into_iter().map(|guess| guess.arguments).collect())
 }

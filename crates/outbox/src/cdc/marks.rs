@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use futures::future::try_join;
 use time::OffsetDateTime;
-use tokio_postgres::{Client, Statement, types::PgLsn};
+use tokio_postgres::{Client, Row, Statement, types::PgLsn};
 
 use super::Change;
 use crate::{
@@ -22,7 +22,7 @@ const SETTLED: &str = "
        and (published_at is not null or parked_at is not null or discarded_at is not null or held)";
 /// The id of the oldest open transaction.
 const OLDEST_XID: &str = "select pg_snapshot_xmin(pg_current_snapshot())::text::bigint";
-const SNAPSHOT: &str = "
+pub(crate) const SNAPSHOT: &str = "
     select pg_snapshot_xmax(snapshot)::text::bigint as xmax,
            array(select pg_snapshot_xip(snapshot)::text::bigint & 4294967295) as running
       from pg_current_snapshot() snapshot";
@@ -144,10 +144,24 @@ pub(super) async fn settled_keys(client: &Client, keys: &[RowKey]) -> Result<Has
 
 /// Returns the ids of the `rows` whose transactions are not visible yet.
 pub(super) async fn invisible_ids(client: &Client, rows: &[Mark]) -> Result<HashSet<i64>, Error> {
-    let snapshot = client.query_typed_one(SNAPSHOT, &[]).await?;
-    let (xmax, running): (i64, Vec<i64>) = (snapshot.try_get("xmax")?, snapshot.try_get("running")?);
-    let invisible = rows.iter().filter(|row| !precedes(row.xid, xmax) || running.contains(&row.xid.into()));
-    Ok(invisible.map(|row| row.id).collect())
+    let snapshot = Snapshot::from_row(&client.query_typed_one(SNAPSHOT, &[]).await?)?;
+    Ok(rows.iter().filter(|row| !snapshot.sees(row.xid)).map(|row| row.id).collect())
+}
+
+/// The result of [`SNAPSHOT`].
+pub(crate) struct Snapshot {
+    xmax: i64,
+    running: Vec<i64>,
+}
+
+impl Snapshot {
+    pub(crate) fn from_row(row: &Row) -> Result<Self, Error> {
+        Ok(Self { xmax: row.try_get("xmax")?, running: row.try_get("running")? })
+    }
+
+    pub(crate) fn sees(&self, xid: u32) -> bool {
+        precedes(xid, self.xmax) && !self.running.contains(&xid.into())
+    }
 }
 
 /// Whether the 32-bit transaction id `xid` is older than the 64-bit id `other`. Transaction ids wrap around, so the

@@ -13,10 +13,10 @@
 mod changes;
 mod decode;
 mod leader;
-mod marks;
+pub(crate) mod marks;
 mod mode;
 mod setup;
-mod slot;
+pub(crate) mod slot;
 
 pub use changes::{Batch, Changes};
 pub use decode::Change;

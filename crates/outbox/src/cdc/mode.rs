@@ -85,6 +85,9 @@ pub async fn effective_mode(client: &Client) -> Result<(Mode, Option<Error>), Er
 /// error if a query fails.
 pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> Result<bool, Error> {
     if mode == Mode::Cdc {
+        if crate::connector::is_spill(client).await? {
+            return Err(Error::Invalid { field: "the publish mode", rule: "stay polling in connector mode" });
+        }
         // Skip the check for the REPLICATION attribute, because only the publishers need it, and their role may differ
         // from the operator's.
         let setup = check_stream(client).await?;

@@ -31,6 +31,20 @@ pub struct CdcSetup {
 }
 
 impl CdcSetup {
+    /// Reads only the prerequisites that any replication stream has.
+    pub(crate) async fn of_server(client: &Client) -> Result<Self, Error> {
+        let server = client.query_one(include_str!("../../sql/cdc/check_server.sql"), &[]).await?;
+        Ok(Self {
+            wal_level: server.try_get("wal_level")?,
+            user: server.try_get("login")?,
+            may_replicate: server.try_get::<_, Option<bool>>("may_replicate")?.unwrap_or_default(),
+            publication_lacks: None,
+            slot: SlotState::Missing,
+            slot_name: server.try_get("slot_name")?,
+            version: server.try_get("version")?,
+        })
+    }
+
     /// Checks that a replication stream can start. A missing or invalidated slot is acceptable, because the leader
     /// creates a new slot when it starts the stream.
     ///
@@ -70,17 +84,10 @@ impl CdcSetup {
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn check_stream(client: &Client) -> Result<CdcSetup, Error> {
-    let server = client.query_one(include_str!("../../sql/cdc/check_server.sql"), &[]).await?;
-    let slot_name: String = server.try_get("slot_name")?;
-    Ok(CdcSetup {
-        wal_level: server.try_get("wal_level")?,
-        user: server.try_get("login")?,
-        may_replicate: server.try_get::<_, Option<bool>>("may_replicate")?.unwrap_or_default(),
-        publication_lacks: publication_problem(client).await?,
-        slot: slot::state(client, &slot_name).await?,
-        slot_name,
-        version: server.try_get("version")?,
-    })
+    let mut setup = CdcSetup::of_server(client).await?;
+    setup.publication_lacks = publication_problem(client).await?;
+    setup.slot = slot::state(client, &setup.slot_name).await?;
+    Ok(setup)
 }
 
 async fn publication_problem(client: &Client) -> Result<Option<&'static str>, Error> {

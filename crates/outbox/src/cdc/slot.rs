@@ -39,7 +39,7 @@ pub(super) enum IfActive {
     Fail,
 }
 
-pub(super) async fn state(client: &Client, name: &str) -> Result<SlotState, Error> {
+pub(crate) async fn state(client: &Client, name: &str) -> Result<SlotState, Error> {
     let sql = "
         select plugin, database = current_database() as is_local, temporary, wal_status, confirmed_flush_lsn, active_pid
           from pg_replication_slots where slot_name = $1";
@@ -83,13 +83,18 @@ pub(super) async fn ensure_exists(client: &Client, setup: &CdcSetup) -> Result<(
     // Clear `marked_lsn`, the LSN at which the stream would resume, because it belongs to the previous slot. In a
     // copied database, the LSN even refers to another server's WAL.
     client.batch_execute("update outbox_stream set marked_lsn = null").await?;
+    Ok((true, create(client, &setup.slot_name, setup.version).await?))
+}
+
+/// Creates a slot on a server with this `server_version_num`, and returns the LSN from which it can be read.
+pub(crate) async fn create(client: &Client, name: &str, version: i32) -> Result<u64, Error> {
     // Postgres 17 can synchronise the slot to a standby, so that it survives a failover.
-    let failover = if setup.version >= 170_000 { ", failover => true" } else { "" };
+    let failover = if version >= 170_000 { ", failover => true" } else { "" };
     let create = format!("select lsn from pg_create_logical_replication_slot($1, 'pgoutput'{failover})");
-    let rows = query_as_login(client, &create, &[&setup.slot_name]).await?;
+    let rows = query_as_login(client, &create, &[&name]).await?;
     let lsn: PgLsn = rows.first().ok_or(Error::Decode("the new slot has no LSN"))?.try_get("lsn")?;
-    tracing::info!(slot = setup.slot_name, %lsn, "created the replication slot");
-    Ok((true, u64::from(lsn)))
+    tracing::info!(slot = name, %lsn, "created the replication slot");
+    Ok(u64::from(lsn))
 }
 
 /// Creates the slot before the switch to CDC. Creating a slot waits for open transactions, and polling can continue
@@ -115,7 +120,7 @@ pub(super) async fn create_in_advance(client: &Client, setup: &CdcSetup) -> Resu
 /// which waits for open transactions. Without the setting, an abandoned session would keep its locks during that wait,
 /// and then leave an unread slot behind. A failure to apply the setting is only logged, because some operating systems
 /// do not support it.
-pub(super) async fn detect_client_disconnect(client: &Client) {
+pub(crate) async fn detect_client_disconnect(client: &Client) {
     if let Err(error) = configure_session(client, "set client_connection_check_interval = 1000").await {
         tracing::debug!(%error, "failed to set client_connection_check_interval");
     }
@@ -145,7 +150,7 @@ pub(super) async fn drop_if_permitted(client: &Client, if_active: IfActive) -> R
 /// Runs `sql` as the login role, which is also the role of the replication connection. The session's current role may
 /// differ, because a database can be configured to switch every session to the role that owns the tables. The owner
 /// role can neither manage slots nor terminate the replication connection.
-pub(super) async fn query_as_login(
+pub(crate) async fn query_as_login(
     client: &Client,
     sql: &str,
     parameters: &[&(dyn ToSql + Sync)],

@@ -45,5 +45,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0021_check_size_on_insert"),
         migration!("0022_cheaper_append"),
         migration!("0023_follow_the_schema"),
+        migration!("0024_connector_mode"),
     ]
 }

@@ -1,0 +1,96 @@
+//! An operator's decision to continue after a gap.
+
+use database::Decider;
+use tokio_postgres::{Client, error::SqlState, types::PgLsn};
+
+use super::{
+    Definition, Progress,
+    leader::LOCK,
+    not_ready,
+    state::{FOREIGN_SLOT_FIX, State},
+    takeover::{progress_from, require_complete},
+};
+use crate::{
+    CdcSetup, Error, SlotState,
+    cdc::slot::{self, query_as_login},
+};
+
+/// Lets a stopped stream continue, and records that decision. The stream keeps every event that the slot still has,
+/// unless `skips_unread` is set. A missing or lost slot is created again. Returns a description of the gap, or `None`
+/// if there is none.
+pub async fn accept_gap(
+    client: &Client,
+    skips_unread: bool,
+    decider: Decider<'_>,
+) -> Result<Option<String>, Error> {
+    let load = async || {
+        State::load(client).await?.ok_or(Error::Invalid { field: "the outbox", rule: "be in connector mode" })
+    };
+    if !skips_unread && super::status(client).await?.is_some_and(|status| status.problem.is_none()) {
+        return Ok(None);
+    }
+    let name = load().await?.definition.slot;
+    if !crate::connection::configure_session(client, "set lock_timeout = '10s'").await? {
+        return Err(Error::Invalid { field: "the connection", rule: "bypass the pooler" });
+    }
+    // The lock ends with the session. A stopped stream holds it only briefly.
+    if client.execute(&format!("select pg_advisory_lock({LOCK})"), &[&name]).await.is_err() {
+        return Err(not_ready("a publisher is still reading the slot", "stop the publishers first"));
+    }
+    client.batch_execute("set lock_timeout = 0").await?;
+
+    let mut state = load().await?;
+    let mut capture = state.definition.capture(client, &[]).await?;
+    // In another cluster, the stored OIDs may belong to any table.
+    if capture.cluster == state.capture.cluster {
+        capture = state.definition.capture(client, &state.capture.tables).await?;
+    }
+    capture.require_tables()?;
+    require_complete(&capture)?;
+    let slot = slot::state(client, &name).await?;
+    let skipped = skips_unread.then(|| "an operator skipped the unread WAL".to_owned());
+    let Some(cause) = skipped.or(state.find_gap(&slot, &capture)) else { return Ok(None) };
+    let mut gap = state.describe_gap(&cause);
+    let is_undecodable = !skips_unread
+        && matches!(slot, SlotState::Usable { .. })
+        && capture.publication_version != state.capture.publication_version
+        && predates_publication(client, &state.definition).await?;
+    if is_undecodable {
+        gap += "; the unread WAL was skipped, because the publication did not exist for a part of it";
+    }
+    state.progress = match slot {
+        SlotState::Usable { .. } if skips_unread || is_undecodable => {
+            let end = client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
+            progress_from(end.try_get::<_, PgLsn>(0)?.into())
+        }
+        SlotState::Usable { confirmed, .. } if capture.cluster != state.capture.cluster => {
+            progress_from(confirmed)
+        }
+        SlotState::Usable { confirmed, .. } => {
+            Progress { lsn: confirmed.max(state.progress.lsn), ..state.progress }
+        }
+        SlotState::Foreign(_) => return Err(not_ready(cause, FOREIGN_SLOT_FIX)),
+        unusable => {
+            if matches!(unusable, SlotState::Lost(_)) {
+                query_as_login(client, "select pg_drop_replication_slot($1)", &[&name]).await?;
+            }
+            progress_from(slot::create(client, &name, CdcSetup::of_server(client).await?.version).await?)
+        }
+    };
+    let state = serde_json::to_value(State { capture, gap: None, ..state })?;
+    let record = "
+        with stored as (update outbox_stream set connector = $1)
+        insert into outbox_decisions (action, by_whom, why, detail) values ('accept-gap', $2, $3, $4)";
+    client.execute(record, &[&state, &decider.who, &decider.why, &gap]).await?;
+    Ok(Some(gap))
+}
+
+/// Before version 18, Postgres cannot decode a change that was made while the publication did not exist.
+async fn predates_publication(client: &Client, definition: &Definition) -> Result<bool, Error> {
+    let peek = "select count(*) from pg_logical_slot_peek_binary_changes(
+                    $1, null, null, 'proto_version', '1', 'publication_names', quote_ident($2))";
+    match query_as_login(client, peek, &[&definition.slot, &definition.publication]).await {
+        Err(Error::Session(error)) if error.code() == Some(&SqlState::UNDEFINED_OBJECT) => Ok(true),
+        decoded => decoded.map(|_| false),
+    }
+}

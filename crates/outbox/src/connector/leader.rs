@@ -1,0 +1,236 @@
+//! The session of the replica that reads a connector's slot. It holds the slot's advisory lock and makes every write
+//! of the stream. A replica that has lost the lock therefore cannot store a position or spill an event.
+
+use std::time::Duration;
+
+use pgwire_replication::{Lsn, ReplicationConfig};
+use time::OffsetDateTime;
+use tokio::task::JoinSet;
+use tokio_postgres::{Client, Statement, types::PgLsn};
+
+use super::{
+    Definition, Inserted, Progress, Reader, SourceRow, SpillRow, UNKNOWN_KEY, Unsent, not_ready, state::State,
+};
+use crate::{
+    Error, SessionOptions, SlotState,
+    cdc::{
+        marks::{SNAPSHOT, Snapshot},
+        slot,
+    },
+    connection::{RELAY, configure_session, connect_undriven, drive},
+};
+
+/// The advisory lock of the slot `$1`.
+pub(super) const LOCK: &str = "hashtext('brew_connector'), hashtext($1)";
+/// Each buffered message can be a row of any size, so this number bounds the memory.
+const BUFFER_MESSAGES: usize = 32;
+/// Postgres's own limit. The publication can deliver any table's rows.
+const MAX_MESSAGE_BYTES: usize = 1 << 30;
+/// How soon a confirmed LSN is reported to the server.
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Drop the leader after any of its methods has failed.
+pub struct Leader {
+    client: Client,
+    /// Dropping this closes the connection, even during a query.
+    _connection: JoinSet<()>,
+    state: State,
+    observe: Statement,
+    /// The process id of this replica's WAL sender.
+    sender: Option<i32>,
+    /// The spill's pending rows are above this id. `None` while the spill is known to have no unsent row.
+    watermark: Option<i64>,
+}
+
+/// The result of [`Leader::observe`].
+pub struct Visibility {
+    pub is_visible: bool,
+    pub is_paused: bool,
+}
+
+/// A position that Postgres has stored.
+#[derive(Clone, Copy)]
+pub struct Checkpoint {
+    pub lsn: u64,
+    /// An LSN after the commit that stored the position.
+    pub commit_lsn: u64,
+    /// A time before that commit, on the database's clock.
+    pub stored_at: OffsetDateTime,
+}
+
+impl Leader {
+    /// Waits for the slot's lock, and calls `stand_by` each time that another replica has it.
+    pub async fn acquire<F: Future>(
+        options: &SessionOptions,
+        definition: &Definition,
+        stand_by: impl Fn() -> F,
+    ) -> Result<Self, Error> {
+        let (client, connection) = connect_undriven(options, RELAY).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(drive(connection));
+        // The idle timeout takes the lock from a frozen replica. Commits need not wait for a standby, because the
+        // relay confirms a position only after the stream has delivered the commit that stored it.
+        let idle = options.idle_in_transaction_timeout.as_millis();
+        let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
+        if !configure_session(&client, &settings).await? {
+            return Err(not_ready(
+                "connector mode cannot use a pooler",
+                "point direct_url at Postgres itself",
+            ));
+        }
+        super::check_spill_grant(&client).await?;
+        slot::detect_client_disconnect(&client).await;
+        let lock = format!("select pg_try_advisory_lock({LOCK})");
+        while !client.query_one(&lock, &[&definition.slot]).await?.try_get(0)? {
+            stand_by().await;
+        }
+        let state = State::load(&client).await?;
+        let mut state =
+            state.ok_or(Error::Invalid { field: "outbox_stream", rule: "hold the stream's position" })?;
+        if state.definition != *definition {
+            let mut omitted = state.definition.capture(&client, &state.capture.tables).await?.tables;
+            let now = definition.capture(&client, &[]).await?.tables;
+            omitted.retain(|table| !now.contains(table));
+            if !omitted.is_empty() {
+                state
+                    .gap
+                    .get_or_insert("the connector's file no longer captures one of its tables".to_owned());
+            }
+            state.capture.tables.retain(|table| !omitted.contains(table));
+            state.definition = definition.clone();
+        }
+        let observe =
+            format!("select paused_at is not null as is_paused, s.* from outbox_control, ({SNAPSHOT}) s");
+        let observe = client.prepare(&observe).await?;
+        Ok(Self { client, _connection: driver, state, observe, sender: None, watermark: Some(0) })
+    }
+
+    /// Opens the stream at the stored position. Fails while any other session reads the slot.
+    pub async fn open(&mut self, options: &SessionOptions) -> Result<Reader, Error> {
+        self.check().await?;
+        let Definition { slot, publication, .. } = &self.state.definition;
+        let settings = format!(
+            "-c wal_sender_timeout={} -c datestyle=ISO -c timezone=UTC -c bytea_output=hex",
+            options.idle_in_transaction_timeout.as_millis()
+        );
+        let configure = |config: ReplicationConfig| {
+            config
+                .with_start_lsn(Lsn::from_u64(self.state.progress.lsn))
+                // Postgres ignores a confirmation of 0.
+                .with_ack_lsn(Lsn::from_u64(0))
+                .with_buffer_size(BUFFER_MESSAGES)
+                .with_max_message_size(MAX_MESSAGE_BYTES)
+                .with_status_interval(STATUS_INTERVAL)
+                .with_wakeup_interval(Duration::from_secs(1))
+                .with_options(&settings)
+        };
+        let publication = format!("\"{}\"", publication.replace('"', "\"\""));
+        let reader = Reader::open(options, slot, &publication, configure).await?;
+        // Check again, because another reader could advance the slot until now.
+        if let SlotState::Usable { confirmed, active_pid } = self.check().await? {
+            self.state.progress.lsn = self.state.progress.lsn.max(confirmed);
+            // With several hosts in the URL, the two connections could have reached different servers.
+            self.sender = Some(active_pid.ok_or(Error::StreamEnded)?);
+        }
+        Ok(reader)
+    }
+
+    /// The progress as it was last stored.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        self.state.progress
+    }
+
+    pub async fn slot(&self) -> Result<SlotState, Error> {
+        slot::state(&self.client, &self.state.definition.slot).await
+    }
+
+    /// Fails if the stream may have omitted rows, and records that gap.
+    async fn check(&mut self) -> Result<SlotState, Error> {
+        let slot = self.slot().await?;
+        let state = &mut self.state;
+        let capture = state.definition.capture(&self.client, &state.capture.tables).await?;
+        state.gap = state.find_gap(&slot, &capture);
+        if state.gap.is_some() {
+            let record = "update outbox_stream set connector = $1 where connector <> $1";
+            self.client.execute(record, &[&serde_json::to_value(&*state)?]).await?;
+        }
+        state.check(&slot, &capture)?;
+        Ok(slot)
+    }
+
+    /// Returns whether the transactions of all `rows` are visible.
+    pub async fn observe(&self, rows: &[Inserted]) -> Result<Visibility, Error> {
+        let found = self.client.query_one(&self.observe, &[]).await?;
+        let snapshot = Snapshot::from_row(&found)?;
+        let is_visible = rows.iter().all(|row| snapshot.sees(row.transaction.xid));
+        Ok(Visibility { is_visible, is_paused: found.try_get("is_paused")? })
+    }
+
+    /// Returns `None` if the row's table is not captured.
+    pub async fn decode<'r>(&mut self, row: &'r Inserted) -> Result<Option<SourceRow<'r>>, Error> {
+        let relation = &row.relation;
+        let table = match relation.table.get() {
+            Some(table) => table,
+            None => {
+                let known = &mut self.state.capture.tables;
+                let message = serde_json::to_value(&relation.message)?;
+                let table = Box::pin(self.state.definition.describe(&self.client, known, message)).await?;
+                if table.is_some() && !known.contains(&relation.message.id) {
+                    known.push(relation.message.id);
+                }
+                relation.table.get_or_init(|| table)
+            }
+        };
+        table.as_ref().map(|table| row.decode(table)).transpose()
+    }
+
+    /// Finds the spilled rows that new events of `aggregates` must not overtake.
+    pub async fn unsent(&mut self, aggregates: &[&str]) -> Result<Unsent, Error> {
+        let Some(watermark) = self.watermark else { return Ok(Unsent::default()) };
+        let tx = database::session::begin(&mut self.client).await?;
+        tx.batch_execute(include_str!("../../sql/plan_settings.sql")).await?;
+        let row = tx
+            .query_one(
+                include_str!("../../sql/connector/unsent.sql"),
+                &[&watermark, &aggregates, &UNKNOWN_KEY],
+            )
+            .await?;
+        tx.commit().await?;
+        let next_sendable: Option<i64> = row.try_get("next_sendable")?;
+        let has_unsent = next_sendable.is_some() || row.try_get("has_blocks")?;
+        self.watermark = has_unsent.then_some(row.try_get("watermark")?);
+        Ok(Unsent {
+            next_sendable,
+            blocked: row.try_get::<_, Vec<String>>("blocked")?.into_iter().collect(),
+            has_unknown_key: row.try_get("has_unknown_key")?,
+        })
+    }
+
+    /// Spills `rows` and stores `progress` in one durable transaction.
+    pub async fn store(&mut self, progress: Progress, rows: &[SpillRow]) -> Result<Checkpoint, Error> {
+        // The replication connection itself would not notice that the server has given up on it.
+        if !matches!(self.check().await?, SlotState::Usable { active_pid, .. } if active_pid == self.sender) {
+            return Err(Error::StreamEnded);
+        }
+        self.state.progress = progress;
+        let state = serde_json::to_value(&self.state)?;
+        let aggregates: Vec<_> = rows.iter().map(|row| &row.aggregate_id).collect();
+        let topics: Vec<_> = rows.iter().map(|row| &row.topic).collect();
+        let event_ids: Vec<_> = rows.iter().map(|row| row.event_id).collect();
+        let event_types: Vec<_> = rows.iter().map(|row| &row.event_type).collect();
+        let payloads: Vec<_> = rows.iter().map(|row| &row.payload).collect();
+        let headers: Vec<_> = rows.iter().map(|row| &row.headers).collect();
+        let sql = include_str!("../../sql/connector/store.sql");
+        let stored = self
+            .client
+            .query_one(sql, &[&state, &aggregates, &topics, &event_ids, &event_types, &payloads, &headers])
+            .await?;
+        if let Some(first_id) = stored.try_get::<_, Option<i64>>("first_id")? {
+            self.watermark = Some(self.watermark.unwrap_or(i64::MAX).min(first_id - 1));
+        }
+        let flushed = self.client.query_typed_one("select pg_current_wal_flush_lsn()", &[]).await?;
+        let commit_lsn = flushed.try_get::<_, PgLsn>(0)?.into();
+        Ok(Checkpoint { lsn: progress.lsn, commit_lsn, stored_at: stored.try_get("stored_at")? })
+    }
+}

@@ -1,0 +1,110 @@
+//! The rows of captured tables, with their values as text. The spill stores these types as JSON.
+
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+
+use crate::{
+    Error,
+    pgoutput::{self, Relation},
+    wal::{Decoder, Transaction, WalReader},
+};
+
+pub type Reader = WalReader<Relations>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Table {
+    pub schema: String,
+    pub name: String,
+    pub columns: Vec<Column>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Column {
+    pub name: String,
+    /// The name in `pg_type`, or `enum`. A domain has the name of its base type.
+    pub type_name: String,
+    pub type_modifier: i32,
+    /// An enum's labels, separated by commas.
+    pub labels: Option<String>,
+    pub is_optional: bool,
+    /// The `DEFAULT` expression.
+    pub default: Option<String>,
+}
+
+/// Identifies a row in the WAL. The row's own LSN would not, because the rows of one `COPY` can share it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EventPosition {
+    pub commit_lsn: u64,
+    pub ordinal: u64,
+}
+
+/// Everything from which an event is computed.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SourceRow<'a> {
+    pub table: Cow<'a, Table>,
+    /// One value for each of the table's columns.
+    pub values: Vec<Option<Cow<'a, str>>>,
+    pub position: EventPosition,
+    #[serde(with = "time::serde::rfc3339")]
+    pub committed_at: OffsetDateTime,
+}
+
+pub(super) struct KnownRelation {
+    pub(super) message: Relation,
+    /// The leader sets this when it handles the table's first row. It is `None` if the table is not captured.
+    pub(super) table: OnceLock<Option<Table>>,
+}
+
+/// An Insert message.
+pub struct Inserted {
+    pub(super) relation: Arc<KnownRelation>,
+    pub(super) transaction: Transaction,
+    data: Bytes,
+}
+
+impl Inserted {
+    #[must_use]
+    pub fn position(&self) -> EventPosition {
+        EventPosition { commit_lsn: self.transaction.commit_lsn, ordinal: self.transaction.inserts }
+    }
+
+    pub(super) fn decode<'a>(&'a self, table: &'a Table) -> Result<SourceRow<'a>, Error> {
+        let ranges = pgoutput::value_ranges(&self.data, table.columns.len(), pgoutput::TEXT)
+            .ok_or(Error::Decode("malformed Insert message"))?;
+        let text = |range: Range<usize>| str::from_utf8(&self.data[range]).map(Cow::Borrowed);
+        let values: Result<_, _> = ranges.into_iter().map(|range| range.map(text).transpose()).collect();
+        Ok(SourceRow {
+            table: Cow::Borrowed(table),
+            values: values.map_err(|_| Error::Decode("a text value is not UTF-8"))?,
+            position: self.position(),
+            committed_at: self.transaction.committed_at,
+        })
+    }
+}
+
+#[derive(Default)]
+pub struct Relations(HashMap<u32, Arc<KnownRelation>>);
+
+impl Decoder for Relations {
+    type Row = Inserted;
+
+    fn relation(&mut self, data: &Bytes) -> Result<(), Error> {
+        let message = Relation::parse(data)?;
+        self.0.insert(message.id, Arc::new(KnownRelation { message, table: OnceLock::new() }));
+        Ok(())
+    }
+
+    fn insert(&self, data: Bytes, transaction: Transaction) -> Result<Option<Inserted>, Error> {
+        let relation = pgoutput::table_of(&data, &self.0)?;
+        let is_foreign = matches!(relation.table.get(), Some(None));
+        Ok((!is_foreign).then(|| Inserted { relation: Arc::clone(relation), transaction, data }))
+    }
+}

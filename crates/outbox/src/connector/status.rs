@@ -1,0 +1,79 @@
+//! The health of a connector's stream, for `doctor`, `outbox status`, the console and the metrics.
+
+use serde::Serialize;
+use tokio_postgres::{
+    Client,
+    types::{PgLsn, Type},
+};
+
+use super::state::State;
+use crate::{Error, cdc::slot};
+
+/// The alert `OutboxDoesNotFlow` has the same limit.
+const LATE_SECONDS: f64 = 60.0;
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Status {
+    pub slot: String,
+    /// Whether any session is reading the slot.
+    pub is_active: bool,
+    /// The age of the stored position. It is stored once a second, so a healthy stream shows up to two seconds.
+    pub lag_seconds: f64,
+    pub lag_bytes: i64,
+    pub retained_wal_bytes: i64,
+    /// Why the stream has stopped.
+    pub problem: Option<String>,
+    pub fix: Option<String>,
+}
+
+impl Status {
+    #[must_use]
+    pub fn is_late(&self) -> bool {
+        self.lag_seconds > LATE_SECONDS
+    }
+
+    #[must_use]
+    pub fn label(&self) -> &'static str {
+        match self {
+            Self { problem: Some(_), .. } => "stopped stream",
+            Self { is_active: false, .. } => "no publisher",
+            _ if self.is_late() => "behind",
+            _ => "streaming",
+        }
+    }
+}
+
+/// Returns `None` unless the outbox is in connector mode.
+pub async fn status(client: &Client) -> Result<Option<Status>, Error> {
+    let Some(earlier) = State::load(client).await? else { return Ok(None) };
+    let slot = slot::state(client, &earlier.definition.slot).await?;
+    // Read the position after the slot. Otherwise the slot of a running stream could appear to be ahead of it.
+    let state = State::load(client).await?.unwrap_or(earlier);
+    let capture = state.definition.capture(client, &state.capture.tables).await?;
+    let sql = "
+        select active is true as is_active, greatest(extract(epoch from now() - $3), 0)::float8 as lag_seconds,
+               greatest(wal_end - greatest($2, confirmed_flush_lsn), 0)::bigint as lag_bytes,
+               coalesce(wal_end - restart_lsn, 0)::bigint as retained_wal_bytes
+          from pg_current_wal_lsn() wal_end left join pg_replication_slots on slot_name = $1";
+    let lsn = PgLsn::from(state.progress.lsn);
+    let parameters = [
+        (&state.definition.slot as _, Type::TEXT),
+        (&lsn as _, Type::PG_LSN),
+        (&state.progress.complete_at as _, Type::TIMESTAMPTZ),
+    ];
+    let row = client.query_typed_one(sql, &parameters).await?;
+    let mut status = Status {
+        slot: state.definition.slot.clone(),
+        is_active: row.try_get("is_active")?,
+        lag_seconds: row.try_get("lag_seconds")?,
+        lag_bytes: row.try_get("lag_bytes")?,
+        retained_wal_bytes: row.try_get("retained_wal_bytes")?,
+        problem: None,
+        fix: None,
+    };
+    if let Err(Error::NotReadyForCdc { what, fix }) = state.check(&slot, &capture) {
+        status.problem = Some(what);
+        status.fix = Some(fix);
+    }
+    Ok(Some(status))
+}
