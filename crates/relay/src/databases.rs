@@ -1,6 +1,6 @@
 //! The relay's entry point. It groups the outboxes by database, and starts each database's shared tasks.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use database::ConnectionString;
 use tokio::task::JoinSet;
@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Config, Delivery, Error, Mode, RecordFormat, Report, Setup, Source, UpkeepOptions, Wake, WantedMode,
+    connector::Connector,
     driver,
     notify_listener::listen,
     options::check_rules,
@@ -25,11 +26,19 @@ pub struct SharedOptions {
     /// The maximum number of connections to one database. Four of them are reserved for work other than publishing. CDC
     /// and exactly-once delivery open their own connections, which do not count towards this limit.
     pub max_connections: usize,
+    /// The connectors of the sources that are in connector mode, by source name.
+    #[doc(hidden)]
+    pub connectors: BTreeMap<String, Arc<Connector>>,
 }
 
 impl Default for SharedOptions {
     fn default() -> Self {
-        Self { format: RecordFormat::Brew, upkeep: UpkeepOptions::default(), max_connections: 20 }
+        Self {
+            format: RecordFormat::Brew,
+            upkeep: UpkeepOptions::default(),
+            max_connections: 20,
+            connectors: BTreeMap::new(),
+        }
     }
 }
 
@@ -59,7 +68,7 @@ pub async fn run_all(
     let mut databases: Vec<Vec<Setup>> = Vec::new();
     for setup in setups {
         validate(&setup)?;
-        match databases.iter_mut().find(|group| can_share(&group[0], &setup)) {
+        match databases.iter_mut().find(|group| can_share(&group[0], &setup, &shared)) {
             Some(group) => group.push(setup),
             None => databases.push(vec![setup]),
         }
@@ -78,13 +87,14 @@ fn validate(Setup { source, options, .. }: &Setup) -> Result<(), Error> {
 }
 
 /// Whether two outboxes can use the same Postgres connections and Kafka producers.
-fn can_share(one: &Setup, other: &Setup) -> bool {
+fn can_share(one: &Setup, other: &Setup, shared: &SharedOptions) -> bool {
     let servers = |Source { url, direct_url, prepared, .. }: &Source| {
         let parse = |url: &str| Some(url.parse::<ConnectionString>().ok()?.without_schema());
         Some((parse(url)?, parse(direct_url)?, *prepared, url == direct_url))
     };
     servers(&one.source).is_some_and(|found| Some(found) == servers(&other.source))
         && [one, other].iter().all(|setup| setup.source.delivery == Delivery::AtLeastOnce)
+        && [one, other].iter().all(|setup| !shared.connectors.contains_key(&setup.source.name))
         && one.options == other.options
         && one.target.kafka == other.target.kafka
 }

@@ -7,8 +7,8 @@ use outbox::{Decider, Mode as PublishMode};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Config, Delivery, Error, Mode, Report, TurnError, cdc, drift, exactly_once, gauges, maintenance, metrics,
-    polling, presence::registered, seeded_bugs, tracker::Tracker,
+    Config, Delivery, Error, Mode, Report, TurnError, cdc, connector, drift, exactly_once, gauges,
+    maintenance, metrics, polling, presence::registered, seeded_bugs, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -21,8 +21,22 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(50);
 /// also updates its gauges, checks it for drift and maintains its partitions.
 pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Result<Report, Error> {
     let is_forever = setup.mode == Mode::Forever;
+    if let Some(connector) = &setup.connector
+        && shutdown
+            .run_until_cancelled(Box::pin(connector::await_takeover(&setup, connector)))
+            .await
+            .is_none()
+    {
+        return Ok(Report::default());
+    }
+    let publish = async {
+        match &setup.connector {
+            Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await,
+            None => follow_mode(&setup, &shutdown).await,
+        }
+    };
     tokio::select! {
-        report = follow_mode(&setup, &shutdown) => report,
+        report = publish => report,
         never = gauges::record_status(&setup), if is_forever => match never {},
         never = drift::watch(&setup), if is_forever => match never {},
         never = gauges::scan_for_late_rows(&setup), if is_forever => match never {},
@@ -61,6 +75,10 @@ async fn prepare_mode(
     let session = setup.options.direct_session(&setup.source);
     let borrowed = setup.database.checks.client(&session).await?;
     outbox::check_fixed_rows(&borrowed.client).await?;
+    if outbox::internal::connector::is_spill(&borrowed.client).await? {
+        let rule = "be published with its connector's file (--debezium, or sources.NAME.debezium)";
+        return Err(outbox::Error::Invalid { field: "this outbox", rule });
+    }
     borrowed.give_back();
     if setup.mode == Mode::UntilDrained {
         apply_mode_setting(setup, setting_applied).await?;

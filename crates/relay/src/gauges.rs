@@ -61,11 +61,12 @@ pub(crate) async fn record_status(setup: &Config) -> Infallible {
             }
             let (found, queue_usage) =
                 (outbox::gauges(client).await?, outbox::notify_queue_usage(client).await?);
+            let stream_lag = check_stream(setup, client).await?;
             borrowed.give_back();
             let (pending, parked) = (found.pending as f64, found.parked as f64);
             Ok::<_, outbox::Error>([
                 pending,
-                found.oldest_pending_age_s,
+                found.oldest_pending_age_s.max(stream_lag),
                 parked,
                 found.slot_lag_bytes,
                 queue_usage,
@@ -86,6 +87,25 @@ pub(crate) async fn record_status(setup: &Config) -> Infallible {
         previous_duration = duration;
         tokio::time::sleep(setup.round_wait(wait)).await;
     }
+}
+
+/// In connector mode, reports every replica as not ready while the stream is stopped or late. Returns the stream's lag
+/// in seconds, or 0 in the other modes.
+async fn check_stream(setup: &Config, client: &tokio_postgres::Client) -> Result<f64, outbox::Error> {
+    if setup.connector.is_none() {
+        return Ok(0.0);
+    }
+    let Some(status) = Box::pin(outbox::internal::connector::status(client)).await? else { return Ok(0.0) };
+    let part = format!("slot of {}", setup.source.name);
+    match &status.problem {
+        Some(problem) => setup.health.not_ready(part, problem),
+        None if status.is_late() => setup.health.not_ready(part, "the stream is over a minute behind"),
+        None => setup.health.ready(part),
+    }
+    let gauges = StreamGauges::new(&setup.source.name);
+    gauges.lag_bytes.record(status.lag_bytes as f64, &gauges.label);
+    gauges.lag_seconds.record(status.lag_seconds, &gauges.label);
+    Ok(status.lag_seconds)
 }
 
 /// Called when an outbox no longer exists. Clears the readiness checks and gauges that [`record_status`] set for it. A
@@ -156,6 +176,10 @@ impl StreamGauges {
             lag_bytes: metrics::gauge(&catalogue::RELAY_STREAM_BYTES),
             lag_seconds: metrics::gauge(&catalogue::RELAY_STREAM_SECONDS),
         }
+    }
+
+    pub(crate) fn record_leading(&self, is_leader: bool) {
+        self.active.record(is_leader.into(), &self.label);
     }
 
     /// Records that this replica is not reading the WAL.

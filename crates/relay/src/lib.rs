@@ -2,15 +2,19 @@
 //!
 //! Start reading at `publish/mod.rs`, which has the loop: lock shards, fetch, produce, mark, commit. Three independent
 //! modes build on it: `polling/` (the default), `cdc/` and `exactly_once/`. [`run_all`] picks one of them.
+//! `connector/` streams a Debezium connector's tables, and uses the loop for the events that it cannot send at once.
 //! `shared/` lets idle outboxes sleep, and lets the outboxes of one database share their connections.
 
 mod cdc;
 mod compat;
+mod connector;
 mod databases;
 mod drift;
 mod driver;
 mod exactly_once;
 mod gauges;
+#[doc(hidden)]
+pub mod internal;
 mod maintenance;
 mod metrics;
 mod notify_listener;

@@ -10,6 +10,7 @@ use runtime::Health;
 
 use crate::{
     Observer, Options, RecordFormat, SharedOptions, Source, Target, UpkeepOptions,
+    connector::Connector,
     shared::{Database, schema_of},
 };
 
@@ -70,6 +71,7 @@ pub(crate) struct Config {
     pub(crate) wake: Wake,
     pub(crate) format: RecordFormat,
     pub(crate) upkeep: UpkeepOptions,
+    pub(crate) connector: Option<Arc<Connector>>,
     pub(crate) database: Arc<Database>,
     /// The schema that is specified in `source.url`.
     pub(crate) schema: Option<String>,
@@ -90,6 +92,7 @@ impl Config {
             configured_name: source.name.clone(),
             moment: fastrand::f64(),
             unannounced_rows: Arc::default(),
+            connector: shared.connectors.get(&source.name).cloned(),
             format: shared.format,
             upkeep: shared.upkeep.clone(),
             source,

@@ -66,7 +66,7 @@ pub const OUTBOX_SLOT: Metric = gauge(
 /// Whether this replica is the CDC leader, the one replica that reads the outbox's replication slot.
 pub const RELAY_STREAM: Metric = gauge(
     "brew_relay_stream_active",
-    "In CDC mode, 1 on the replica that reads the WAL and 0 on standby replicas.",
+    "In CDC and connector mode, 1 on the replica that reads the WAL and 0 on standby replicas.",
     &["source"],
 );
 /// The CDC lag in bytes.

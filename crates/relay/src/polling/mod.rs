@@ -167,6 +167,7 @@ impl Strategy for Polling {
         options.idle_in_transaction_timeout /= 3;
         match setup.database.is_shared {
             true => Session::connect_shared(&options).await,
+            false if setup.connector.is_some() => Ok(Session::connect(&options).await?.of_connector()),
             false => Session::connect(&options).await,
         }
     }

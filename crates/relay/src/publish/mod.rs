@@ -122,6 +122,7 @@ impl<S: Strategy> Worker<S> {
             skip: self.deferred.among(&rows),
             deadline: self.kafka.deadline(),
             format: self.setup.format,
+            connector: self.setup.connector.as_deref(),
         };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);

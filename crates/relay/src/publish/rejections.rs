@@ -52,7 +52,7 @@ impl DeferredRejections {
         let refused = std::mem::take(&mut outcome.refused);
         let at =
             refused.iter().filter_map(|(position, _)| Some((rows.get(*position)?.aggregate_id, *position)));
-        let mut first: HashMap<&str, usize> = at.collect();
+        let mut first: HashMap<&str, usize> = at.rev().collect();
         for (position, (row, ack)) in rows.iter().zip(&outcome.acks).enumerate() {
             if ack.is_none() && first.get(row.aggregate_id).is_some_and(|refused| position < *refused) {
                 first.remove(row.aggregate_id);
@@ -63,7 +63,7 @@ impl DeferredRejections {
         for (position, reason) in refused {
             let Some(row) = rows.get(position) else { continue };
             found |= matches!(reason, RefusedReason::Rejected(_)) && !self.0.contains_key(&key(row));
-            if first.contains_key(row.aggregate_id) {
+            if first.get(row.aggregate_id) == Some(&position) {
                 self.0.remove(&key(row));
                 outcome.refused.push((position, reason));
             } else if let RefusedReason::Rejected(why) = reason {

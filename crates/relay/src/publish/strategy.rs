@@ -6,7 +6,11 @@ use messaging::{Producer, RefusedReason, SendOutcome};
 use outbox::{Claim, PendingRow, Session};
 use tokio::time::Instant;
 
-use crate::{Config, RecordFormat, Turn, TurnError, records::Decoded};
+use crate::{
+    Config, RecordFormat, Turn, TurnError,
+    connector::{Connector, spilled::Spilled},
+    records::Decoded,
+};
 
 /// What a worker does in this iteration.
 pub(crate) enum Choice {
@@ -30,10 +34,15 @@ pub(crate) struct Batch<'a> {
     pub(crate) skip: BTreeMap<usize, RefusedReason>,
     pub(crate) deadline: Instant,
     pub(crate) format: RecordFormat,
+    pub(crate) connector: Option<&'a Connector>,
 }
 
 impl Batch<'_> {
     pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
+        if let Some(connector) = self.connector {
+            let spilled = Spilled::read(self.rows, &*connector.router);
+            return producer.send_except(self.skip, spilled.records(), self.deadline).await;
+        }
         producer.send_except(self.skip, Decoded::new(self.rows).records(self.format), self.deadline).await
     }
 }

@@ -1,0 +1,135 @@
+//! Connector mode: publishes the rows that a Debezium connector's slot delivers. `docs/design/connector.md` describes
+//! the protocol.
+//!
+//! One replica, the **leader**, runs the [`stream`]. It writes the events that it cannot send at once to the **spill**,
+//! which is a Brew outbox. Every replica publishes the spill with the ordinary loop.
+
+pub(crate) mod event;
+mod sender;
+pub(crate) mod spilled;
+mod stream;
+
+use std::{sync::Arc, time::Duration};
+
+use outbox::internal::{
+    connector::{Definition, Leader, take_over},
+    own_schema,
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Config, Error, Mode, Report, gauges::StreamGauges, metrics, polling};
+
+/// How often a replica tries to become the leader, also after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A stream that keeps failing sends its last batch again each time, so its retries slow down to this interval.
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
+
+/// A source in connector mode.
+#[derive(Debug)]
+pub struct Connector {
+    /// The slot, the publication and the tables.
+    pub definition: Definition,
+    /// The name that a new spill gets.
+    pub outbox_name: String,
+    /// Maps rows to events.
+    pub router: Arc<dyn event::Router>,
+}
+
+/// Waits until the connector has stopped and the spill exists.
+pub(crate) async fn await_takeover(setup: &Config, connector: &Connector) {
+    let mut last_error = String::new();
+    while let Err(error) = try_takeover(setup, connector).await {
+        report_failure(setup, &error, &mut last_error);
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn try_takeover(setup: &Config, connector: &Connector) -> Result<(), outbox::Error> {
+    let session = setup.options.direct_session(&setup.source);
+    let mut client = outbox::connect(&session).await?;
+    let schema = own_schema(&client, &session.url).await?;
+    let migrations = outbox::migrations(&connector.outbox_name);
+    take_over(&mut client, &connector.definition, &migrations, schema.as_deref()).await
+}
+
+/// Publishes the stream and the spill until `stop` is cancelled. In [`Mode::UntilDrained`], this also returns once the
+/// events from before its start are published.
+pub(crate) async fn run(
+    setup: &Config,
+    connector: &Connector,
+    stop: &CancellationToken,
+) -> Result<Report, Error> {
+    setup.health.not_ready(health_part(setup), "not connected yet");
+    let stream_ended = stop.child_token();
+    let stream = async {
+        let report = keep_streaming(setup, connector, stop).await;
+        stream_ended.cancel();
+        Ok(report)
+    };
+    let spill = Config { mode: Mode::Forever, ..setup.clone() };
+    let (mut report, spill_report) = tokio::try_join!(stream, polling::run(&spill, &stream_ended))?;
+    report.add(spill_report);
+    if !stop.is_cancelled() {
+        report.add(polling::run(setup, stop).await?);
+    }
+    Ok(report)
+}
+
+async fn keep_streaming(setup: &Config, connector: &Connector, stop: &CancellationToken) -> Report {
+    let session = setup.options.direct_session(&setup.source);
+    let gauges = StreamGauges::new(&setup.source.name);
+    let mut sender = sender::Sender::new(setup);
+    let mut last_error = String::new();
+    let mut restart_delay = RETRY_INTERVAL;
+    let stand_by = || {
+        setup.health.ready(health_part(setup));
+        sleep(RETRY_INTERVAL)
+    };
+    loop {
+        gauges.record_leading(false);
+        let lead = async {
+            // The takeover is repeated, because an operator may have emptied the outbox's tables.
+            try_takeover(setup, connector).await?;
+            let mut leader = Leader::acquire(&session, &connector.definition, stand_by).await?;
+            let reader = leader.open(&session).await?;
+            Ok(stream::Stream::new(setup, &*connector.router, leader, reader, stop))
+        };
+        let mut delay = RETRY_INTERVAL;
+        let ended = match stop.run_until_cancelled(lead).await {
+            None => break,
+            Some(Err(error)) => Err(error),
+            Some(Ok(stream)) => {
+                tracing::info!(source = setup.source.name, slot = connector.definition.slot, "streaming");
+                last_error.clear();
+                gauges.record_leading(true);
+                let started = Instant::now();
+                let ended = stream.run(&mut sender).await;
+                if started.elapsed() < MAX_RESTART_DELAY {
+                    delay = restart_delay;
+                }
+                restart_delay = MAX_RESTART_DELAY.min(delay * 2);
+                ended
+            }
+        };
+        let Err(error) = ended else { break };
+        report_failure(setup, &error, &mut last_error);
+        stop.run_until_cancelled(sleep(delay)).await;
+    }
+    sender.close().await
+}
+
+/// Logs a lasting error only once, because it can wait for an operator for hours.
+fn report_failure(setup: &Config, error: &outbox::Error, last_error: &mut String) {
+    let error = telemetry::chain(error);
+    if error != *last_error {
+        tracing::error!(source = setup.source.name, error, "cannot read the connector's slot; retrying");
+    }
+    metrics::count_failure(&setup.source.name, "outbox");
+    setup.health.not_ready(health_part(setup), &error);
+    *last_error = error;
+}
+
+fn health_part(setup: &Config) -> String {
+    format!("stream of {}", setup.source.name)
+}

@@ -1,0 +1,128 @@
+//! The stream's Kafka producer. It tries each event once, and leaves retries and parking to the spill's publish loop.
+
+use std::{
+    collections::HashSet,
+    time::{Duration, SystemTime},
+};
+
+use messaging::{Avoided, Producer};
+use tokio::time::Instant;
+
+use super::event::Event;
+use crate::{
+    Config, Report, TurnError,
+    metrics::{self, BatchMetrics},
+    publish::{refresh_unknown_topics, report_acks},
+};
+
+pub(super) struct Sender<'a> {
+    setup: &'a Config,
+    producer: Option<Producer>,
+    /// Kafka partitions that refused writes. They are kept here so that a replacement producer avoids them too.
+    avoided: Avoided,
+    topics_refreshed_at: Instant,
+    /// Events spill until this time, so that failing connection attempts do not hold up the slot.
+    next_connect_at: Instant,
+    metrics: BatchMetrics,
+    report: Report,
+}
+
+impl<'a> Sender<'a> {
+    pub(super) fn new(setup: &'a Config) -> Self {
+        Self {
+            setup,
+            producer: None,
+            avoided: Avoided::default(),
+            topics_refreshed_at: Instant::now(),
+            next_connect_at: Instant::now(),
+            metrics: BatchMetrics::new(setup),
+            report: Report::default(),
+        }
+    }
+
+    /// Sends the events that are mapped, and whose aggregates are not `blocked`. Returns for each event whether Kafka
+    /// has acknowledged it.
+    pub(super) async fn send(&mut self, events: &[Event], mut blocked: HashSet<String>) -> Vec<bool> {
+        let mut is_acked = vec![false; events.len()];
+        let mut positions = Vec::with_capacity(events.len());
+        let mut records = Vec::with_capacity(events.len());
+        for (position, event) in events.iter().enumerate() {
+            match &event.record {
+                Ok(record) if !blocked.contains(&event.aggregate_id) => {
+                    positions.push(position);
+                    records.push(record.for_producer(&event.id));
+                }
+                _ => drop(blocked.insert(event.aggregate_id.clone())),
+            }
+        }
+        if records.is_empty() {
+            return is_acked;
+        }
+        let Some(mut producer) = self.take_producer().await else { return is_acked };
+
+        let options = &self.setup.options;
+        let started = SystemTime::now();
+        let outcome =
+            producer.send(records, Instant::now() + Duration::from_millis(options.send_deadline_ms)).await;
+        let rows: Vec<_> = positions.iter().map(|position| events[*position].as_row()).collect();
+        let acked = report_acks(self.setup, &rows, &outcome);
+        acked.iter().for_each(|sent| is_acked[positions[*sent]] = true);
+        self.metrics.sent(&rows, &outcome, started);
+        self.metrics.published(acked.len());
+        self.report.published += acked.len();
+
+        if let Some(failure) = outcome.failure {
+            self.failed(&TurnError::Send { acknowledged: acked.len(), failure });
+            self.avoided = producer.avoided();
+            producer.retire().await;
+        } else {
+            let timeout = options.connect_timeout();
+            refresh_unknown_topics(&mut producer, &outcome, &mut self.topics_refreshed_at, timeout).await;
+            self.producer = Some(producer);
+        }
+        is_acked
+    }
+
+    async fn take_producer(&mut self) -> Option<Producer> {
+        if self.producer.is_some() || Instant::now() < self.next_connect_at {
+            return self.producer.take();
+        }
+        let Config { target, options, .. } = self.setup;
+        let connect = async {
+            let mut producer =
+                Producer::connect(&target.kafka, &self.setup.client_id(), options.connect_timeout()).await?;
+            target.check(|topic| producer.partitions(topic))?;
+            producer.avoid(self.avoided.clone());
+            Ok(producer)
+        };
+        let connected: Result<Producer, TurnError> = connect.await;
+        if let Err(error) = &connected {
+            self.failed(error);
+            self.next_connect_at = Instant::now() + options.connect_timeout();
+        }
+        connected.ok()
+    }
+
+    fn failed(&mut self, error: &TurnError) {
+        let source = &self.setup.source.name;
+        self.report.failed_turns += 1;
+        metrics::failed(source, error);
+        tracing::warn!(
+            source,
+            error = telemetry::chain(error),
+            "failed to send; spilling the events to the outbox"
+        );
+    }
+
+    /// librdkafka's connection events would otherwise pile up while the producer is idle.
+    pub(super) fn drain_events(&self) {
+        self.producer.iter().for_each(Producer::poll_events);
+    }
+
+    pub(super) async fn close(self) -> Report {
+        if let Some(producer) = self.producer {
+            producer.retire().await;
+        }
+        self.report
+    }
+}
