@@ -14,6 +14,13 @@ pub(crate) struct Args {
     /// A TOML file with settings.
     #[arg(long, env = "BREW_CONFIG", global = true)]
     pub(crate) config: Option<PathBuf>,
+    /// Replace a Debezium connector: publish its tables from its replication slot, as its JSON, properties or YAML
+    /// file specifies.
+    #[arg(long, value_name = "FILE", global = true)]
+    pub(crate) debezium: Option<PathBuf>,
+    /// Check a connector's file, print sample records and the differences from Debezium, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Exit when no rows are pending.
     #[arg(long)]
     pub(crate) exit_when_drained: bool,

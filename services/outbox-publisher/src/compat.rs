@@ -26,3 +26,12 @@ pub async fn publish(settings: Settings, options: Options, shutdown: Cancellatio
 pub async fn migrate(settings: Settings, name: &str) -> Result<(), Error> {
     migrate_with(settings, &MigrateOptions { name: Some(name.to_owned()), ..MigrateOptions::default() }).await
 }
+
+/// Checks the settings, which come from `file` and the environment. Then checks the configured Postgres and Kafka
+/// servers.
+///
+/// The topics of recent outbox rows are always checked. The `topics` argument lists additional topics to check. Prints
+/// the result of each check, and returns the number of problems.
+pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize {
+    crate::doctor::check_all(load_all(file), topics, json).await
+}

@@ -18,7 +18,7 @@ pub enum Error {
     /// A migration failed, or the schema was not ready in time.
     #[error(transparent)]
     Migrate(#[from] database::Error),
-    /// `setup-cdc` failed for the named source.
+    /// `setup-cdc` or a check of connector mode failed for the named source.
     #[error("sources.{0}")]
     Cdc(String, #[source] outbox::Error),
     /// A supervised task or the health check failed.

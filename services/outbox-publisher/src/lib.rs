@@ -4,10 +4,13 @@
 //! [`doctor()`] prepare and check the databases. A **source** is an outbox that is configured in the
 //! [`settings`](mod@crate::settings).
 
+#[doc(hidden)]
+pub mod internal;
 pub mod settings;
 
 mod bridge;
 mod compat;
+mod connector;
 mod doctor;
 mod error;
 mod migrate;
@@ -17,8 +20,7 @@ mod publish;
 mod setup_cdc;
 
 pub use bridge::{BridgeError, BridgeOptions, bridge};
-pub use compat::{migrate, publish};
-pub use doctor::doctor;
+pub use compat::{doctor, migrate, publish};
 pub use error::Error;
 pub use migrate::{MigrateOptions, await_schema, migrate_with};
 pub use publish::{Options, publish_all};

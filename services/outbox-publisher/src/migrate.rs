@@ -167,8 +167,7 @@ async fn migrate_source(
         };
         match found {
             Table::Unsuitable(mut differences) => {
-                differences
-                    .extend(outbox::bridge::suggestions(&client).await?.iter().map(|words| suggest(words)));
+                differences.extend(internal::guesses(&client).await?.iter().map(suggest));
                 return Ok(differences);
             }
             Table::Adoptable { rows, pending, .. } => print_line(format_args!(
@@ -242,13 +241,16 @@ pub(crate) async fn warn_of_hidden_tables(
     Ok(())
 }
 
-/// Returns a message that suggests a `bridge` command. `words` are the command's arguments, which this function quotes
-/// for a POSIX shell.
-fn suggest(words: &[String]) -> String {
+/// Returns a message that suggests a `bridge` command, quoted for a POSIX shell.
+fn suggest(guess: &internal::Guess) -> String {
+    let unused = match guess.unused_columns.join(", ") {
+        columns if columns.is_empty() => columns,
+        columns => format!("the guess ignores {columns}; extend --pending if one of them excludes a row\n  "),
+    };
     format!(
-        "a bridge can publish from a table of any shape; add ?schema=brew to the database URL, check these guessed \
-         values, and run:\n    outbox-publisher bridge {} --dry-run",
-        words.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" ")
+        "{unused}a bridge can publish from a table of any shape; add ?schema=brew to the database URL, check these \
+         guessed values, and run:\n    outbox-publisher bridge {} --dry-run",
+        guess.arguments.iter().map(|word| shell_word(word)).collect::<Vec<_>>().join(" ")
     )
 }
 

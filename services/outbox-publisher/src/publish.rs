@@ -7,6 +7,7 @@ use runtime::{Health, Supervisor, serve_admin};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    connector::handover,
     error::Error,
     output::print_line,
     settings::{AllSettings, SourceSettings},
@@ -38,11 +39,14 @@ pub async fn publish_all(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let AllSettings { base: settings, topic_partitions, format, max_connections } = all;
-    settings.validate()?;
+    all.base.validate()?;
+    handover::check_start(&all).await?;
+    let AllSettings { base: settings, topic_partitions, format, max_connections, connectors } = all;
     let mut shared = SharedOptions::default();
     (shared.format, shared.upkeep, shared.max_connections) =
         (format, settings.upkeep.clone(), max_connections);
+    shared.connectors =
+        connectors.iter().map(|(name, source)| (name.clone(), Arc::new(source.for_relay()))).collect();
     shared.validate()?;
     let health = Health::default();
     let mut tasks = Supervisor::new(shutdown.clone());
@@ -52,7 +56,10 @@ pub async fn publish_all(
     let observer = options.print_records.then(|| Arc::new(print_record) as Observer);
     let setup = |(name, source): (&String, &SourceSettings)| Setup {
         source: source.relay_source(name),
-        target: target.clone(),
+        target: match connectors.get(name) {
+            Some(connector) => Target { kafka: connector.kafka(&target.kafka), ..target.clone() },
+            None => target.clone(),
+        },
         options: settings.relay.clone(),
         mode,
         health: health.clone(),

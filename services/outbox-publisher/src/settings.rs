@@ -11,7 +11,7 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 
 pub use crate::compat::load;
-use crate::error::Error;
+use crate::{connector, error::Error, migrate::schema};
 
 /// The name of the source that `DATABASE_URL` sets.
 pub(crate) const DEFAULT_SOURCE: &str = "default";
@@ -95,6 +95,8 @@ pub struct AllSettings {
     pub format: RecordFormat,
     /// The maximum number of connections to one database, from `relay.max_connections`.
     pub max_connections: usize,
+    /// The connectors of the sources that are in connector mode, by source name.
+    pub(crate) connectors: BTreeMap<String, connector::Source>,
 }
 
 impl From<Settings> for AllSettings {
@@ -102,7 +104,7 @@ impl From<Settings> for AllSettings {
         let topic_partitions =
             events::topic::ALL.map(|topic| (topic.to_owned(), base.kafka.partitions)).into();
         let SharedOptions { format, max_connections, .. } = SharedOptions::default();
-        Self { base, topic_partitions, format, max_connections }
+        Self { base, topic_partitions, format, max_connections, connectors: BTreeMap::new() }
     }
 }
 
@@ -174,9 +176,68 @@ impl SourceSettings {
 /// # Errors
 /// Returns one error that lists all unknown keys and invalid values.
 pub fn load_all(file: Option<&Path>) -> Result<AllSettings, settings::Error> {
+    load_for_connector(file, None)
+}
+
+/// Loads the settings, and applies `--debezium` to their only source. The connector then supplies the database URL and
+/// the schema, if they are unset.
+#[doc(hidden)]
+pub fn load_for_connector(
+    file: Option<&Path>,
+    debezium: Option<&Path>,
+) -> Result<AllSettings, settings::Error> {
+    let connector =
+        debezium.map(connector::Source::read).transpose().map_err(|why| invalid("--debezium", why))?;
+    let mut all = read_with_default_source(file, connector.as_ref())?;
+    if let Some(connector) = connector {
+        let mut sources = all.base.sources.iter_mut();
+        let (Some((name, source)), None) = (sources.next(), sources.next()) else {
+            return Err(invalid("--debezium", "needs a single source; set sources.NAME.debezium instead"));
+        };
+        if schema(source).is_none() {
+            for url in [&mut source.url, &mut source.direct_url]
+                .into_iter()
+                .filter(|url| !url.expose_secret().is_empty())
+            {
+                let with_schema =
+                    ConnectionString::with_schema(url.expose_secret(), &connector.default_schema());
+                *url = with_schema.map_err(|why| invalid("the database URL", why))?.into();
+            }
+        }
+        all.connectors.insert(name.clone(), connector);
+    }
+    for (name, source) in all.base.sources.iter().filter(|(name, _)| all.connectors.contains_key(*name)) {
+        let rules = [
+            (schema(source).is_some() && !source.is_pattern(), "url", "needs its own ?schema="),
+            (source.delivery == Delivery::AtLeastOnce, "delivery", "must be at-least-once"),
+            (source.mode == WantedMode::AsSet, "mode", "must be as-set"),
+        ];
+        if let Some((_, key, rule)) = rules.iter().find(|(holds, ..)| !holds) {
+            return Err(invalid(&format!("sources.{name}.{key}"), format_args!("{rule} in connector mode")));
+        }
+    }
+    // A connector's topic may have the name of one of the shop's, with another partition count.
+    if !all.connectors.is_empty() && all.connectors.len() == all.base.sources.len() {
+        let shop_count = all.base.kafka.partitions;
+        all.topic_partitions
+            .retain(|topic, count| !(events::topic::ALL.contains(&topic.as_str()) && *count == shop_count));
+    }
+    Ok(all)
+}
+
+fn read_with_default_source(
+    file: Option<&Path>,
+    connector: Option<&connector::Source>,
+) -> Result<AllSettings, settings::Error> {
     let configured = read(file, std::env::vars())?;
     let has_url = configured.base.sources.values().any(|source| !source.url.expose_secret().is_empty());
-    let Some(url) = std::env::var("DATABASE_URL").ok().filter(|_| !has_url) else { return Ok(configured) };
+    let url = match (std::env::var("DATABASE_URL"), connector) {
+        (Ok(url), _) if !has_url => url,
+        (_, Some(connector)) if !has_url => connector
+            .database_url()
+            .map_err(|why| invalid("DATABASE_URL", format_args!("is unset, and {why}")))?,
+        _ => return Ok(configured),
+    };
 
     url.parse::<ConnectionString>().map_err(|why| invalid("DATABASE_URL", why))?;
     let source = (format!("BREW__SOURCES__{DEFAULT_SOURCE}__URL"), url);
@@ -199,7 +260,17 @@ fn read(
     let (list, cloudevents) =
         (take("kafka", "topic_partitions").unwrap_or_default(), take("relay", "cloudevents"));
     let max_connections = take("relay", "max_connections").and_then(|value| value.as_u64());
-    let mut all = AllSettings::from(serde_path_to_error::deserialize::<_, Settings>(values)?);
+    let mut connectors = BTreeMap::new();
+    for (name, source) in values["sources"].as_object_mut().into_iter().flatten() {
+        let path = source.as_object_mut().and_then(|source| source.remove("debezium")).unwrap_or_default();
+        if let Some(path) = path.as_str().filter(|path| !path.is_empty()) {
+            let read = connector::Source::read(path.as_ref());
+            connectors
+                .insert(name.clone(), read.map_err(|why| invalid(&format!("sources.{name}.debezium"), why))?);
+        }
+    }
+    let mut all =
+        AllSettings { connectors, ..serde_path_to_error::deserialize::<_, Settings>(values)?.into() };
     all.max_connections = max_connections
         .and_then(|count| usize::try_from(count).ok())
         .filter(|count| *count >= 5)

@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 
 use tokio_postgres::{Client, types::Type};
 
-use super::{
-    BridgeError,
-    connector::{Connector, refuse},
-};
+use super::{BridgeError, refuse};
+use crate::connector::{Converter, options::Connector};
 
 /// A table's columns by their unquoted names.
 pub(super) type Columns = BTreeMap<String, Column>;
@@ -69,43 +67,26 @@ impl Column {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Converter {
-    String,
-    /// Kafka's JSON converter, without schemas.
-    Json,
-    Binary,
-}
+/// One of the converters that a bridge supports.
+#[derive(Clone, Copy)]
+pub(super) struct SqlConverter(pub(super) Converter);
 
-impl Converter {
+impl SqlConverter {
     /// Returns the converter that is configured in `option`, for example in `key.converter`.
     pub(super) fn of(connector: &Connector, option: &str) -> Result<Self, BridgeError> {
-        let schemas = format!("{option}.schemas.enable");
-        let has_schemas = !connector.get(&schemas).is_some_and(|value| value.eq_ignore_ascii_case("false"));
-        match connector.get(option).and_then(|class| class.rsplit('.').next()) {
-            None if option == "header.converter" => Ok(Self::String),
-            None => Err(refuse(
-                option,
-                "is missing; copy it and its options from the Connect worker's configuration",
+        match Converter::of(connector, option)? {
+            Converter::JsonWithSchema => Err(refuse(
+                &format!("{option}.schemas.enable"),
+                "is on, which needs connector mode; turning it off would change the records and their partitions",
             )),
-            Some("StringConverter" | "SimpleHeaderConverter") => Ok(Self::String),
-            Some("JsonConverter") if has_schemas => {
-                Err(refuse(&schemas, "must be false; a bridge writes no schemas"))
-            }
-            Some("JsonConverter") => Ok(Self::Json),
-            Some("BinaryDataConverter" | "ByteArrayConverter" | "ByteBufferConverter")
-                if option == "value.converter" =>
-            {
-                Ok(Self::Binary)
-            }
-            Some(_) => Err(refuse(option, "names a converter that a bridge cannot reproduce")),
+            converter => Ok(Self(converter)),
         }
     }
 
     /// Returns an SQL expression that serializes `column` for a record's key or header.
     pub(super) fn text(self, column: &Column) -> Result<String, BridgeError> {
         let value = column.value().ok_or_else(|| unsupported(column))?;
-        Ok(if self == Self::Json {
+        Ok(if self.0 == Converter::Json {
             like_jackson(&format!("to_json({value})"))
         } else {
             format!("({value})::text")
@@ -114,11 +95,11 @@ impl Converter {
 
     /// Returns an SQL expression that serializes `column` for a record's value.
     pub(super) fn value(self, column: &Column) -> Result<String, BridgeError> {
-        match (self, column.type_name.as_str()) {
-            (Self::Binary, "bytea") | (Self::String, "jsonb" | "json") => Ok(column.name.clone()),
-            (Self::Binary, _) | (Self::String, "bytea") => Err(unsupported(column)),
-            (Self::String, _) => self.text(column),
-            (Self::Json, _) => Ok(format!("{}::json", self.text(column)?)),
+        match (self.0, column.type_name.as_str()) {
+            (Converter::Binary, "bytea") | (Converter::String, "jsonb" | "json") => Ok(column.name.clone()),
+            (Converter::Binary, _) | (Converter::String, "bytea") => Err(unsupported(column)),
+            (Converter::String, _) => self.text(column),
+            _ => Ok(format!("{}::json", self.text(column)?)),
         }
     }
 
@@ -126,7 +107,7 @@ impl Converter {
     /// compact form, and has no effect on any other payload.
     pub(super) fn expanded_value(self, column: &Column, keeps_nulls: bool) -> Result<String, BridgeError> {
         let (name, unexpanded) = (&column.name, self.value(column)?);
-        if self == Self::String {
+        if self.0 == Converter::String {
             return Err(refuse("table.expand.json.payload", "needs the JSON converter"));
         } else if column.type_name == "bytea" {
             return Ok(unexpanded);

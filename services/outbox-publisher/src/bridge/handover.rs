@@ -6,11 +6,15 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use super::{BridgeError, connector::Connector};
-use crate::output::print_line;
+use super::BridgeError;
+use crate::{connector::options::Connector, output::print_line};
 
 /// Prints what the operator must do once the bridge's trigger has been created.
-pub(super) async fn print_steps(client: &Client, connector: &Connector) -> Result<(), BridgeError> {
+pub(super) async fn print_steps(
+    client: &Client,
+    connector: &Connector,
+    unbridged: &[String],
+) -> Result<(), BridgeError> {
     let compression = connector.get("producer.override.compression.type").unwrap_or("none");
     print_line(format_args!(
         "keep the connector's compression, so that every consumer can read Brew's records: \
@@ -25,7 +29,8 @@ pub(super) async fn print_steps(client: &Client, connector: &Connector) -> Resul
           from outbox_control, pg_replication_slots where slot_name = $1 and database = current_database()";
     let slot = connector.slot();
     print_line(match client.query_typed(state, &[(&slot, Type::TEXT)]).await?.pop() {
-        Some(row) if row.try_get("is_paused")? => steps(connector, row.try_get("lsn")?),
+        _ if !unbridged.is_empty() => steps(connector, unbridged, ""),
+        Some(row) if row.try_get("is_paused")? => steps(connector, unbridged, row.try_get("lsn")?),
         Some(_) => format!("the outbox is not paused, although the connector's slot {slot} still exists"),
         None => format!("this database has no replication slot {slot}, so the outbox was not paused"),
     });
@@ -33,7 +38,12 @@ pub(super) async fn print_steps(client: &Client, connector: &Connector) -> Resul
 }
 
 /// Returns the steps of the handover. `lsn` is a WAL position after the commit that created the bridge's trigger.
-pub(super) fn steps(connector: &Connector, lsn: &str) -> String {
+pub(super) fn steps(connector: &Connector, unbridged: &[String], lsn: &str) -> String {
+    if !unbridged.is_empty() {
+        return format!(
+            "keep the connector running, and bridge its other tables with --table: {unbridged:?}"
+        );
+    }
     let slot = connector.slot();
     format!(
         "the outbox stays paused until you have completed the handover:

@@ -1,10 +1,10 @@
 //! `outbox-publisher bridge`: creates, previews or removes a bridge. A **bridge** is a trigger on an application's own
 //! outbox table. It appends each new row of that table to Brew's outbox.
 
-mod connector;
 mod converter;
 mod handover;
 mod router;
+mod tables;
 
 use std::path::PathBuf;
 
@@ -14,11 +14,11 @@ use outbox::{
 };
 
 use crate::{
+    connector::{Refusal, options::Connector},
     migrate::{new_outbox_name, warn_of_hidden_tables},
     output::print_line,
     settings::{Settings, SourceSettings},
 };
-use connector::Connector;
 
 /// The arguments of `outbox-publisher bridge`.
 #[derive(Debug, Clone, clap::Args)]
@@ -29,7 +29,7 @@ pub struct BridgeOptions {
     table: Option<String>,
     #[command(flatten)]
     expressions: Expressions,
-    /// Derive the table and the mapping from a Debezium connector's properties file or REST JSON.
+    /// Derive the table and the mapping from a Debezium connector's JSON, properties or YAML file.
     ///
     /// If the connector's replication slot exists, this also pauses Brew's outbox and prints the steps of the handover.
     #[arg(long, value_name = "FILE", conflicts_with = "Expressions")]
@@ -125,6 +125,19 @@ pub enum BridgeError {
     /// A query failed.
     #[error("a query failed")]
     Database(#[from] tokio_postgres::Error),
+    /// The mapping fails for every row that was tried.
+    #[error("the mapping parks every sampled row: {0}")]
+    ParksEveryRow(String),
+}
+
+impl From<Refusal> for BridgeError {
+    fn from(Refusal(reason): Refusal) -> Self {
+        Self::Connector(reason)
+    }
+}
+
+fn refuse(option: &str, rule: impl std::fmt::Display) -> BridgeError {
+    crate::connector::refuse(option, rule).into()
 }
 
 /// Runs `outbox-publisher bridge`.
@@ -135,16 +148,15 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     settings.validate()?;
     let settings = settings.expand_patterns(outbox::shared::Schemas::All).await?;
     let (name, source) = select_source(&settings, options.source.as_deref())?;
-    let connector = match &options.debezium {
-        Some(file) => Some(Connector::read(file).await?),
-        None => None,
-    };
-    let table = match (&options.table, &connector) {
-        (None, Some(connector)) => connector.table()?,
-        (table, _) => table.clone().unwrap_or_default(),
-    };
+    let file = options.debezium.clone();
+    let read = tokio::task::spawn_blocking(move || file.as_deref().map(Connector::read).transpose());
+    let connector = read.await.map_err(|error| Refusal(error.to_string()))??;
     let url = settings.direct_session(source).url;
     let mut client = outbox::connect_to_primary(&url).await?;
+    let table = match (&options.table, &connector) {
+        (None, Some(connector)) => tables::only_captured(&client, connector).await?,
+        (table, _) => table.clone().unwrap_or_default(),
+    };
     if options.remove {
         print_line(match options.sql {
             true => bridge::removal_sql(&client, &table).await?,
@@ -155,6 +167,13 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
         return Ok(());
     }
 
+    if outbox::internal::connector::is_spill(&client).await? {
+        return Err(outbox::Error::Invalid {
+            field: "a bridge",
+            rule: "use another ?schema= than connector mode",
+        }
+        .into());
+    }
     let migrations = outbox::migrations(&new_outbox_name(&client, name, options.name.as_deref()).await?);
     let schema = own_schema(&client, &url).await?;
     let mut bridge = Bridge::find(&client, &table, &migrations, schema.as_deref()).await?;
@@ -166,7 +185,11 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     }
     let mapping = match &connector {
         Some(connector) => {
-            connector.check_capture(schema.as_deref().unwrap_or("public"))?;
+            tables::check_capture(&client, connector, schema.as_deref().unwrap_or("public")).await?;
+            let comment = if options.sql { "-- " } else { "" };
+            for warning in connector.warnings.iter().flat_map(|warning| warning.split(['\n', '\r'])) {
+                print_line(format_args!("{comment}warning: {warning}"));
+            }
             bridge.pause_if_slot_exists(connector.slot());
             router::mapping(connector, &converter::columns(&client, bridge.table()).await?)?
         }
@@ -175,21 +198,34 @@ pub async fn bridge(settings: Settings, options: &BridgeOptions) -> Result<(), B
     if options.sql {
         print_line(bridge.sql(&mut client, &mapping).await?);
         if let Some(connector) = &connector {
-            let steps = handover::steps(connector, "RESULT OF pg_current_wal_insert_lsn() AFTER THE COMMIT");
+            let unbridged = tables::unbridged(&client, connector, bridge.table()).await?;
+            let steps = handover::steps(
+                connector,
+                &unbridged,
+                "RESULT OF pg_current_wal_insert_lsn() AFTER THE COMMIT",
+            );
             steps.lines().for_each(|line| print_line(format_args!("-- {line}")));
         }
         return Ok(());
     }
     warn_of_hidden_tables(&client, source).await?;
     let samples = bridge.try_out(&mut client, &mapping).await?;
+    let causes: Option<Vec<_>> = samples.iter().map(|sample| sample.headers.get(ERROR_HEADER)).collect();
+    let parks_all = causes.and_then(|causes| Some(BridgeError::ParksEveryRow(causes.first()?.to_string())));
     if options.dry_run {
         print_samples(bridge.table(), &samples);
-        return Ok(());
+        return parks_all.map_or(Ok(()), Err);
     }
+    parks_all.iter().for_each(|problem| print_line(format_args!("warning: {problem}")));
 
     print_installed(bridge.table(), &mapping, bridge.install(&mut client, &mapping).await?);
     if let Some(connector) = &connector {
-        handover::print_steps(&client, connector).await?;
+        handover::print_steps(
+            &client,
+            connector,
+            &tables::unbridged(&client, connector, bridge.table()).await?,
+        )
+        .await?;
     }
     Ok(())
 }

@@ -10,8 +10,12 @@ use regex::{Captures, Regex};
 
 use super::{
     BridgeError,
-    connector::{Connector, refuse},
-    converter::{Column, Columns, Converter, literal},
+    converter::{Column, Columns, SqlConverter, literal},
+    refuse,
+};
+use crate::connector::{
+    Converter,
+    options::{Connector, PLACEMENT, Placement},
 };
 
 /// The headers that Debezium's router or Brew already sets, so a connector must not add them again. `event-type` is not
@@ -32,20 +36,23 @@ struct Router<'a> {
 }
 
 pub(super) fn mapping(connector: &Connector, columns: &Columns) -> Result<Mapping, BridgeError> {
+    if connector.router("table.field.event.timestamp").is_some() {
+        return Err(refuse("table.field.event.timestamp", "needs connector mode"));
+    }
     let router = Router { connector, columns };
     let key = router.column("table.field.event.key", "aggregateid")?;
-    let key = Converter::of(connector, "key.converter")?.text(key)?;
+    let key = SqlConverter::of(connector, "key.converter")?.text(key)?;
     let mut mapping = Mapping::new(key, router.topic()?, router.payload()?);
 
-    let headers = Converter::of(connector, "header.converter")?;
+    let headers = SqlConverter::of(connector, "header.converter")?;
     mapping.id = Some(headers.text(router.column("table.field.event.id", "id")?)?);
     mapping.event_type =
         router.column("table.field.event.type", "type").ok().map(|column| column.name.clone());
     let mut pairs = Vec::new();
     for (name, column) in router.placements()? {
-        match name {
+        match name.as_str() {
             header::EVENT_TYPE => mapping.event_type = Some(headers.text(column)?),
-            _ => pairs.push(format!("{}, {}", literal(name), headers.text(column)?)),
+            _ => pairs.push(format!("{}, {}", literal(&name), headers.text(column)?)),
         }
     }
     mapping.headers = (!pairs.is_empty()).then(|| format!("jsonb_build_object({})", pairs.join(", ")));
@@ -53,10 +60,6 @@ pub(super) fn mapping(connector: &Connector, columns: &Columns) -> Result<Mappin
 }
 
 impl<'a> Router<'a> {
-    fn is(&self, option: &str, value: &str) -> bool {
-        self.connector.router(option).is_some_and(|set| set.eq_ignore_ascii_case(value))
-    }
-
     fn column(&self, option: &str, default: &str) -> Result<&'a Column, BridgeError> {
         let name = self.connector.router(option).unwrap_or(default);
         self.columns
@@ -65,11 +68,9 @@ impl<'a> Router<'a> {
     }
 
     fn topic(&self) -> Result<String, BridgeError> {
-        let route = Converter::String.text(self.column("route.by.field", "aggregatetype")?)?;
-        let pattern = self.connector.router("route.topic.regex").unwrap_or("(?<routedByValue>.*)");
-        let replacement =
-            self.connector.router("route.topic.replacement").unwrap_or("outbox.event.${routedByValue}");
-        let (pattern, replacement) = translate_regex(pattern, replacement)?;
+        let route = SqlConverter(Converter::String).text(self.column("route.by.field", "aggregatetype")?)?;
+        let (pattern, replacement) =
+            translate_regex(self.connector.topic_pattern(), self.connector.topic_replacement())?;
         // The default pattern captures the whole value, and concatenation is faster for the writer.
         if let ("^(?:(.*))$", Some(prefix)) = (pattern.as_str(), replacement.strip_suffix(r"\1"))
             && !prefix.contains('\\')
@@ -81,39 +82,36 @@ impl<'a> Router<'a> {
 
     fn payload(&self) -> Result<String, BridgeError> {
         let column = self.column("table.field.event.payload", "payload")?;
-        let converter = Converter::of(self.connector, "value.converter")?;
-        let value = match self.is("table.expand.json.payload", "true") {
-            true => converter
-                .expanded_value(column, self.is("table.json.payload.null.behavior", "optional_bytes"))?,
+        let converter = SqlConverter::of(self.connector, "value.converter")?;
+        let value = match self.connector.router_is("table.expand.json.payload", "true") {
+            true => converter.expanded_value(
+                column,
+                self.connector.router_is("table.json.payload.null.behavior", "optional_bytes"),
+            )?,
             false => converter.value(column)?,
         };
-        if self.is("route.tombstone.on.empty.payload", "true") {
+        if self.connector.router_is("route.tombstone.on.empty.payload", "true") {
             return Ok(format!("case when {} then {value} end", column.is_not_blank()));
         }
         // Without the tombstone option, Kafka's JSON converter writes a null payload as the text `null`.
-        Ok(if converter == Converter::Json { format!("coalesce({value}, 'null')") } else { value })
+        Ok(if converter.0 == Converter::Json { format!("coalesce({value}, 'null')") } else { value })
     }
 
     /// Returns the name and the column of each additional header.
-    fn placements(&self) -> Result<Vec<(&'a str, &'a Column)>, BridgeError> {
-        const OPTION: &str = "table.fields.additional.placement";
-        let mut headers: Vec<(&str, &Column)> = Vec::new();
-        for entry in self.connector.router(OPTION).into_iter().flat_map(|list| list.split(',')) {
-            let unsupported = |why: &str| refuse(OPTION, format_args!("has the entry {entry:?}, but {why}"));
-            let parts: Vec<&str> = entry.split(':').map(str::trim).collect();
-            let (&[field, placement] | &[field, placement, _]) = parts.as_slice() else {
-                return Err(unsupported("the form is column:header or column:header:name"));
-            };
-            let name = parts.get(2).copied().unwrap_or(field);
-            if !placement.eq_ignore_ascii_case("header") {
-                return Err(unsupported("a bridge supports only the placement `header`"));
+    fn placements(&self) -> Result<Vec<(String, &'a Column)>, BridgeError> {
+        let mut headers = Vec::new();
+        for Placement { entry, column, name, is_header } in self.connector.placements()? {
+            let unsupported =
+                |why: &str| refuse(PLACEMENT, format_args!("has the entry {entry:?}, but {why}"));
+            if !is_header {
+                return Err(unsupported("an envelope needs connector mode"));
             }
-            if RESERVED_HEADERS.contains(&name) || headers.iter().any(|(other, _)| *other == name) {
+            if RESERVED_HEADERS.contains(&name.as_str()) || headers.iter().any(|(other, _)| *other == name) {
                 return Err(unsupported("the record already has a header of that name"));
             }
-            match self.columns.get(field) {
+            match self.columns.get(&column) {
                 Some(column) => headers.push((name, column)),
-                None if self.is("table.field.additional.missing", "ignore") => {}
+                None if self.connector.router_is("table.field.additional.missing", "ignore") => {}
                 None => return Err(unsupported("the table has no such column")),
             }
         }

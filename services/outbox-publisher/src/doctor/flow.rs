@@ -41,7 +41,13 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     }
     if let Some(row) = outbox::parked(client, 0, 1).await?.pop() {
         let found = format!("row {} cannot be sent: {}", row.outbox_id, row.reason);
-        report.problem(found, "list such rows with `brewctl outbox parked`, then redrive or discard them");
+        let fix = match row.topic.as_str() {
+            "(unmapped)" => {
+                "correct the mapping: run `bridge` again, or change the connector's file and redrive the row"
+            }
+            _ => "list such rows with `brewctl outbox parked`, then redrive or discard them",
+        };
+        report.problem(found, fix);
     }
     if paused.is_none() {
         check_oldest_row(client, report).await?;

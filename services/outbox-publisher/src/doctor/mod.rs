@@ -1,6 +1,7 @@
 //! `outbox-publisher doctor`: checks everything that publishing needs, and changes nothing.
 
 mod connections;
+mod connector;
 mod exactly_once;
 mod flow;
 mod kafka;
@@ -13,7 +14,6 @@ mod tables;
 
 use std::{
     collections::BTreeSet,
-    path::Path,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
@@ -22,7 +22,7 @@ use outbox::shared::Schemas;
 
 use crate::{
     output::print_progress,
-    settings::{self, Settings, SourceSettings},
+    settings::{AllSettings, Settings, SourceSettings},
 };
 use postgres::Checker;
 use report::Report;
@@ -41,24 +41,19 @@ struct Outbox {
     pattern: Option<String>,
 }
 
-/// Checks the settings, which come from `file` and the environment. Then checks the configured Postgres and Kafka
-/// servers.
-///
-/// The topics of recent outbox rows are always checked. The `topics` argument lists additional topics to check. Prints
-/// the result of each check, and returns the number of problems.
-pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize {
+/// Runs [`doctor`](crate::doctor()) on settings that the caller has loaded.
+pub async fn check_all(loaded: Result<AllSettings, settings::Error>, topics: &[String], json: bool) -> usize {
     let mut report = Report::default();
     report.subject = "settings".to_owned();
-    let loaded = settings::load_all(file).map_err(|error| error.to_string());
+    let loaded = loaded.map_err(|error| error.to_string());
     match loaded.and_then(|all| all.base.validate().map(|()| all).map_err(|error| error.to_string())) {
         Err(why) => report.problem(why, "correct the settings file or the environment"),
         Ok(all) => {
-            let settings = &all.base;
             report.ok("valid");
             let declared =
                 all.topic_partitions.keys().filter(|name| !events::topic::ALL.contains(&name.as_str()));
             let mut topics = topics.iter().chain(declared).cloned().collect();
-            check_outboxes(settings, &mut topics, &mut report).await;
+            check_outboxes(&all, &mut topics, &mut report).await;
             report.subject = "kafka".to_owned();
             kafka::check(&all, &topics, &mut report).await;
         }
@@ -69,12 +64,13 @@ pub async fn doctor(file: Option<&Path>, topics: &[String], json: bool) -> usize
 
 /// Checks every outbox, and extends `topics` with the Kafka topics that they use. For the tenants of a pattern, reports
 /// only warnings and problems, followed by one summary line.
-async fn check_outboxes(settings: &Settings, topics: &mut BTreeSet<String>, report: &mut Report) {
+async fn check_outboxes(all: &AllSettings, topics: &mut BTreeSet<String>, report: &mut Report) {
+    let settings = &all.base;
     let outboxes = list_outboxes(settings, report).await;
     let total = outboxes.len();
     let checked = AtomicUsize::new(0);
-    let check_all = async |part: &[Outbox]| {
-        let mut checker = Checker::new(settings);
+    let check_part = async |part: &[Outbox]| {
+        let mut checker = Checker::new(all);
         for outbox in part {
             checker.check(outbox).await;
             let count = checked.fetch_add(1, Relaxed) + 1;
@@ -87,7 +83,7 @@ async fn check_outboxes(settings: &Settings, topics: &mut BTreeSet<String>, repo
     let parts = outboxes.chunks(total.div_ceil(CHECKERS).max(PROGRESS_EVERY));
     let mut unhealthy = BTreeSet::new();
     let mut identities = Vec::new();
-    for results in join_all(parts.map(check_all)).await {
+    for results in join_all(parts.map(check_part)).await {
         report.append(results.report);
         topics.extend(results.topics);
         unhealthy.extend(results.unhealthy);

@@ -10,7 +10,7 @@ use tokio_postgres::Client;
 use super::{
     Outbox,
     connections::Connections,
-    exactly_once, flow,
+    connector, exactly_once, flow,
     names::{self, Identity},
     query::texts,
     replication,
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     migrate::{HIDDEN_TABLE_FIX, schema},
-    settings::{Settings, SourceSettings},
+    settings::{AllSettings, Settings, SourceSettings},
 };
 
 pub(super) const CONNECTION_FIX: &str = "check the database URL, its login and pg_hba.conf. The server must be a \
@@ -41,11 +41,12 @@ const OTHER_OWNERS: &str = "
 const TOPICS_IN_USE: &str = "
     select encode(convert_to(topic, 'SQL_ASCII'), 'escape')
       from ((select topic from outbox where discarded_at is null order by id desc limit 10000)
-             union select topic from outbox_blocked limit 100) recent";
+             union select topic from outbox_blocked limit 100) recent
+     where topic <> '(unmapped)'";
 
 /// Checks outboxes one after the other.
 pub(super) struct Checker<'s> {
-    settings: &'s Settings,
+    all: &'s AllSettings,
     /// The connections to the previous outbox.
     connections: Option<Connections>,
     results: Results,
@@ -62,8 +63,8 @@ pub(super) struct Results {
 }
 
 impl<'s> Checker<'s> {
-    pub(super) fn new(settings: &'s Settings) -> Self {
-        Self { settings, connections: None, results: Results::default() }
+    pub(super) fn new(all: &'s AllSettings) -> Self {
+        Self { all, connections: None, results: Results::default() }
     }
 
     pub(super) fn finish(self) -> Results {
@@ -74,11 +75,11 @@ impl<'s> Checker<'s> {
         let problems_before = self.results.report.problem_count();
         self.results.report.subject = format!("sources.{}", outbox.name);
         self.results.report.is_brief = outbox.pattern.is_some();
-        let limit = self.settings.direct_session(&outbox.source).keepalive;
+        let limit = self.all.base.direct_session(&outbox.source).keepalive;
         let checks = async {
             let previous = self.connections.take();
             let report = &mut self.results.report;
-            let mut connections = Connections::to(previous, self.settings, &outbox.source, report).await?;
+            let mut connections = Connections::to(previous, &self.all.base, &outbox.source, report).await?;
             self.run_checks(&mut connections, outbox).await?;
             self.connections = Some(connections);
             Ok(())
@@ -98,9 +99,14 @@ impl<'s> Checker<'s> {
     }
 
     async fn run_checks(&mut self, connections: &mut Connections, outbox: &Outbox) -> Result<(), Error> {
-        let settings = self.settings;
+        let settings = &self.all.base;
         let source = &outbox.source;
         let Results { report, topics, identities, .. } = &mut self.results;
+        let connector = self.all.connectors.get(&outbox.name);
+        let session = settings.direct_session(source);
+        if !connector::check(&mut connections.direct, &session, connector, topics, report).await? {
+            return Ok(());
+        }
         if !tables::are_usable(&connections.direct, schema(source).as_deref(), report).await? {
             return Ok(());
         }
@@ -123,6 +129,7 @@ impl<'s> Checker<'s> {
         flow::check(client, report).await?;
         topics.extend(texts(client, TOPICS_IN_USE).await?);
         match source.delivery {
+            Delivery::AtLeastOnce if connector.is_some() => {}
             Delivery::AtLeastOnce => check_cdc(client, settings, source, report).await?,
             Delivery::ExactlyOnce => topics.extend([exactly_once::check(client, settings, report).await?]),
         }

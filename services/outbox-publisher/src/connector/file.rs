@@ -1,0 +1,160 @@
+//! Parses a connector's file in the forms in which people save it, and resolves config providers' placeholders.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+const HOW_TO_SAVE: &str =
+    "save the connector with: curl http://CONNECT:8083/connectors/NAME > connector.json";
+
+pub(super) fn parse(content: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    let decoded = encoding_rs::Encoding::for_bom(content).map(|(encoding, _)| encoding.decode(content).0);
+    let text = decoded.unwrap_or_else(|| String::from_utf8_lossy(content)).replace("\r\n", "\n");
+    let mut body = text.trim_start();
+    // `curl -i` prints the headers of every response, including `100 Continue` and redirects.
+    while body.starts_with("HTTP/") {
+        body = body.split_once("\n\n").unwrap_or_default().1.trim_start();
+    }
+    let has_line = |start: &str| body.lines().any(|line| line.trim_start().starts_with(start));
+    let options = if body.starts_with('{') {
+        from_json(&serde_json::from_str(body).map_err(|error| format!("invalid JSON: {error}"))?)?
+    } else if body.starts_with("#!") || has_line("curl ") {
+        return Err(other_form("a shell script"));
+    } else if body.starts_with('[') {
+        return Err(other_form("a JSON list"));
+    } else if body.starts_with('<') {
+        return Err(other_form("an HTML or XML document"));
+    } else if has_line("kind:") {
+        from_yaml(body)?
+    } else {
+        let invalid = |error: java_properties::PropertiesError| {
+            format!("line {} is not a valid Java property", error.line_number().unwrap_or_default())
+        };
+        // Java reads such a file as Latin-1, so keep its bytes unless it has a byte order mark.
+        let has_mark = encoding_rs::Encoding::for_bom(content).is_some();
+        java_properties::read(if has_mark { text.as_bytes() } else { content })
+            .map_err(invalid)?
+            .into_iter()
+            .collect()
+    };
+    if !options.contains_key("connector.class") && !options.contains_key("transforms") {
+        return Err(other_form("not a connector's JSON, properties or KafkaConnector YAML"));
+    }
+    Ok(options.into_iter().map(|(name, value)| (name, value.trim().to_owned())).collect())
+}
+
+fn other_form(what: &str) -> String {
+    format!("the file is {what}; {HOW_TO_SAVE}")
+}
+
+fn from_json(json: &Json) -> Result<BTreeMap<String, String>, String> {
+    if let Some(code) = json["error_code"].as_u64() {
+        return Err(other_form(&format!("Kafka Connect's error response {code}")));
+    }
+    // `/connectors?expand=info` lists the connectors by name.
+    let listed: Vec<_> =
+        json.as_object().iter().flat_map(|all| all.values()).filter_map(|one| one.get("info")).collect();
+    let connector = match listed[..] {
+        [] => json.get("spec").unwrap_or(json),
+        [only] => only,
+        _ => return Err(other_form("a list of several connectors")),
+    };
+    let config =
+        connector.get("config").unwrap_or(connector).as_object().ok_or("`config` must be an object")?;
+    let text = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let options =
+        config.iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| (name.clone(), text(value)));
+    Ok(options
+        .chain(connector.get("class").map(|class| ("connector.class".to_owned(), text(class))))
+        .collect())
+}
+
+/// Reads Strimzi's `KafkaConnector` resource.
+fn from_yaml(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let mut connectors = Vec::new();
+    for document in serde_norway::Deserializer::from_str(text) {
+        let resource = Json::deserialize(document).map_err(|error| {
+            format!("line {} is not valid YAML", error.location().map_or(0, |at| at.line()))
+        })?;
+        if resource["kind"] == "KafkaConnector" {
+            connectors.push(resource);
+        }
+    }
+    match &connectors[..] {
+        [only] => from_json(only),
+        _ => Err(other_form(&format!("YAML with {} KafkaConnector resources", connectors.len()))),
+    }
+}
+
+/// Replaces `${env:NAME}` and `${file:PATH:KEY}` in `value`. Returns `None` if a placeholder cannot be resolved. If
+/// `has_groups` is set, `${name}` refers to a group of a regular expression, and stays.
+pub(super) fn resolve(value: &str, has_groups: bool) -> Option<String> {
+    let Some((before, rest)) = value.split_once("${") else { return Some(value.to_owned()) };
+    let Some((placeholder, after)) = rest.split_once('}') else { return Some(value.to_owned()) };
+    let resolved = match placeholder.splitn(3, ':').collect::<Vec<_>>()[..] {
+        [group] if has_groups => format!("${{{group}}}"),
+        ["env", name] => std::env::var(name).ok()?,
+        ["file", path, key] => java_properties::read(std::fs::File::open(path).ok()?).ok()?.remove(key)?,
+        _ => return None,
+    };
+    Some(format!("{before}{resolved}{}", resolve(after, has_groups)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JSON: &str = r#"{"name": "shop", "config": {"connector.class": "C", "tasks.max": 1}}"#;
+
+    #[test]
+    fn every_saved_form_of_a_connector_gives_the_same_options() {
+        let marked = format!("\u{feff}{JSON}");
+        let forms: [Vec<u8>; 8] = [
+            JSON.into(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.into(),
+            format!("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nServer: x\r\n\r\n{JSON}").into(),
+            format!(r#"{{"shop": {{"info": {JSON}}}}}"#).into(),
+            "kind: Secret\n---\nkind: KafkaConnector\nspec:\n  class: C\n  config:\n    tasks.max: 1\n"
+                .into(),
+            "\u{feff}connector.class = C\r\ntasks.max=1\r\n".into(),
+        ];
+        let expected =
+            BTreeMap::from([("connector.class".into(), "C".into()), ("tasks.max".into(), "1".into())]);
+        for form in forms {
+            assert_eq!(parse(&form).as_ref(), Ok(&expected), "{}", String::from_utf8_lossy(&form));
+        }
+    }
+
+    #[test]
+    fn any_other_form_is_named_with_the_command_that_saves_the_json() {
+        for (content, form) in [
+            (r#"{"error_code": 404, "message": "hunter2"}"#, "error response 404"),
+            ("curl -d '{\"database.password\": \"hunter2\"}' connect", "a shell script"),
+            (r#"["shop"]"#, "a JSON list"),
+            (r#"{"a": {"info": {}}, "b": {"info": {}}}"#, "several connectors"),
+            ("kind: Secret", "0 KafkaConnector"),
+            ("", "not a connector's JSON"),
+        ] {
+            let error = parse(content.as_bytes()).unwrap_err();
+            assert!(
+                error.contains(form) && error.ends_with(HOW_TO_SAVE) && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn placeholders_are_resolved_or_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "prefix=shop").unwrap();
+        let topic = format!("${{file:{}:prefix}}.${{routedByValue}}", file.path().display());
+        assert_eq!(resolve(&topic, true).unwrap(), "shop.${routedByValue}");
+        assert_eq!(resolve("${env:PATH}", false), std::env::var("PATH").ok());
+        for unknown in ["${env:BREW_UNSET}", "${vault:a:b}", "${EXPAND}"] {
+            assert_eq!(resolve(unknown, false), None, "{unknown}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Derives the settings of a source in connector mode from its connector's file.
+
+use std::{path::Path, sync::Arc};
+
+use messaging::KafkaOptions;
+use outbox::internal::connector::Definition;
+
+use super::{Refusal, options::Connector, refuse, router::EventRouter};
+use crate::names;
+
+/// The default `max.request.size` of Kafka's Java producer, plus the overhead that Brew's producer adds to a record.
+const MAX_MESSAGE_BYTES: usize = (1 << 20) + 1024;
+
+/// libpq's parameters, and the options under `database.` or `driver.` that have their values.
+const CONNECTION: [(&str, &str); 9] = [
+    ("host", "hostname"),
+    ("port", "port"),
+    ("user", "user"),
+    ("password", "password"),
+    ("dbname", "dbname"),
+    ("sslmode", "sslmode"),
+    ("sslrootcert", "sslrootcert"),
+    ("sslcert", "sslcert"),
+    ("sslkey", "sslkey"),
+];
+
+#[derive(Debug)]
+pub(crate) struct Source {
+    pub(crate) connector: Connector,
+    pub(super) router: Arc<EventRouter>,
+}
+
+impl Source {
+    pub(crate) fn read(path: &Path) -> Result<Self, Refusal> {
+        let connector = Connector::read(path)?;
+        for option in [
+            "plugin.name",
+            "publication.name",
+            "producer.override.compression.type",
+            "producer.override.max.request.size",
+        ] {
+            connector.resolved(option)?;
+        }
+        Ok(Self { router: Arc::new(EventRouter::new(&connector)?), connector })
+    }
+
+    pub(crate) fn for_relay(&self) -> relay::internal::Connector {
+        relay::internal::Connector {
+            definition: self.connector.definition(),
+            outbox_name: names::derive(&self.default_schema()),
+            router: self.router.clone(),
+        }
+    }
+
+    pub(crate) fn default_schema(&self) -> String {
+        format!("brew_{:.58}", self.connector.slot())
+    }
+
+    /// Returns the connector's own login as a libpq connection string.
+    pub(crate) fn database_url(&self) -> Result<String, Refusal> {
+        self.connector.get("database.hostname").ok_or_else(|| refuse("database.hostname", "is missing"))?;
+        let read = |option: &str| {
+            let of_driver = self.connector.resolved(&format!("driver.{option}"))?;
+            Ok(self.connector.resolved(&format!("database.{option}"))?.or(of_driver))
+        };
+        for option in ["ssl", "sslfactory", "sslhostnameverifier", "sslpassword"] {
+            if read(option)?.is_some() {
+                return Err(refuse(option, "is a TLS option that only Java's driver understands"));
+            }
+        }
+        let mut url = String::new();
+        for (parameter, option) in CONNECTION {
+            if let Some(value) = read(option)? {
+                url += &format!("{parameter}='{}' ", value.replace('\\', r"\\").replace('\'', r"\'"));
+            }
+        }
+        Ok(url)
+    }
+
+    /// Replaces Brew's defaults with the connector's, because consumers may depend on them.
+    pub(crate) fn kafka(&self, configured: &KafkaOptions) -> KafkaOptions {
+        let mut kafka = configured.clone();
+        let compression = self.connector.get("producer.override.compression.type").unwrap_or("none");
+        let creates_topics = self.connector.get("topic.creation.default.partitions").is_some().to_string();
+        for (property, value) in
+            [("compression.type", compression), ("allow.auto.create.topics", &creates_topics)]
+        {
+            if configured.value_of(property).is_none() {
+                kafka.client.insert(property.to_owned(), value.into());
+            }
+        }
+        if kafka.max_message_bytes == KafkaOptions::new("").max_message_bytes {
+            let limit =
+                self.connector.get("producer.override.max.request.size").and_then(|size| size.parse().ok());
+            kafka.max_message_bytes = limit.unwrap_or(MAX_MESSAGE_BYTES);
+        }
+        kafka
+    }
+}
+
+impl Connector {
+    pub(crate) fn definition(&self) -> Definition {
+        // Debezium's default plugin is decoderbufs.
+        let own_name =
+            (self.get("plugin.name") != Some("pgoutput")).then(|| format!("{:.58}_brew", self.slot()));
+        // Without a list, Debezium captures every table, and stops at the first row of one that is no outbox.
+        let required_columns = match self.get("table.include.list") {
+            Some(list) if !list.is_empty() => Vec::new(),
+            _ => vec![
+                self.router("route.by.field").unwrap_or("aggregatetype").to_owned(),
+                self.router("table.field.event.payload").unwrap_or("payload").to_owned(),
+            ],
+        };
+        Definition {
+            predecessor: own_name.is_some().then(|| self.slot().to_owned()),
+            publication: own_name
+                .as_deref()
+                .or(self.get("publication.name"))
+                .unwrap_or("dbz_publication")
+                .to_owned(),
+            slot: own_name.unwrap_or_else(|| self.slot().to_owned()),
+            table_pattern: self.table_pattern(),
+            required_columns,
+        }
+    }
+}
