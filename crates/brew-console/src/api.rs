@@ -40,7 +40,7 @@ pub(crate) async fn document() -> impl IntoResponse {
 pub(crate) struct Outbox {
     name: String,
     /// `up to date` and `catching up` are healthy. The other states are `unreachable`, `broken bridge`,
-    /// `schema drift`, `paused`, `no publisher`, `behind`, `failed rows` and `publisher unknown`.
+    /// `stopped stream`, `schema drift`, `paused`, `no publisher`, `behind`, `failed rows` and `publisher unknown`.
     state: &'static str,
     status: Option<Backlog>,
     error: Option<String>,

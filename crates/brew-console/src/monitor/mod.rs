@@ -104,7 +104,11 @@ impl Monitor {
                         format!("{} outboxes", names.len())
                     };
                     add(
-                        if matches!(state, State::BrokenBridge | State::Drift) { "/health" } else { "/" },
+                        if matches!(state, State::BrokenBridge | State::StoppedStream | State::Drift) {
+                            "/health"
+                        } else {
+                            "/"
+                        },
                         format!("{subject}: {}", state.label()),
                     );
                 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use operations::{Database, Pool};
 use outbox::{
     bridge,
-    internal::{Part, drift, drift_interval},
+    internal::{Part, connector, drift, drift_interval},
     shared::observe_replicas,
 };
 use serde::Serialize;
@@ -56,6 +56,8 @@ pub(crate) struct Backlog {
     #[serde(skip)]
     pub(crate) bridges: Vec<bridge::Status>,
     #[serde(skip)]
+    pub(crate) stream: Option<connector::Status>,
+    #[serde(skip)]
     drift: DriftCheck,
     /// The first and the latest sample of the current stall, in which rows are pending and no replica is seen to
     /// publish. `oldest_pending_age_ms` ignores republished rows, so only this detects that they are stuck.
@@ -89,6 +91,7 @@ pub(crate) struct Replica {
 pub(crate) enum State {
     Unreachable,
     BrokenBridge,
+    StoppedStream,
     Drift,
     Paused,
     NoPublisher,
@@ -104,6 +107,7 @@ impl State {
         match self {
             Self::Unreachable => "unreachable",
             Self::BrokenBridge => "broken bridge",
+            Self::StoppedStream => "stopped stream",
             Self::Drift => "schema drift",
             Self::Paused => "paused",
             Self::NoPublisher => "no publisher",
@@ -125,10 +129,13 @@ impl Outbox {
         let Ok(backlog) = &self.backlog else { return State::Unreachable };
         let conditions = [
             (backlog.bridges.iter().any(|bridge| bridge.problem.is_some()), State::BrokenBridge),
+            (backlog.stream.as_ref().is_some_and(|stream| stream.problem.is_some()), State::StoppedStream),
             (backlog.drift.has_problem, State::Drift),
             (backlog.paused, State::Paused),
             (backlog.sees_replicas && backlog.replicas.is_empty(), State::NoPublisher),
             (backlog.oldest_pending_age_ms >= BEHIND_MS, State::Behind),
+            (backlog.stream.as_ref().is_some_and(|stream| !stream.is_active), State::NoPublisher),
+            (backlog.stream.as_ref().is_some_and(connector::Status::is_late), State::Behind),
             (self.failed_rows() > 0, State::FailedRows),
             (!backlog.sees_replicas, State::PublisherUnknown),
             (
@@ -197,6 +204,7 @@ async fn read_backlog(
     client.batch_execute(FAIL_IF_LOCKED).await?;
     let gauges = outbox::gauges(&mut client).await?;
     let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
+    let stream = connector::status(&client).await?;
     let retrying = client.query_typed_one(RETRYING_ROWS, &[]).await?.try_get(0)?;
     let drift = match before.as_ref().map(|before| before.drift) {
         Some(last) if Instant::now() < last.next_at => last,
@@ -241,6 +249,7 @@ async fn read_backlog(
         replicas,
         sees_replicas: reports.is_some(),
         bridges,
+        stream,
         drift,
     }))
 }

@@ -1,5 +1,5 @@
-//! The commands that change a setting of the whole outbox: `pause`, `resume`, `mode`, `rename`, `enable-binary` and
-//! `prune-adopted`.
+//! The commands that change a setting of the whole outbox: `pause`, `resume`, `mode`, `rename`, `enable-binary`,
+//! `accept-gap` and `prune-adopted`.
 
 use std::process::ExitCode;
 
@@ -22,6 +22,16 @@ pub(super) async fn pause(paused: bool, change: &Change) -> anyhow::Result<ExitC
     let changed = ::outbox::pause(&mut client, paused, change.attribution.decider()).await?;
     let state = if paused { "paused" } else { "publishing" };
     line(format_args!("{state}{}", if changed { "" } else { " (unchanged)" }));
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn accept_gap(from_now: bool, change: &Change) -> anyhow::Result<ExitCode> {
+    change.attribution.require_reason(false)?;
+    let client = change.selector.open().await?;
+    match ::outbox::internal::connector::accept_gap(&client, from_now, change.attribution.decider()).await? {
+        Some(gap) => line(format_args!("accepted: {gap}")),
+        None => line("the stream has no gap"),
+    }
     Ok(ExitCode::SUCCESS)
 }
 

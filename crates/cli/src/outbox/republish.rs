@@ -5,6 +5,7 @@ use std::{process::ExitCode, time::SystemTime};
 use clap::ArgGroup;
 use cli_common::output::line;
 use operations::timestamp;
+use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 
 use super::OutboxSelector;
 use crate::attribution::Attribution;
@@ -48,6 +49,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     selection.since = args.since;
     selection.until = args.until;
     let mut client = args.selector.open().await?;
+    if is_spill(&client).await? {
+        cli_common::output::note(NO_STORED_ROWS);
+    }
     let rows = ::outbox::republish(&mut client, &selection, args.attribution.decider(), args.dry_run).await?;
     line(format_args!("{} {rows} row(s)", if args.dry_run { "would republish" } else { "republishing" }));
     Ok(ExitCode::SUCCESS)

@@ -10,7 +10,7 @@ use operations::{
     Database,
     status::{OutboxStatus, status},
 };
-use outbox::bridge;
+use outbox::{bridge, internal::connector};
 use serde_json::json;
 
 use super::OutboxSelector;
@@ -22,6 +22,12 @@ const MAX_EXACT_PENDING: i64 = 10_000;
 /// if it has pending rows, parked rows or a broken bridge. `--json` and `--count` always list all outboxes.
 const MAX_LISTED: usize = 20;
 const CONCURRENT_READS: usize = 4;
+
+/// Where an outbox's events come from, apart from its own writers.
+struct Inputs {
+    bridges: Vec<bridge::Status>,
+    stream: Option<connector::Status>,
+}
 
 /// Prints the status of every outbox that can be read. If any outbox cannot be read, returns an error after printing
 /// the others.
@@ -38,19 +44,21 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
     ensure!(failures.is_empty() || !found.is_empty(), failures.join("\n"));
     let outboxes = found.len();
     if !json && !count && outboxes > MAX_LISTED {
-        found.retain(|(OutboxStatus { gauges, .. }, bridges)| {
+        found.retain(|(OutboxStatus { gauges, .. }, Inputs { bridges, stream })| {
             gauges.pending + gauges.parked > 0
                 || gauges.paused
+                || stream.is_some()
                 || bridges.iter().any(|one| one.problem.is_some())
         });
     }
-    let (all, bridges): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+    let (all, inputs): (Vec<_>, Vec<_>) = found.into_iter().unzip();
     if json {
-        line(serde_json::to_string_pretty(&all.iter().zip(&bridges).map(as_json).collect::<Vec<_>>())?);
+        line(serde_json::to_string_pretty(&all.iter().zip(&inputs).map(as_json).collect::<Vec<_>>())?);
     } else {
         show(&all, count);
         show_replicas(&all);
-        show_bridges(&all, &bridges);
+        show_bridges(&all, &inputs);
+        show_streams(&all, &inputs);
     }
     if all.len() < outboxes {
         let idle = outboxes - all.len();
@@ -61,19 +69,20 @@ pub(super) async fn run(selector: &OutboxSelector, count: bool, json: bool) -> a
 }
 
 /// Returns `None` for a database that has only an inbox.
-async fn read(
-    database: &Database,
-    count: bool,
-) -> anyhow::Result<Option<(OutboxStatus, Vec<bridge::Status>)>> {
+async fn read(database: &Database, count: bool) -> anyhow::Result<Option<(OutboxStatus, Inputs)>> {
     let mut client = database.open().await?;
     if outbox::is_inbox_only(&client).await? {
         note(format_args!("{} has an inbox, but no outbox", database.name));
         return Ok(None);
     }
-    Ok(Some((status(&mut client, &database.name, count).await?, bridge::bridges(&client).await?)))
+    let outbox = status(&mut client, &database.name, count).await?;
+    Ok(Some((
+        outbox,
+        Inputs { bridges: bridge::bridges(&client).await?, stream: connector::status(&client).await? },
+    )))
 }
 
-fn as_json((outbox, bridges): (&OutboxStatus, &Vec<bridge::Status>)) -> serde_json::Value {
+fn as_json((outbox, inputs): (&OutboxStatus, &Inputs)) -> serde_json::Value {
     let OutboxStatus { service, gauges, counted, replicas } = outbox;
     let oldest_ms =
         u64::try_from(Duration::from_secs_f64(gauges.oldest_pending_age_s.max(0.0)).as_millis()).ok();
@@ -83,7 +92,7 @@ fn as_json((outbox, bridges): (&OutboxStatus, &Vec<bridge::Status>)) -> serde_js
         "first_pending": gauges.first_pending, "parked": gauges.parked, "paused": gauges.paused,
         "replicas": replicas.iter().map(|one| json!({"name": one.name, "share": one.share})).collect::<Vec<_>>(),
         "published": counted.map(|all| all.published), "discarded": counted.map(|all| all.discarded),
-        "rows": counted.map(|all| all.total), "bridges": bridges,
+        "rows": counted.map(|all| all.total), "bridges": inputs.bridges, "stream": inputs.stream,
     })
 }
 
@@ -138,15 +147,33 @@ fn show_replicas(all: &[OutboxStatus]) {
     }
 }
 
-fn show_bridges(all: &[OutboxStatus], bridges: &[Vec<bridge::Status>]) {
+fn show_bridges(all: &[OutboxStatus], inputs: &[Inputs]) {
     let mut table = table();
     table.set_header(["outbox", "bridged table", "state"]);
-    for (OutboxStatus { service, .. }, bridges) in all.iter().zip(bridges) {
+    for (OutboxStatus { service, .. }, Inputs { bridges, .. }) in all.iter().zip(inputs) {
         for bridge in bridges {
             let state =
                 bridge.problem.as_ref().map_or("active".to_owned(), |problem| format!("BROKEN: {problem}"));
             table.add_row([service, &bridge.table, &state].map(|cell| printable(cell)));
         }
+    }
+    if !table.is_empty() {
+        line(table);
+    }
+}
+
+fn show_streams(all: &[OutboxStatus], inputs: &[Inputs]) {
+    let mut table = table();
+    table.set_header(["outbox", "slot", "lag", "retained WAL", "state"]);
+    for (OutboxStatus { service, .. }, Inputs { stream, .. }) in all.iter().zip(inputs) {
+        let Some(stream) = stream else { continue };
+        let lag = format!("{:.0} s", stream.lag_seconds);
+        let retained = format!("{} MB", stream.retained_wal_bytes / 1_000_000);
+        let state = stream
+            .problem
+            .as_ref()
+            .map_or(stream.label().to_owned(), |problem| format!("STOPPED: {problem}"));
+        table.add_row([service, &stream.slot, &lag, &retained, &state].map(|cell| printable(cell)));
     }
     if !table.is_empty() {
         line(table);

@@ -1,6 +1,7 @@
 //! Finds the outbox rows that have a given aggregate id, outbox id or event id.
 
 use outbox::Explanation;
+use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 use uuid::Uuid;
 
 use super::Event;
@@ -52,6 +53,9 @@ pub(super) async fn find(
     };
     if rows.len() as i64 == MAX_MATCHES {
         searched += &format!("; only the newest {MAX_MATCHES} matches are shown");
+    }
+    if is_spill(&client).await? {
+        searched += &format!("; {NO_STORED_ROWS}, and the records of spilled events cannot be located");
     }
     let mut events = Vec::new();
     for row in rows {

@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 use tokio_postgres::Transaction;
 use uuid::Uuid;
 
@@ -24,9 +25,9 @@ pub(super) async fn scan(
         true => (Scan { rows: VecDeque::new(), next_id: 0 }, "no outbox".to_owned()),
         false => {
             let tx = begin_search(&mut client).await?;
-            let found = scan_outbox(&tx, &database.name, filter, highest_id).await?;
+            let (scan, searched) = scan_outbox(&tx, &database.name, filter, highest_id).await?;
             tx.commit().await?;
-            found
+            (scan, if is_spill(&client).await? { format!("{searched}; {NO_STORED_ROWS}") } else { searched })
         }
     };
     pool.give_back(database, client);

@@ -13,6 +13,7 @@ mod sources;
 use std::time::SystemTime;
 
 use messaging::KafkaOptions;
+use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 use serde::Serialize;
 use tokio_postgres::Client;
 
@@ -91,6 +92,9 @@ pub struct InvertedRow {
 ///
 /// Runs in bounded memory, and shows a progress bar if standard error is a terminal.
 pub async fn verify(client: &mut Client, kafka: &KafkaOptions, window: &Window) -> Result<Report> {
+    if is_spill(client).await? {
+        return Err(crate::Error::Invalid(NO_STORED_ROWS.to_owned()));
+    }
     let (rows, records) = sources::estimate(client, kafka, window).await?;
     let add = |spool: &mut Spool<Fact>, fact: &Fact| spool.add(fact.event(), fact);
     let read = async |facts| sources::read(client, kafka, window, &facts).await;
