@@ -36,6 +36,17 @@ impl Service {
         kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
     }
 
+    /// The most memory that the process has had so far.
+    ///
+    /// # Panics
+    /// Panics if the process has exited, or the system is not Linux.
+    #[must_use]
+    pub fn peak_resident_mb(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id().unwrap())).unwrap();
+        let kilobytes = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+        kilobytes.unwrap().parse::<u64>().unwrap() / 1024
+    }
+
     /// Waits for the process to exit.
     ///
     /// # Panics

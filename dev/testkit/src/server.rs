@@ -212,7 +212,10 @@ impl Server {
             client.batch_execute("select pg_reload_conf()").await.unwrap();
         }
         let disconnected = async || {
-            let replication = admin.query_opt("select from pg_stat_replication", &[]).await.unwrap();
+            let replication = admin
+                .query_opt("select from pg_stat_replication where application_name = 'standby'", &[])
+                .await
+                .unwrap();
             replication.is_none().then_some(())
         };
         until("the standby to be cut off", disconnected).await;

@@ -20,8 +20,10 @@ const AGGREGATES: u32 = 3;
 /// One fix can reveal the next problem.
 const MAX_FIXES: usize = 6;
 
-/// The fixes that change the publisher's settings, with the script that does what they say.
-const SETTING_FIXES: [(&str, &str); 3] = [
+/// The fixes that need an operator's judgement or change the publisher's settings, each with its script.
+const SETTING_FIXES: [(&str, &str); 5] = [
+    ("if this database replaces the slot's", r#"sql "select pg_drop_replication_slot('debezium')""#),
+    ("check slot.name", "create_slot"),
     ("check pg_hba.conf and max_wal_senders, and connect without a pooler", "assign POOLER_PORT ''"),
     ("point url at Postgres itself", "assign POOLER_PORT ''"),
     ("set upkeep.enabled = false until", "assign BREW__UPKEEP__ENABLED false"),
@@ -94,7 +96,7 @@ impl Cell {
         }
         assert!(!trial.has_failed_write, "{}: writers fail, although doctor passes", self.name());
         assert!(
-            trial.fixes.is_empty() || self.operation.effect != Effect::Harmless,
+            trial.fixes.is_empty() || trial.effect() != Effect::Harmless,
             "{}: {:?}",
             self.name(),
             trial.fixes
@@ -105,6 +107,15 @@ impl Cell {
 }
 
 impl Trial {
+    fn is_connector(&self) -> bool {
+        !self.site.get("IS_CONNECTOR").is_empty()
+    }
+
+    fn effect(&self) -> Effect {
+        let operation = self.cell.operation;
+        if self.is_connector() && operation.can_break_slot() { Effect::LosesEvents } else { operation.effect }
+    }
+
     async fn take(&mut self, step: &Step) {
         match step {
             Step::Run(script) => self.site.run(script).await,
@@ -175,10 +186,17 @@ impl Trial {
         let mut arrived = BTreeMap::<String, Vec<Event>>::new();
         for record in testkit::read(self.site.get("TOPIC")).await {
             let number = serde_json::from_slice(&record.payload).unwrap();
-            let event = Event { number, source: record.header("outbox-source").unwrap().to_owned() };
-            arrived.entry(record.aggregate().unwrap().to_owned()).or_default().push(event);
+            let event = match self.is_connector() {
+                true => self.committed.iter().find(|event| event.number == number).unwrap().clone(),
+                false => Event { number, source: record.header("outbox-source").unwrap().to_owned() },
+            };
+            let events = arrived.entry(record.aggregate().unwrap().to_owned()).or_default();
+            // In the WAL, a restored row is a new insert.
+            if !(self.is_connector() && self.cell.operation.can_break_slot() && events.contains(&event)) {
+                events.push(event);
+            }
         }
-        let may_lose = if self.cell.operation.effect == Effect::LosesEvents { self.lost_through } else { 0 };
+        let may_lose = if self.effect() == Effect::LosesEvents { self.lost_through } else { 0 };
         let mut expected = BTreeMap::<String, Vec<Event>>::new();
         for event in &self.committed {
             if event.number > may_lose || arrived.values().flatten().any(|other| other == event) {
@@ -210,6 +228,9 @@ fn script_of(fix: &str) -> Option<String> {
         return Some((*script).to_owned());
     }
     let action = fix.rsplit("run: ").next()?;
+    if fix.contains("with the publisher's login") {
+        return Some(action.to_owned());
+    }
     if action.ends_with(';') {
         return Some(format!("sql {}", shell_word(action)));
     }

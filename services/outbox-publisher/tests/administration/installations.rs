@@ -80,6 +80,14 @@ pub(crate) const INSTALLATIONS: &[Installation] = &[
             brewctl topics --outbox "$NAME""#,
         write: APPEND,
     },
+    Installation {
+        name: "connector mode",
+        variables: &[SCHEMA, SCHEMA_IN_URL, IS_BRIDGED, ("IS_CONNECTOR", "true")],
+        install: r#"
+            as_owner outbox-publisher migrate --name "$NAME" --publisher-role publisher
+            create_connector"#,
+        write: INSERT,
+    },
     // A consumer that appends a follow-up event. It gets each event twice, and the first event again and again.
     Installation {
         name: "SQL inbox",

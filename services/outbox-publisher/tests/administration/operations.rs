@@ -292,3 +292,10 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     ),
     operation("connect through a pooler", MayNeedFix, &[Run("start_pooler")]),
 ];
+
+impl Operation {
+    /// Whether the operation can replace the database or its publication. A connector's slot does not follow.
+    pub(crate) fn can_break_slot(&self) -> bool {
+        ["restore", "clone", "replicate", "pg_upgrade"].iter().any(|verb| self.name.starts_with(verb))
+    }
+}

@@ -71,6 +71,26 @@ grant_writer() {
              grant execute on function inbox_accept, inbox_event_uuid to writer"
 }
 
+create_slot() { sql "select pg_create_logical_replication_slot('debezium', 'pgoutput')"; }
+
+create_connector() {
+    cat >connector.properties <<END
+plugin.name=pgoutput
+table.include.list=app.events
+key.converter=org.apache.kafka.connect.storage.StringConverter
+value.converter=org.apache.kafka.connect.storage.StringConverter
+transforms=o
+transforms.o.type=io.debezium.transforms.outbox.EventRouter
+transforms.o.table.field.event.key=key
+transforms.o.table.field.event.payload=body
+transforms.o.route.by.field=key
+transforms.o.route.topic.replacement=$TOPIC
+END
+    assign BREW__SOURCES__DEFAULT__DEBEZIUM "$PWD/connector.properties"
+    sql 'create publication dbz_publication for all tables'
+    create_slot
+}
+
 use_schema() {
     assign SCHEMA "$1"
     [[ $URL_SCHEMA == *\** ]] || assign URL_SCHEMA "$1"
@@ -84,6 +104,11 @@ restore() {
     sql 'create database restored owner owner'
     assign DB restored
     sql 'revoke create on schema public from public; alter schema public owner to owner'
+    if [[ -n ${IS_CONNECTOR:-} && $* == *--role* ]]; then
+        # Only a superuser may create this publication.
+        sql 'create publication dbz_publication for all tables'
+        set -- --no-publications "$@"
+    fi
     pg_restore --exit-on-error -d "$(url admin)" "$@" full.dump
 }
 

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use messaging::Received;
+use messaging::{KafkaOptions, Received};
 use testkit::{Service, TestDatabase, run_to_end};
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
@@ -30,8 +30,11 @@ impl Bridged {
     /// Creates a topic and a database, and runs `sql` in the database. The fixture replaces the word `TOPIC` with the
     /// topic's name in all SQL and command-line arguments.
     pub(crate) async fn new(sql: &str) -> Self {
-        let (database, topic) =
-            (testkit::database(Vec::new()).await, testkit::topic(&testkit::kafka(), None).await);
+        Self::on(testkit::database(Vec::new()).await, &testkit::kafka(), sql).await
+    }
+
+    pub(crate) async fn on(database: TestDatabase, kafka: &KafkaOptions, sql: &str) -> Self {
+        let topic = testkit::topic(kafka, None).await;
         // Set the search path, so that the application's tables are not hidden by Brew's. The tests log in as `brew`,
         // so the default search path would start with the schema `brew`.
         database.execute(&format!("alter database {} set search_path = public", database.name())).await;

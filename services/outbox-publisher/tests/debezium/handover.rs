@@ -1,4 +1,4 @@
-//! Hands a table over from a running Debezium to Brew and back, by the steps in docs/outbox/bridge.md.
+//! Hands a table over from a running Debezium to Brew and back, by the steps in the manual.
 
 use std::collections::BTreeSet;
 
@@ -68,4 +68,48 @@ async fn no_event_is_lost_or_reordered_in_a_handover_from_debezium_to_brew_and_b
     let from_brew = records.iter().filter(|record| record.outbox_id().is_some()).count();
     assert!(records.len() > written, "the overlap must have produced duplicates");
     assert!((200..written).contains(&from_brew), "{from_brew} of {written} events came from Brew");
+}
+
+#[tokio::test]
+async fn connector_mode_takes_the_slot_only_after_debezium_has_stopped_and_hands_it_back() {
+    let fixture = Bridged::new(DEBEZIUM_TABLE).await;
+    let stop = CancellationToken::new();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let routing = "transforms.outbox.route.topic.replacement=${routedByValue}";
+    std::fs::write(&file, connector_properties("takeover", "outbox") + routing).unwrap();
+    create_slots(&fixture.database, &["takeover"]).await;
+    let start_debezium =
+        || Connect::start(&fixture.database, &[file.path().into()], "offset.flush.interval.ms=500");
+    let until_delivered = async || {
+        let written = fixture.database.number("select count(*) from versions").await as usize;
+        until("the events so far", async || {
+            let records = testkit::read(&fixture.topic).await;
+            let events: BTreeSet<_> = records.iter().map(|record| record.header("id")).collect();
+            (events.len() >= written).then_some(records)
+        })
+        .await
+    };
+    let from_brew =
+        |records: &[messaging::Received]| records.iter().filter_map(|one| one.header("event-id")).count();
+    let hand_over = async {
+        let debezium = start_debezium();
+        fixture.until_written(50).await;
+        until_delivered().await;
+        let publisher = fixture.start(&format!("--debezium {}", file.path().display()));
+        fixture.until_written(500).await;
+        assert_eq!(from_brew(&until_delivered().await), 0);
+
+        drop(debezium);
+        fixture.until_written(200).await;
+        assert!(from_brew(&until_delivered().await) >= 200);
+
+        crate::common::terminate(publisher).await;
+        assert_eq!(pending_rows(&fixture.outbox().await).await, 0);
+        let debezium = start_debezium();
+        fixture.until_written(200).await;
+        stop.cancel();
+        debezium
+    };
+    let ((), _debezium) = tokio::join!(fixture.write_until(&stop), hand_over);
+    fixture.assert_complete_and_ordered(&until_delivered().await).await;
 }

@@ -6,10 +6,12 @@ mod brew_outbox;
 #[path = "../common/bridged.rs"]
 #[expect(dead_code, reason = "other test binaries use the remaining helpers")]
 mod bridged;
+mod cases;
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "other test binaries use the remaining helpers")]
 mod common;
 mod connect;
+mod generated;
 mod handover;
 mod library_consumer;
 mod same_records;

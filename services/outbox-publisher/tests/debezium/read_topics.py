@@ -26,4 +26,5 @@ while unfinished:
         continue
     headers = {name: text(value) for name, value in record.headers() if value is not None}
     fields = {"topic": record.topic(), "partition": record.partition(), "key": text(record.key())}
+    fields |= {"timestamp": record.timestamp()[1], "header_list": [[name, text(value)] for name, value in record.headers()]}
     print(json.dumps(fields | {"value": text(record.value()), "headers": headers}))

@@ -1,4 +1,4 @@
-//! Debezium's outbox router and `bridge --debezium` produce the same records from the same writes.
+//! Debezium's outbox router, `bridge --debezium` and connector mode produce the same records from the same writes.
 
 use std::collections::BTreeMap;
 
@@ -6,126 +6,10 @@ use serde_json::{Value as Json, json};
 
 use crate::{
     bridged::Bridged,
-    connect::{Connect, connector_properties, create_slots},
+    cases::{CASES, CONNECTOR_CASES, Case, ROWS},
+    connect::{Connect, create_slots},
+    generated,
 };
-
-/// A connector, and the table that it reads.
-struct Case {
-    name: &'static str,
-    payload_type: &'static str,
-    /// Further options. `@` stands for `transforms.outbox.`.
-    options: &'static str,
-}
-
-const JSON: &str = "
-    key.converter=org.apache.kafka.connect.json.JsonConverter
-    key.converter.schemas.enable=false
-    value.converter=org.apache.kafka.connect.json.JsonConverter
-    value.converter.schemas.enable=false";
-
-/// The cases whose names start with `json` also have the options in [`JSON`].
-const CASES: [Case; 8] = [
-    Case { name: "string", payload_type: "jsonb", options: "" },
-    Case {
-        name: "string_custom",
-        payload_type: "text",
-        options: r"
-            @table.field.event.id=Seq
-            @table.field.event.key=tenant
-            @route.by.field=type
-            @route.topic.regex=PREFIX\\.(?<kind>[a-z]+)-(\\d+)
-            @route.topic.replacement=PREFIX.$2.${kind}
-            @route.tombstone.on.empty.payload=true
-            @table.field.additional.missing=ignore
-            @table.fields.additional.placement=type:header:event-type,Seq:header:seq,flag:header,blob:header,\
-                meta:header, at:header,at3:header,zoned:header,zoned3:header,absent:header",
-    },
-    Case {
-        name: "json",
-        payload_type: "jsonb",
-        options: "@table.fields.additional.placement=type:header:eventType",
-    },
-    Case {
-        name: "json_headers",
-        payload_type: "bytea",
-        options: "
-            header.converter=org.apache.kafka.connect.json.JsonConverter
-            header.converter.schemas.enable=false
-            @table.field.event.key=tenant
-            @route.tombstone.on.empty.payload=true
-            @table.fields.additional.placement=type:header,Seq:header,at:header",
-    },
-    Case { name: "json_expanded", payload_type: "jsonb", options: "@table.expand.json.payload=true" },
-    Case {
-        name: "json_expanded_nulls",
-        payload_type: "json",
-        options: "
-            @table.expand.json.payload=true
-            @table.json.payload.null.behavior=optional_bytes
-            @route.tombstone.on.empty.payload=true",
-    },
-    Case {
-        name: "binary",
-        payload_type: "bytea",
-        options: "value.converter=io.debezium.converters.BinaryDataConverter",
-    },
-    Case {
-        name: "binary_tombstones",
-        payload_type: "bytea",
-        options: "
-            value.converter=io.debezium.converters.BinaryDataConverter
-            header.converter=org.apache.kafka.connect.storage.StringConverter
-            @route.tombstone.on.empty.payload=true
-            @table.fields.additional.placement=Seq:header,flag:header,meta:header",
-    },
-];
-
-const ROWS: usize = 60;
-
-impl Case {
-    fn properties(&self, prefix: &str) -> String {
-        let converters = if self.name.starts_with("json") { JSON } else { "" };
-        let routing = format!("@route.topic.replacement=PREFIX.{}.${{routedByValue}}", self.name);
-        let options = [&routing, converters, self.options].join("\n");
-        connector_properties(self.name, &format!("t_{}", self.name))
-            + &options.replace('@', "transforms.outbox.").replace("PREFIX", prefix)
-    }
-
-    fn create_table(&self) -> String {
-        format!(
-            r#"create table t_{} (
-                   id uuid primary key, aggregatetype varchar(255), aggregateid varchar(255), type varchar(255),
-                   payload {}, "Seq" bigint, tenant integer, flag boolean, blob bytea, meta jsonb,
-                   at timestamp, at3 timestamp(3), zoned timestamptz, zoned3 timestamptz(3));"#,
-            self.name, self.payload_type
-        )
-    }
-
-    /// Inserts [`ROWS`] rows, and deletes half of them in the same transaction.
-    fn write(&self, prefix: &str) -> String {
-        let documents = r#"'{"b":  1, "aa": [1, 2], "nested": {"none": null, "on": true}, "price": 1.5}',
-                           '{"text": "Größe ☕ 😀 \"q\" \\u0041 \n \u001f </>: ,"}',
-                           '{}', '"scalar"', '17', '[1, 2]', '[]', null"#;
-        let payloads = match self.payload_type {
-            "bytea" => format!(r"array['\x00ff80'::bytea, '', null, '{}']", "long ".repeat(30)),
-            "text" => format!(r"array[{documents}, '', E' \t', 'not JSON']"),
-            json => format!("array[{documents}]::{json}[]"),
-        };
-        format!(
-            r#"insert into t_{name}
-               select gen_random_uuid(), (array['Order', 'line-item'])[n % 2 + 1],
-                      (array['a', 'é"\', '😀', chr(31), ' '])[n % 5 + 1] || n % 11,
-                      '{prefix}.' || (array['made-1', 'paid-22', 'Unmatched'])[n % 3 + 1],
-                      payloads[n % cardinality(payloads) + 1], n, n % 13 - 3, nullif(n % 3, 0) = 1, '\x00fe',
-                      '{{"a":[1]}}', at, at, at, at
-                 from generate_series(1, {ROWS}) n, cast({payloads} as {kind}[]) payloads,
-                      lateral (select timestamp '2020-01-02 03:04:05' + n % 4 * interval '0.123450 s' as at) times;
-               delete from t_{name} where "Seq" % 2 = 0;"#,
-            name = self.name,
-            kind = self.payload_type,
-        )
-    }
-}
 
 /// Reads the topics whose names start with `prefix`, with a Python Kafka client that is independent of Brew.
 async fn read(prefix: &str) -> Vec<Json> {
@@ -165,7 +49,9 @@ async fn bridge_and_debezium_send_the_same_records_with_every_supported_converte
     // Group each publisher's records by topic and partition, which keeps their order.
     let (mut from_debezium, mut from_brew) =
         (BTreeMap::<_, Vec<Json>>::new(), BTreeMap::<_, Vec<Json>>::new());
-    for record in read(&prefix).await {
+    for mut record in read(&prefix).await {
+        // A bridge has its own timestamps and order of headers.
+        record.as_object_mut().unwrap().retain(|name, _| name != "timestamp" && name != "header_list");
         let publisher =
             if record["headers"]["outbox-id"].is_null() { &mut from_debezium } else { &mut from_brew };
         publisher.entry(format!("{} {}", record["topic"], record["partition"])).or_default().push(record);
@@ -187,4 +73,91 @@ async fn bridge_and_debezium_send_the_same_records_with_every_supported_converte
         headers.retain(|name, _| !is_brews_own(name) || debezium["headers"].get(name).is_some());
         assert_eq!(brew, debezium);
     }
+}
+
+/// Each case has three slots: for Debezium, for Brew, and for a paused Brew that spills every event.
+#[tokio::test]
+async fn streamed_and_spilled_records_equal_debeziums_for_every_supported_option_and_for_generated_rows() {
+    let cases: Vec<&Case> = CASES.iter().chain(&CONNECTOR_CASES).collect();
+    let tables =
+        cases.iter().map(|case| case.create_table()).chain(CONNECTOR_CASES.map(|case| case.add_defaults()));
+    let mut fixture = Bridged::new(&tables.collect::<String>()).await;
+    let prefix = format!("{}.same", fixture.topic);
+    let folder = tempfile::tempdir().unwrap();
+    let file = |case: &Case, way: &str| folder.path().join(format!("{way}_{}", case.name));
+    for case in &cases {
+        for way in ["debezium", "streamed", "spilled"] {
+            let slot = format!("{way}_{}", case.name);
+            std::fs::write(file(case, way), format!("{}\nslot.name={slot}", case.properties(&prefix)))
+                .unwrap();
+            create_slots(&fixture.database, &[&slot]).await;
+        }
+    }
+    let mut rng = generated::seeded_rng();
+    let mut events = 0;
+    for case in &cases {
+        fixture.execute(&case.write(&prefix)).await;
+        events += ROWS + generated::write(&fixture, case, &prefix, &mut rng).await;
+    }
+    let files: Vec<_> = cases.iter().map(|case| file(case, "debezium")).collect();
+    let connect = Connect::start(&fixture.database, &files, "");
+    testkit::until("Debezium's records", async || (read(&prefix).await.len() >= events).then_some(())).await;
+    drop(connect);
+
+    for case in &cases {
+        for way in ["streamed", "spilled"] {
+            fixture.url = format!("{}?schema={way}_{}", fixture.database.url, case.name);
+            let drain = format!("--exit-when-drained --debezium {}", file(case, way).display());
+            if way == "spilled" {
+                let decider = outbox::Decider { who: "a test", why: "to spill" };
+                fixture.run("migrate").await.unwrap();
+                outbox::pause(&mut fixture.outbox().await, true, decider).await.unwrap();
+                fixture.run(&drain).await.unwrap();
+                outbox::pause(&mut fixture.outbox().await, false, decider).await.unwrap();
+            }
+            fixture.run(&drain).await.unwrap();
+            assert_eq!(
+                outbox::status(&fixture.outbox().await).await.unwrap().total > 0,
+                way == "spilled",
+                "{}",
+                case.name
+            );
+        }
+    }
+
+    let mut copies = BTreeMap::<String, Vec<Json>>::new();
+    for mut record in read(&prefix).await {
+        record["headers"].take();
+        let headers = record["header_list"].as_array_mut().unwrap();
+        headers.retain(|header| !header[0].as_str().unwrap().starts_with("__debezium."));
+        let id = headers[0][1].as_str().unwrap().rsplit(':').next().unwrap().to_owned();
+        copies.entry(id).or_default().push(record);
+    }
+    assert_eq!(copies.len(), events);
+    let differences: Vec<String> = copies.into_values().filter_map(difference).collect();
+    assert!(differences.is_empty(), "{} of {events} differ:\n{}", differences.len(), differences.join("\n"));
+}
+
+/// Compares the three copies of an event. Allows only the differences that docs/outbox/replace-debezium.md lists.
+fn difference(mut copies: Vec<Json>) -> Option<String> {
+    copies.sort_by_key(|record| record["header_list"].as_array().unwrap().len());
+    let [mut debezium, mut brew, spilled] = copies.try_into().unwrap();
+    assert_eq!(brew, spilled);
+    assert_eq!(brew["header_list"].as_array_mut().unwrap().pop().unwrap()[0], "event-id");
+    // The timestamp columns hold times in 2020.
+    let has_timestamp_column = debezium["timestamp"].as_i64() < Some(1_600_000_000_000);
+    for record in [&mut debezium, &mut brew] {
+        if !has_timestamp_column {
+            record["timestamp"].take();
+        }
+        if record["key"].is_null() {
+            record["partition"].take();
+        }
+        if let Some(value) = record["value"].as_str().filter(|value| value.contains(generated::UNEVEN))
+            && let Ok(parsed) = serde_json::from_str(value)
+        {
+            record["value"] = generated::with_sorted_fields(parsed);
+        }
+    }
+    (brew != debezium).then(|| format!("Brew:     {brew}\nDebezium: {debezium}"))
 }

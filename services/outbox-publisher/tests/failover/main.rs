@@ -2,9 +2,16 @@
 //! test-failover`. They need Postgres 17 or later, which synchronises replication slots to standby servers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
+#[path = "../common/bridged.rs"]
+#[expect(dead_code, reason = "other test binaries use the remaining helpers")]
+mod bridged;
+#[path = "../common/captured.rs"]
+#[expect(dead_code, reason = "other test binaries use the remaining helpers")]
+mod captured;
 #[path = "../common/mod.rs"]
 #[expect(dead_code, reason = "other test binaries use the remaining helpers")]
 mod common;
+mod connector;
 
 use common::{Stage, terminate};
 use testkit::{Server, Service};

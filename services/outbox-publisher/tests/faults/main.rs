@@ -5,10 +5,17 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 #![allow(clippy::print_stderr, reason = "the seed is needed to reproduce a failed run")]
 
+#[path = "../common/bridged.rs"]
+#[expect(dead_code, reason = "other test binaries use the remaining helpers")]
+mod bridged;
 mod broker;
+#[path = "../common/captured.rs"]
+#[expect(dead_code, reason = "other test binaries use the remaining helpers")]
+mod captured;
 mod cdc;
 #[path = "../common/mod.rs"]
 mod common;
+mod connector;
 mod crash_points;
 mod fault_sequence;
 mod frozen_publisher;

@@ -4,6 +4,10 @@
 mod adopt;
 mod binary_payloads;
 mod bridge;
+#[path = "../common/bridged.rs"]
+mod bridged;
+#[path = "../common/captured.rs"]
+mod captured;
 mod cdc;
 mod cdc_connection;
 mod cdc_gaps;
@@ -11,6 +15,7 @@ mod cloudevents;
 #[path = "../common/mod.rs"]
 mod common;
 mod configuration;
+mod connector;
 mod crash_points;
 mod database_work;
 mod doctor;

@@ -1,15 +1,13 @@
 //! Tests of `outbox-publisher bridge`. A bridge is a trigger that copies rows from an application's own outbox table to
 //! Brew's outbox. `make test-debezium` runs the bridge tests that need a real Debezium connector.
 
-#[path = "../../common/bridged.rs"]
-mod bridged;
 mod command;
 mod database_work;
 mod faults;
 mod shapes;
 mod writers;
 
-use bridged::{Bridged, DEBEZIUM_TABLE};
+use crate::bridged::{Bridged, DEBEZIUM_TABLE};
 
 /// An application's own outbox table. Its previous relay set `sent_at` on each row that it had sent.
 const POLLED_TABLE: &str = "

@@ -1,0 +1,112 @@
+//! The stream stops if its slot may have missed an event, until an operator accepts that.
+
+use testkit::{http_get, until};
+
+use crate::captured::Captured;
+
+const INSERT: &str = "insert into outbox values (default, 'TOPIC', 'a', '', '0')";
+
+#[tokio::test]
+async fn each_change_that_can_omit_events_stops_the_stream_until_the_gap_is_accepted() {
+    let fixture = Captured::new(
+        "drop publication dbz_publication; create publication dbz_publication for table outbox",
+    )
+    .await;
+    let publish = |operations| format!("alter publication dbz_publication set (publish = '{operations}')");
+    let changes = [
+        ("is missing", "select pg_drop_replication_slot(current_database())".to_owned()),
+        (
+            "is ahead",
+            "select pg_replication_slot_advance(current_database(), pg_current_wal_lsn())".to_owned(),
+        ),
+        ("has changed", format!("{}; {INSERT}; {}", publish("update"), publish("insert"))),
+        (
+            "has changed",
+            format!(
+                "alter publication dbz_publication drop table outbox; {INSERT}; alter publication \
+                 dbz_publication add table outbox"
+            ),
+        ),
+    ];
+    fixture.published().await;
+    for (number, (cause, change)) in changes.iter().enumerate() {
+        fixture
+            .until_true("not (select active from pg_replication_slots where slot_name = current_database())")
+            .await;
+        for statement in change.split(';') {
+            fixture.execute(statement).await;
+        }
+        let admin = testkit::free_address();
+        let publisher = fixture.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
+        until(cause, async || http_get(&admin, "/readyz").await.filter(|page| page.contains(cause))).await;
+        let report = fixture.command("doctor").await.unwrap_err();
+        assert!(report.contains(cause) && report.contains("missed since 20"), "{report}");
+        assert!(fixture.brewctl("status").await.contains("STOPPED"));
+
+        let accepted = fixture.brewctl("accept-gap --why test").await;
+        assert!(accepted.starts_with("accepted"), "{accepted}");
+        drop(publisher);
+        fixture.insert(number + 1, &["a"]).await;
+        fixture.published().await;
+    }
+    assert_eq!(fixture.published().await, "a=1 a=2 a=3 a=4");
+    assert_eq!(
+        fixture
+            .database
+            .number("select count(*) from brew.outbox_decisions where action = 'accept-gap'")
+            .await,
+        4
+    );
+}
+
+#[tokio::test]
+async fn partition_with_an_unlisted_name_stops_the_stream_and_loses_no_event() {
+    let fixture = Captured::new(
+        "alter table outbox rename to model;
+         create table outbox (like model including defaults) partition by list (aggregateid);
+         create table outbox_a partition of outbox for values in ('a')",
+    )
+    .await;
+    fixture.configure("table.include.list=public.outbox_.*");
+    let publisher = fixture.publisher(&[]);
+    fixture.until_confirmed().await;
+    fixture.execute("create table rest partition of outbox default").await;
+    fixture.insert(1, &["b"]).await;
+    fixture
+        .until_true("(select connector ->> 'gap' from brew.outbox_stream) ~ 'rest is published under a name'")
+        .await;
+    drop(publisher);
+
+    fixture.configure("table.include.list=public.outbox_.*,public.rest");
+    let publisher = fixture.publisher(&[]);
+    until("the new list", async || {
+        fixture.brewctl("accept-gap --why listed").await.starts_with("accepted").then_some(())
+    })
+    .await;
+    fixture.until_confirmed().await;
+    drop(publisher);
+    assert_eq!(fixture.published().await, "b=1");
+}
+
+#[tokio::test]
+async fn no_table_leaves_the_stream_unnoticed() {
+    let mut fixture =
+        Captured::new("create schema brew; create table brew.outbox_events (like outbox including defaults)")
+            .await;
+    fixture.configure("table.include.list=public.outbox,brew.outbox.*");
+    fixture.published().await;
+    fixture
+        .execute(
+            "insert into brew.outbox_events values (default, 'TOPIC', 'a', '', '1');
+             alter table outbox rename to old; insert into old values (default, 'TOPIC', 'a', '', '2');
+             create table outbox (like old); drop table old",
+        )
+        .await;
+    assert_eq!(fixture.published().await, "a=1 a=2");
+
+    fixture.configure("");
+    let _publisher = fixture.publisher(&[]);
+    fixture.until_true("(select connector ->> 'gap' from brew.outbox_stream) ~ 'no longer captures'").await;
+    fixture.application.url += "_other";
+    assert!(fixture.command("").await.unwrap_err().contains("the schema brew already has the position"));
+}

@@ -1,0 +1,138 @@
+//! What Brew checks and reports before it takes a connector's slot.
+
+use testkit::{http_get, run_to_end, until};
+
+use crate::{captured::Captured, common::PROGRAM};
+
+const BREW_SCHEMAS: &str = "select count(*) from pg_namespace where nspname ~ '^brew'";
+
+#[tokio::test]
+async fn dry_run_prints_samples_and_warnings_and_changes_nothing() {
+    let fixture = Captured::new("").await;
+    fixture.insert(1, &["a"]).await;
+    let options = [
+        "heartbeat.action.query",
+        "internal.key.converter",
+        "schema.history.internal.kafka.topic",
+        "decimal.handling.mode",
+        "table.whitelist",
+        "transforms.outbox.table.field.event.payload.id",
+    ];
+    fixture.configure(&format!("{}=x\nslot.drop.on.stop=true", options.join("=x\n")));
+    for command in ["--dry-run", "bridge --dry-run"] {
+        let output = fixture.command(command).await.unwrap();
+        assert!(
+            output.contains(r#""key":"a""#) && options.iter().all(|option| output.contains(option)),
+            "{output}"
+        );
+    }
+    let output = fixture.command("--dry-run").await.unwrap();
+    for text in ["`slot.drop.on.stop` drops", "snapshot may be unfinished", "difference: "] {
+        assert!(output.contains(text), "{output}");
+    }
+    assert_eq!(fixture.database.number(BREW_SCHEMAS).await, 0);
+}
+
+#[tokio::test]
+async fn connector_that_brew_cannot_replace_is_refused_by_name() {
+    let fixture = Captured::new("create publication other for table orders").await;
+    fixture.insert(1, &["a b"]).await;
+    for (option, named) in [
+        ("value.converter=io.confluent.connect.avro.AvroConverter", "AvroConverter"),
+        ("transforms=outbox,unwrap", "`transforms`"),
+        ("exactly.once.support=required", "exactly.once.support"),
+        ("@table.expand.json.payload=${env:EXPAND}", "table.expand.json.payload` has a placeholder"),
+        ("@route.topic.replacement=/topic/orders.v1", "every event would be parked"),
+        ("@route.by.field=aggregateid", "not a valid topic name"),
+        ("@table.field.event.key=absent", "table.field.event.key"),
+        ("table.include.list=public.absent", "captures no table"),
+        ("publication.name=other", "outbox is not in the publication"),
+        ("slot.name=absent", "the slot absent does not exist"),
+    ] {
+        fixture.configure(option);
+        for command in ["--dry-run", ""] {
+            let output = fixture.command(command).await.unwrap_err();
+            assert!(output.contains(named) && !output.contains("hunter2"), "{option}: {output}");
+        }
+    }
+    fixture.configure("");
+    assert!(
+        !fixture.publisher(&[("BREW__SOURCES__DEFAULT__DELIVERY", "exactly-once")]).ended().await.success()
+    );
+    assert_eq!(fixture.database.number(BREW_SCHEMAS).await, 0);
+}
+
+#[tokio::test]
+async fn connector_file_supplies_the_login_and_the_schema() {
+    let fixture = Captured::new("").await;
+    let url: database::ConnectionString = fixture.database.url.parse().unwrap();
+    let login = ["host", "port", "user", "dbname"]
+        .map(|name| format!("database.{name}={}\n", url.get(name).unwrap()));
+    fixture.configure(&(login.concat().replace(".host=", ".hostname=") + "database.password=${env:SECRET}"));
+    fixture.insert(1, &["a"]).await;
+    let arguments = [
+        "-u",
+        "DATABASE_URL",
+        PROGRAM,
+        "--exit-when-drained",
+        "--debezium",
+        fixture.file.path().to_str().unwrap(),
+    ];
+    let settings =
+        [("SECRET", url.get("password").unwrap_or_default()), ("KAFKA_BROKERS", &fixture.kafka.brokers)];
+    let run = run_to_end("env", &arguments, &settings).await;
+    assert!(run.status.success(), "{run:?}");
+    assert_eq!(fixture.records().await.len(), 1);
+    assert_eq!(
+        fixture
+            .database
+            .number(&format!("select count(*) from brew_{}.outbox", fixture.database.name()))
+            .await,
+        0
+    );
+}
+
+/// Brew only looks at the position of the connector's slot, so the test advances that slot in place of decoderbufs.
+#[tokio::test]
+async fn brew_makes_its_own_slot_and_waits_for_a_connector_with_another_plugin() {
+    let fixture = Captured::new("").await;
+    fixture.configure("plugin.name=decoderbufs");
+    fixture.insert(1, &["a"]).await;
+    let admin = testkit::free_address();
+    let publisher = fixture.publisher(&[("BREW__ADMIN__ADDRESS", &admin)]);
+    let is_waiting =
+        async || http_get(&admin, "/readyz").await.filter(|page| page.contains("keep the connector running"));
+    until("Brew's own slot", is_waiting).await;
+    fixture.insert(2, &["a"]).await;
+    assert_eq!(fixture.records().await, []);
+    drop(publisher);
+    fixture.execute("select pg_replication_slot_advance(current_database(), pg_current_wal_lsn())").await;
+    assert_eq!(fixture.published().await, "a=2");
+}
+
+#[tokio::test]
+async fn bridge_hands_over_only_when_every_captured_table_is_bridged_and_reports_a_mapping_that_parks_all() {
+    let fixture = Captured::new(
+        "create table second (like outbox, abandoned_at date); alter table outbox add abandoned_at date",
+    )
+    .await;
+    fixture.insert(1, &["a b"]).await;
+    let guess =
+        run_to_end(PROGRAM, &["migrate", "--adopt", "--dry-run"], &[("DATABASE_URL", &fixture.database.url)])
+            .await;
+    assert!(String::from_utf8_lossy(&guess.stderr).contains("the guess ignores abandoned_at"), "{guess:?}");
+
+    fixture.configure("table.include.list=public.outbox,public.second\n@route.by.field=aggregateid");
+    assert!(fixture.command("bridge").await.unwrap_err().contains("public.outbox, public.second"));
+    assert!(
+        fixture
+            .command("bridge --table outbox --dry-run")
+            .await
+            .unwrap_err()
+            .contains("parks every sampled row")
+    );
+    let first = fixture.command("bridge --table outbox").await.unwrap();
+    assert!(first.contains("parks every sampled row") && first.contains("public.second"), "{first}");
+    assert!(!first.contains("Stop the connector"), "{first}");
+    assert!(fixture.command("bridge --table second").await.unwrap().contains("Stop the connector"));
+}

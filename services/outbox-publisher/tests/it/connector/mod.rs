@@ -1,0 +1,6 @@
+//! Tests of connector mode. `make test-debezium` compares its records with those of a real Debezium connector.
+
+mod gaps;
+mod handover;
+mod spill;
+mod stream;
