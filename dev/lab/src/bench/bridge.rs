@@ -42,6 +42,7 @@ pub(crate) struct WriterRates {
     pub(crate) bridged: f64,
     pub(crate) bridged_and_published: f64,
     pub(crate) debezium: f64,
+    pub(crate) connector_mode: f64,
 }
 
 #[derive(Serialize)]
@@ -77,7 +78,8 @@ pub(crate) async fn measure(env: &Environment, args: &Args, jars: &Path) -> anyh
         let unbridged = bench.write(args.latency).await?;
         let (bridged, bridged_and_published) = bench.with_bridge(args.latency).await?;
         let debezium = bench.with_debezium(jars, args.latency).await?;
-        rounds.push(WriterRates { unbridged, bridged, bridged_and_published, debezium });
+        let connector_mode = bench.with_connector_mode(args.latency).await?;
+        rounds.push(WriterRates { unbridged, bridged, bridged_and_published, debezium, connector_mode });
     }
     let backlog_rows = 5 * args.events;
     let (backlog_seconds, longest_write_ms) = bench.bridge_backlog(backlog_rows).await?;
@@ -90,8 +92,7 @@ impl Bench<'_> {
     }
 
     async fn write_files(&self, topic: &str) -> anyhow::Result<()> {
-        debezium::configure(self.env, Part::Bridge, self.folder, "table.include.list=public.events", "")
-            .await?;
+        debezium::configure(self.env, Part::Bridge, self.folder, "table.include.list=public.events").await?;
         Ok(tokio::fs::write(self.file("script"), TRANSACTION.replace("TOPIC", topic)).await?)
     }
 
@@ -155,6 +156,16 @@ impl Bench<'_> {
         let rate = self.write_and_deliver(duration).await?;
         connect.kill().await?;
         debezium::drop_slot(&self.client).await?;
+        Ok(rate)
+    }
+
+    async fn with_connector_mode(&self, duration: Duration) -> anyhow::Result<f64> {
+        let publisher = debezium::start_brew(self.env, Part::Bridge, &self.client, self.folder).await?;
+        self.write_and_deliver(Duration::from_secs(1)).await?;
+        let rate = self.write_and_deliver(duration).await?;
+        publisher.stop().await?;
+        debezium::drop_slot(&self.client).await?;
+        self.client.batch_execute("drop schema spill cascade").await?;
         Ok(rate)
     }
 

@@ -113,9 +113,26 @@ impl<'e> Drain<'e> {
         self.publisher.signal(Signal::SIGCONT)
     }
 
+    /// Lets the relay skip the WAL that other databases have written, so that its next round does not pay for that.
+    pub(crate) async fn catch_up(&self) -> anyhow::Result<()> {
+        let end = wal_position(&self.client).await?;
+        self.resume().await?;
+        let has_passed = "select from pg_stat_replication join pg_replication_slots on pid = active_pid
+                           where database = current_database() and (sent_lsn - '0/0')::bigint >= $1";
+        let deadline = Instant::now() + STALL_TIMEOUT;
+        self.client.batch_execute("checkpoint").await?;
+        while self.client.query_opt(has_passed, &[&end]).await?.is_none() {
+            anyhow::ensure!(Instant::now() < deadline, "the slot of {} does not advance", self.part.name());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.suspend().await
+    }
+
     /// Signals the walsender of a CDC publisher. Does nothing unless the benchmark started Postgres as a local process.
     async fn signal_walsender(&self, signal: Signal) -> anyhow::Result<()> {
-        if !matches!(self.part, Part::Cdc | Part::Debezium) || self.env.state.postgres_pid().is_none() {
+        if !matches!(self.part, Part::Cdc | Part::Debezium | Part::Connector)
+            || self.env.state.postgres_pid().is_none()
+        {
             return Ok(());
         }
         let sql = "select active_pid from pg_replication_slots where database = current_database()";
@@ -189,8 +206,14 @@ fn mode_settings(part: Part) -> Vec<(&'static str, String)> {
         Part::ExactlyOnce => ("BREW__SOURCES__BENCH__DELIVERY", "exactly-once".to_owned()),
         _ => return Vec::new(),
     };
-    let idle = ("BREW__RELAY__IDLE_IN_TRANSACTION_TIMEOUT_MS", "600000".to_owned());
-    vec![mode, idle, ("BREW__RELAY__KEEPALIVE_MS", "900000".to_owned())]
+    [mode].into_iter().chain(suspension_settings()).collect()
+}
+
+pub(super) fn suspension_settings() -> [(&'static str, String); 2] {
+    [
+        ("BREW__RELAY__IDLE_IN_TRANSACTION_TIMEOUT_MS", "600000".to_owned()),
+        ("BREW__RELAY__KEEPALIVE_MS", "900000".to_owned()),
+    ]
 }
 
 /// Writes the outbox's first `events` events and waits until they are published. Afterwards Postgres has planner

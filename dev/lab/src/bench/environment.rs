@@ -57,15 +57,16 @@ pub(crate) enum Part {
     BesidePeers,
     GoPoller,
     Debezium,
+    Connector,
     ReplicaWalBrew,
     ReplicaWalPoller,
     ReplicaWalAppend,
 }
 
 impl Part {
-    /// Whether this scenario measures a relay other than Brew's. Such a relay reads a plain six-column outbox.
+    /// Whether this scenario's relay reads a plain six-column outbox instead of Brew's.
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Self::GoPoller | Self::Debezium | Self::ReplicaWalPoller)
+        matches!(self, Self::GoPoller | Self::Debezium | Self::Connector | Self::ReplicaWalPoller)
     }
 
     /// Whether this scenario is part of a comparison between relays. The events of such a scenario have no event type

@@ -69,10 +69,12 @@ enum Measure {
     Shop,
     /// Throughput of the SQL inbox and of the Rust inbox.
     Inbox,
-    /// Cost of a bridge and of Debezium to a writer. Needs --debezium-jars.
+    /// Cost of a bridge, of connector mode and of Debezium to a writer. Needs --debezium-jars.
     Bridge,
     /// Brew beside a minimal Go poller and Debezium. Needs --go-poller and --debezium-jars.
     Peers,
+    /// Only connector mode beside Debezium. Needs --debezium-jars.
+    Connector,
     /// Cost of Brew's table and of outbox_append to a writer. Needs pgbench.
     Append,
     /// Cost of idle outboxes, and of a few active ones among hundreds.
@@ -178,7 +180,11 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
     let (jars, poller) = (args.debezium_jars.as_deref(), args.go_poller.as_deref());
     let pgbench = crate::local::runs("pgbench", &["--version"]).await.then_some(Path::new("pgbench"));
     let bridge_jars = args.tool_for(Measure::Bridge, jars, "--debezium-jars")?;
-    let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?;
+    let peer_jars = args.tool_for(Measure::Peers, jars, "--debezium-jars")?.or(args.tool_for(
+        Measure::Connector,
+        jars,
+        "--debezium-jars",
+    )?);
     let peer_poller = args.tool_for(Measure::Peers, poller, "--go-poller")?;
     let replica_wal_poller = args.tool_for(Measure::ReplicaWal, poller, "--go-poller")?;
     let append_pgbench = args.tool_for(Measure::Append, pgbench, "pgbench")?;
@@ -234,8 +240,8 @@ async fn measure(env: &mut Environment, args: &Args) -> anyhow::Result<Results> 
         figures.peers = peers::pollers(env, args, poller, [Part::BesidePeers, Part::GoPoller]).await?;
     }
     if let Some(jars) = peer_jars {
-        env.begin("Debezium").await?;
-        figures.peers.push(peers::debezium(env, args, jars).await?);
+        env.begin("Debezium and connector mode").await?;
+        figures.peers.extend(peers::connectors(env, args, jars).await?);
     }
     if append_pgbench.is_some() {
         env.begin("append").await?;

@@ -27,23 +27,14 @@ pub(super) const PLAIN_OUTBOX: &str = "
 /// because its CPU use keeps falling while the JVM compiles its code.
 const JVM_WARMUP_FACTOR: u64 = 16;
 
-/// Debezium's settings for the plain outbox. They shorten the poll interval, because the default of 500 ms would
-/// dominate the latency. The benchmark flushes the WAL by emitting logical decoding messages. Debezium must ignore
-/// these messages, because they have no topic.
+/// The connector's options for the plain outbox. The benchmark flushes the WAL by emitting logical decoding messages.
+/// Debezium must ignore these messages, because they have no topic.
 const CONNECTOR: &str = "
     table.include.list=public.outbox
-    poll.interval.ms=5
     message.prefix.exclude.list=.*
     transforms.outbox.table.field.event.key=aggregate_id
     transforms.outbox.table.fields.additional.placement=id:header:outbox-id,aggregate_id:header:aggregate-id
     transforms.outbox.route.by.field=topic";
-const WORKER: &str = "
-    producer.acks=all
-    producer.enable.idempotence=true
-    producer.max.in.flight.requests.per.connection=5
-    producer.compression.type=lz4
-    producer.linger.ms=5
-    producer.batch.size=524288";
 
 /// The results of one relay.
 #[derive(Serialize)]
@@ -80,22 +71,46 @@ pub(super) async fn pollers(
     Ok(vec![finish("Brew", brew, args).await?, finish("Go poller", poller, args).await?])
 }
 
-/// Measures Debezium alone. If it ran in alternating rounds with the other relays, it would also have to decode the WAL
-/// that their rounds generate.
-pub(super) async fn debezium(env: &Environment, args: &Args, jars: &Path) -> anyhow::Result<Contender> {
-    let (client, folder) = (env.create_database(Part::Debezium).await?, tempfile::tempdir()?);
-    let publication = "create publication dbz_publication for table outbox with (publish = 'insert')";
-    client.batch_execute(&format!("{PLAIN_OUTBOX}; drop index outbox_id_idx; {publication}")).await?;
-    debezium::configure(env, Part::Debezium, folder.path(), CONNECTOR, WORKER).await?;
+/// Measures Debezium and connector mode in alternating rounds, with the same table definition and connector file.
+pub(super) async fn connectors(
+    env: &Environment,
+    args: &Args,
+    jars: &Path,
+) -> anyhow::Result<[Contender; 2]> {
+    let folder = tempfile::tempdir()?;
+    let prepare = async |part| {
+        let client = env.create_database(part).await?;
+        let publication = "create publication dbz_publication for table outbox with (publish = 'insert')";
+        client.batch_execute(&format!("{PLAIN_OUTBOX}; drop index outbox_id_idx; {publication}")).await?;
+        debezium::configure(env, part, folder.path(), CONNECTOR).await?;
+        anyhow::Ok(client)
+    };
+    let warmup = WARMUP.min(args.events);
+    let client = prepare(Part::Debezium).await?;
     let start = async |client: &_| debezium::start(client, jars, folder.path()).await;
-    let warmup = JVM_WARMUP_FACTOR * WARMUP.min(args.events);
-    let mut drain = Drain::with_relay(env, Part::Debezium, client, start, warmup).await?;
+    let mut peer = Drain::with_relay(env, Part::Debezium, client, start, JVM_WARMUP_FACTOR * warmup).await?;
+    let client = prepare(Part::Connector).await?;
+    let start = async |client: &_| debezium::start_brew(env, Part::Connector, client, folder.path()).await;
+    let mut brew = Drain::with_relay(env, Part::Connector, client, start, warmup).await?;
     for _ in 0..args.repeats {
-        drain.round(args).await?;
+        for drain in [&mut brew, &mut peer] {
+            drain.catch_up().await?;
+            drain.round(args).await?;
+        }
     }
-    let contender = finish("Debezium", drain, args).await?;
-    debezium::drop_slot(&env.connect(Part::Debezium).await?).await?;
-    Ok(contender)
+    // The first latency run would pay for compiling the broker's code for small requests, so it is discarded.
+    for drain in [&mut brew, &mut peer] {
+        drain.measure_latency(args).await?;
+        drain.catch_up().await?;
+    }
+    brew.catch_up().await?;
+    let brew = finish("Brew, connector mode", brew, args).await?;
+    peer.catch_up().await?;
+    let peer = finish("Debezium", peer, args).await?;
+    for part in [Part::Debezium, Part::Connector] {
+        debezium::drop_slot(&env.connect(part).await?).await?;
+    }
+    Ok([peer, brew])
 }
 
 async fn finish(name: &'static str, mut drain: Drain<'_>, args: &Args) -> anyhow::Result<Contender> {

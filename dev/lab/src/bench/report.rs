@@ -287,10 +287,10 @@ fn tenants(runs: &[TenantRun]) -> Table {
 
 fn writer_rates(rounds: &[WriterRates]) -> Table {
     let mut table = table();
-    table.set_header(["unbridged", "bridge", "bridge and publisher", "Debezium"]);
-    for &WriterRates { unbridged, bridged, bridged_and_published, debezium } in rounds {
+    table.set_header(["unbridged", "bridge", "bridge and publisher", "Debezium", "connector mode"]);
+    for &WriterRates { unbridged, bridged, bridged_and_published, debezium, connector_mode } in rounds {
         let cell = |rate: f64| format!("{rate:.0} ({:.0} %)", rate / unbridged * 100.0);
-        table.add_row([unbridged, bridged, bridged_and_published, debezium].map(cell));
+        table.add_row([unbridged, bridged, bridged_and_published, debezium, connector_mode].map(cell));
     }
     table
 }
