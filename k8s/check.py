@@ -279,6 +279,7 @@ def chart() -> Iterator[str]:
         ("kafka.brokers=", "brokers"),
         ("replica=3", "replica"),
         ("console.enabled=true", "tokenSecret"),
+        ("sources.ratings.debeziumSecret=", "debeziumSecret"),
         ("image.digest=1.2.0", "digest"),
         ("fullnameOverride=My_Name", "fullnameOverride"),
     ]:
@@ -307,6 +308,23 @@ def chart_overrides() -> Iterator[str]:
             yield f"{name}: does not have its image's digest"
 
 
+def chart_connector() -> Iterator[str]:
+    """Checks that a connector's file reaches every workload, because each one loads the publisher's settings."""
+    rendered = helm_template(*OPTIONAL_VALUES, "sources.my_shop.secret=shop", "sources.my_shop.debeziumSecret=debezium")
+    if rendered.returncode:
+        yield rendered.stderr
+    objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    for name, _, spec in pods(objects):
+        container = spec["containers"][0]
+        paths = {one["name"]: one["value"] for one in container["env"] if one["name"].endswith("__DEBEZIUM")}
+        if paths != {"BREW__SOURCES__MY_SHOP__DEBEZIUM": "/etc/brew/debezium/connector"}:
+            yield f"{name}: has the wrong connector files: {paths}"
+        secrets = {one["name"]: one["secret"]["secretName"] for one in spec["volumes"] if "secret" in one}
+        mounts = {one["mountPath"]: secrets.get(one["name"]) for one in container["volumeMounts"]}
+        if mounts.get("/etc/brew/debezium") != "debezium":
+            yield f"{name}: does not mount debeziumSecret"
+
+
 def main() -> int:
     complaints = [f"deploy/prometheus: {text}" for text in alerts()]
     # `network` does not apply to production, where the operators create the other ends of the connections.
@@ -321,7 +339,7 @@ def main() -> int:
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
     complaints += [*production_rules.marks(), *production_rules.checklist()]
-    complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides())]
+    complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides(), *chart_connector())]
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

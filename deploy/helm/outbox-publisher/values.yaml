@@ -23,6 +23,9 @@ kafka:
 #     secret: ratings-database
 #     # Optional. The same for a role that may create tables. Only the migration Job mounts it.
 #     migrationSecret: ratings-owner
+#     # Optional. A Secret whose key `connector` has the file of a Debezium connector that Brew replaces. The URLs then
+#     # need a ?schema= that no other source uses.
+#     debeziumSecret: ratings-connector
 sources: {}
 
 # Further Secrets, such as Kafka's password and CA certificate. Every Secret is mounted at /etc/brew/NAME/KEY.

@@ -37,6 +37,10 @@ labels:
   {{- $secret := and (eq $component "migration") $source.migrationSecret | default $source.secret }}
   {{- $secrets = append $secrets $secret }}
   {{- $_ := set $env (printf "BREW__SOURCES__%s__URL__FILE" (upper $name)) (printf "/etc/brew/%s/url" $secret) }}
+  {{- with $source.debeziumSecret }}
+    {{- $secrets = append $secrets . }}
+    {{- $_ := set $env (printf "BREW__SOURCES__%s__DEBEZIUM" (upper $name)) (printf "/etc/brew/%s/connector" .) }}
+  {{- end }}
 {{- end }}
 {{- $secrets = uniq $secrets }}
 {{- $env = mergeOverwrite $env $values.env (ternary $values.console.env dict (eq $component "console")) -}}
