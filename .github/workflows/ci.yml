@@ -31,7 +31,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes cmake libssl-dev maven openjdk-17-jre-headless pkg-config postgresql prometheus
       - run: make demo
-      - run: make test
+      - run: make test test-slow
 
   lint:
     runs-on: ubuntu-24.04
