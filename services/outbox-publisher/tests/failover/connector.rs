@@ -1,5 +1,8 @@
 //! Connector mode continues from a failover slot on the new primary.
 
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
 use testkit::{Server, until};
 use tokio_util::sync::CancellationToken;
 
@@ -37,9 +40,16 @@ async fn connector_mode_loses_no_event_in_a_failover_with_a_failover_slot() {
     fixture.until_confirmed().await;
     write(300).await;
     fixture.brewctl("pause --why test").await;
-    write(800).await;
-    server.cut_off_standby().await;
-    server.fail_over(false).await;
+    // These writers panic when the primary crashes under them.
+    let never = CancellationToken::new();
+    let (interrupted, ()) =
+        tokio::join!(AssertUnwindSafe(fixture.write_until(&never)).catch_unwind(), async {
+            fixture.until_written(800).await;
+            server.cut_off_standby().await;
+            fixture.until_written(50).await;
+            server.fail_over(false).await;
+        });
+    assert!(interrupted.is_err());
     write(200).await;
     fixture.brewctl("resume").await;
     write(200).await;
