@@ -84,7 +84,8 @@ pub(crate) const CONNECTOR_CASES: [Case; 5] = [
             header.converter=org.apache.kafka.connect.json.JsonConverter
             @table.field.event.timestamp=at
             @table.fields.additional.placement=Seq:header,tenant:header,flag:header,blob:header,meta:header,at:header,\
-                at3:header,zoned:header,zoned3:header,note:header,mood:header,code:header,small:header",
+                at3:header,zoned:header,zoned3:header,note:header,mood:header,code:header,small:header,\
+                mail:header,amount:header",
     },
     Case {
         name: "json_envelope",
@@ -93,6 +94,7 @@ pub(crate) const CONNECTOR_CASES: [Case; 5] = [
             @table.expand.json.payload=true
             @table.json.payload.empty.array.behavior=optional_string
             @table.field.event.timestamp=at3
+            schema.include.list=public
             @table.fields.additional.placement=type:envelope:eventType,flag:envelope,blob:envelope,note:envelope",
     },
     Case {
@@ -113,7 +115,12 @@ pub(crate) const CONNECTOR_CASES: [Case; 5] = [
     Case {
         name: "byte_array",
         payload_type: "bytea",
-        options: "value.converter=org.apache.kafka.connect.converters.ByteArrayConverter",
+        options: "
+            value.converter=org.apache.kafka.connect.converters.ByteArrayConverter
+            schema.exclude.list=streamed_.*,spilled_.*
+            table.exclude.list=public.t_(?!byte_array).*
+            producer.override.compression.type=lz4
+            producer.override.max.request.size=2000000",
     },
 ];
 
@@ -124,8 +131,12 @@ impl Case {
         let converters = if self.name.starts_with("json") { JSON } else { "" };
         let routing = format!("@route.topic.replacement=PREFIX.{}.${{routedByValue}}", self.name);
         let options = [&routing, converters, self.options].join("\n");
-        connector_properties(self.name, &format!("t_{}", self.name))
-            + &options.replace('@', "transforms.outbox.").replace("PREFIX", prefix)
+        let mut shared = connector_properties(self.name, &format!("t_{}", self.name));
+        // Debezium refuses a connector that has both lists.
+        if options.contains("table.exclude.list") {
+            shared = shared.replace("table.include.list", "# table.include.list");
+        }
+        shared + &options.replace('@', "transforms.outbox.").replace("PREFIX", prefix)
     }
 
     pub(crate) fn create_table(&self) -> String {
@@ -141,6 +152,8 @@ impl Case {
     pub(crate) fn add_defaults(&self) -> String {
         format!(
             "create type {name}_mood as enum ('calm', 'glad');
+             create extension if not exists citext; create domain {name}_amount as integer;
+             alter table t_{name} add mail citext, add amount {name}_amount;
              alter table t_{name} add note text default 'it''s', add mood {name}_mood not null default 'glad',
                  add code char(3) default 'x', add small smallint default -1, alter id set default gen_random_uuid(),
                  alter flag set default true, alter zoned set default now(), alter payload set default '{{}}';",
