@@ -124,6 +124,9 @@ create table if not exists outbox_control (
     -- If an existing table was adopted as the outbox, this is the highest id that was copied from that table. A
     -- partition is not pruned if it has a row at or below this id.
     keep_through_id bigint  null,
+    -- A publisher's latest problem with Kafka, which `doctor` prints.
+    kafka_problem    text        null,
+    kafka_problem_at timestamptz null,
     constraint outbox_control_paused_by check ((paused_at is null) = (paused_by is null))
 );
 

@@ -18,10 +18,12 @@ pub struct Headers {
 }
 
 /// The parts of another producer's record that `Record` cannot express.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Exact {
-    /// The record's timestamp, as a Unix time.
-    pub timestamp_ms: i64,
+    /// The record's timestamp, as a Unix time. The default is the time of sending.
+    pub timestamp_ms: Option<i64>,
+    /// The record's partition. If the topic has no such partition, the key chooses one.
+    pub partition: Option<usize>,
     /// If set, `Record::key` only chooses the partition.
     pub has_null_key: bool,
     /// If set, `Record::payload` is ignored.

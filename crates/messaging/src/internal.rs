@@ -1,3 +1,7 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
-pub use crate::headers::Exact;
+pub use crate::{
+    advice::{NOT_AUTHORIZED, THROTTLED, fix_for},
+    headers::Exact,
+    retention::{TopicSettings, topic_settings},
+};

@@ -10,6 +10,7 @@
 //! * [`admin`] creates, checks and deletes topics.
 
 pub mod admin;
+mod advice;
 mod client_log;
 mod compat;
 mod consumer;

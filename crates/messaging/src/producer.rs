@@ -18,6 +18,8 @@ mod acks;
 mod failure;
 mod partition_backoff;
 mod phase;
+mod refusals;
+mod throttle;
 mod topics;
 mod transaction;
 
@@ -29,7 +31,7 @@ use std::{
 };
 
 use rdkafka::{
-    config::{ClientConfig, FromClientConfigAndContext},
+    config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel},
     producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig},
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::Instant};
@@ -41,15 +43,19 @@ use acks::Acks;
 pub use failure::{ProducerFailure, RefusedReason};
 pub use partition_backoff::Avoided;
 use partition_backoff::{AckTimeout, Backoff, SLOWDOWN_FACTOR};
+use throttle::STATISTICS_INTERVAL;
 use topics::{TopicPartition, Topics};
 
 /// How often the sending task polls for delivery reports. Tokio rounds this up to 1 ms. A dedicated polling thread
 /// would use about 20% more CPU at low load.
 const ACK_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The maximum number of phases (rounds of sending records and waiting for their acks) per batch. A batch needs at most
-/// two, unless a partition is unresponsive or the records are sent one by one.
-const MAX_PHASES: usize = 32;
+/// The maximum number of phases per batch that send one record to each partition. A batch needs at most one, unless a
+/// partition is unresponsive or the records are sent one by one.
+const MAX_LONE_PHASES: usize = 32;
+
+/// After a partition has refused a write, the wait for acks ends once no other partition has answered for this long.
+const REFUSAL_WAIT: Duration = Duration::from_millis(200);
 
 /// After an error, the producer waits this long for the requests that are still in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,26 +123,33 @@ impl Producer {
     /// Returns an error if the settings are invalid, or if the broker is unreachable or refuses the connection.
     pub async fn connect(options: &KafkaOptions, client_id: &str, timeout: Duration) -> Result<Self, Error> {
         Login::loaded(options).await?;
-        let mut producer = Self::create(options, &options.producer(client_id))?;
+        let mut producer = Self::create(options, options.producer(client_id))?;
         let ready = producer.refresh_topics(timeout).await;
         producer.retire_on_error(ready).await
     }
 
     /// Creates a producer without waiting for the broker.
-    fn create(options: &KafkaOptions, config: &ClientConfig) -> Result<Self, Error> {
+    fn create(options: &KafkaOptions, mut config: ClientConfig) -> Result<Self, Error> {
+        // `refusals.rs` reads the debug context `msg`, which has two lines per request.
+        let debug = config.get("debug").map_or("msg".to_owned(), |others| format!("msg,{others}"));
+        config
+            .set("debug", debug)
+            .set_log_level(RDKafkaLogLevel::Debug)
+            .set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string());
         let acks = Acks::default();
-        let client = BaseProducer::from_config_and_context(config, acks.clone());
+        let client = BaseProducer::from_config_and_context(&config, acks.clone());
         let client = Arc::new(client.map_err(Error::kafka("failed to create a producer"))?);
         let mut login = Login::of(options);
         login.apply(client.client());
         // Discard librdkafka's request for a token, which `poll_events` would take for the end of the queue.
-        client.poll(Duration::ZERO);
+        poll_events(&client);
         let (alive, dropped) = oneshot::channel();
         let (followed, kafka) = (Arc::clone(&client), options.clone());
         let keep_up_to_date = async move {
             tokio::select! {
                 never = login.clone().follow(followed.client()) => never,
                 never = login.check_new_certificates(&kafka) => never,
+                never = keep_polling(&followed) => never,
             }
         };
         Ok(Self {
@@ -202,7 +215,16 @@ impl Producer {
         self.one_by_one = one_by_one;
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_throttled(&self) -> bool {
+        self.acks.throttle().is_active()
+    }
+
     /// Sends `records`. Waits until all their acks have arrived, an error occurs or `deadline` passes.
+    ///
+    /// While the broker throttles this client, the wait can outlast `deadline`. If the broker is slow, the end of a
+    /// large batch may stay unsent, without a failure.
     ///
     /// Records with the same key are written in the given order. If one fails, the later records with its key are not
     /// written. A partition that accepts no writes does not block the other partitions.
@@ -220,33 +242,44 @@ impl Producer {
         mut records: Vec<Record<'_>>,
         deadline: Instant,
     ) -> SendOutcome {
-        let targets = self.topics.locate(records.iter().map(|record| (record.topic, record.key)));
+        let targets = self.topics.locate(&records);
         self.extend_leaderless_backoff(&targets).await;
-        let (started, initial_faults) = (Instant::now(), faults.len());
+        let started = Instant::now();
+        let half_time = started + deadline.saturating_duration_since(started) / 2;
         let acks = vec![None; records.len()];
         let mut outcome = SendOutcome { acks, refused: Vec::new(), failure: None };
         let mut unresponsive = None;
+        let mut lone_phases = 0;
+        let mut is_over = false;
         self.acks.begin(records.len());
-        for phases_left in (0..=MAX_PHASES).rev() {
+        loop {
             let phase = self.next_phase(&records, &targets, &outcome.acks, &faults, started);
             outcome.refused = phase.refused;
-            if phase.positions.is_empty() || outcome.failure.is_some() || phases_left == 0 {
+            if phase.positions.is_empty() || is_over {
                 break;
             }
+            let known_faults = faults.len();
+            let phase_started = Instant::now();
             let sent = phase.positions.iter().filter_map(|position| targets[*position]);
             let ack_timeout = phase.alone.then(|| self.ack_timeout(sent));
             let enqueued = self.enqueue(&mut records, &targets, &phase.positions, &mut faults);
             let waited = self.wait_for_acks(deadline, ack_timeout).await;
             outcome.acks = self.acks.snapshot();
             outcome.failure = self.check_phase(&targets, &outcome.acks, enqueued.and(waited).err());
-            if outcome.failure.is_none() && !phase.alone && faults.len() == initial_faults {
-                break;
-            }
-            if phase.alone && outcome.failure.is_none() {
+            self.acks.throttle().adapt_window(phase.fills_window, phase_started.elapsed());
+            if outcome.failure.is_some() {
+                self.attribute_failures(&targets, &mut faults);
+                outcome.failure = self.back_off_refusing().or(outcome.failure);
+            } else if phase.alone {
+                lone_phases += 1;
                 unresponsive =
                     unresponsive.or(self.back_off_unresponsive(&phase.positions, &targets, &outcome.acks));
+            } else if !phase.fills_window && faults.len() == known_faults {
+                break;
             }
-            self.attribute_failures(&targets, &mut faults);
+            is_over = outcome.failure.is_some()
+                || lone_phases == MAX_LONE_PHASES
+                || (phase.fills_window || self.is_throttled()) && Instant::now() > half_time;
         }
         outcome.failure = outcome.failure.or(unresponsive);
         outcome
@@ -262,11 +295,12 @@ impl Producer {
     ) -> Result<(), ProducerFailure> {
         let started = Instant::now();
         let max_wait = deadline.saturating_duration_since(started) * 3 / 4;
-        // `missing` is the number of delivery reports that were outstanding at the last poll. `last_report` is the time
-        // from `started` to the latest report.
-        let (mut missing, mut last_report) = (self.acks.outstanding(), Duration::ZERO);
+        let mut missing_reports = self.acks.outstanding();
+        let mut known_refusals = 0;
+        // The time from `started` to the latest delivery report or refusal.
+        let mut last_answer = Duration::ZERO;
         loop {
-            tokio::time::sleep_until(deadline.min(Instant::now() + ACK_POLL_INTERVAL)).await;
+            tokio::time::sleep(ACK_POLL_INTERVAL).await;
             self.poll_events();
             if let Some(failure) = self.acks.failure() {
                 self.drain_in_flight(deadline).await;
@@ -276,15 +310,24 @@ impl Producer {
             if outstanding == 0 {
                 return Ok(());
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline + self.acks.throttle().extra_time() {
+                self.drain_in_flight(deadline).await;
                 return Err(ProducerFailure::Deadline);
             }
-            if outstanding < missing {
-                (missing, last_report) = (outstanding, started.elapsed());
+            let refusals = self.acks.refusals().len();
+            if outstanding < missing_reports || refusals > known_refusals {
+                missing_reports = outstanding;
+                known_refusals = refusals;
+                last_answer = started.elapsed();
+            }
+            if refusals > 0 && started.elapsed() > last_answer + REFUSAL_WAIT {
+                self.drain_in_flight(deadline).await;
+                return Err(ProducerFailure::Silent);
             }
             if ack_timeout.is_some_and(|AckTimeout { duration, all_backed_off }| {
-                started.elapsed() >= duration.max(last_report * SLOWDOWN_FACTOR).min(max_wait)
-                    && (all_backed_off || !last_report.is_zero())
+                started.elapsed() >= duration.max(last_answer * SLOWDOWN_FACTOR).min(max_wait)
+                    && (all_backed_off || !last_answer.is_zero())
+                    && !self.is_throttled()
             }) {
                 return Ok(());
             }
@@ -292,10 +335,12 @@ impl Producer {
     }
 
     /// Runs after an error. Discards the records in librdkafka's queue, and waits up to [`DRAIN_TIMEOUT`] for the
-    /// requests in flight. Records that are acknowledged meanwhile need not be sent again.
+    /// requests in flight, or longer if they are throttled. Records that are acknowledged meanwhile need not be sent
+    /// again.
     async fn drain_in_flight(&self, deadline: Instant) {
         self.client.purge(PurgeConfig::default().queue().non_blocking());
-        let until = deadline.min(Instant::now() + DRAIN_TIMEOUT);
+        let now = Instant::now();
+        let until = deadline.clamp(now, now + DRAIN_TIMEOUT) + self.acks.throttle().extra_time();
         self.poll_events();
         while self.acks.outstanding() > 0 && Instant::now() < until {
             tokio::time::sleep(ACK_POLL_INTERVAL).await;
@@ -303,17 +348,9 @@ impl Producer {
         }
     }
 
-    /// Handles the events that librdkafka has queued. [`send`](Self::send) does this itself. Call this method regularly
-    /// while the producer is idle, or connection events will pile up.
+    /// Handles the events that librdkafka has queued. The producer also does this by itself.
     pub fn poll_events(&self) {
-        loop {
-            let before = self.acks.event_count();
-            // Each poll handles at most one event. One delivery event covers all records of a request.
-            self.client.poll(Duration::ZERO);
-            if self.acks.event_count() == before {
-                break;
-            }
-        }
+        poll_events(&self.client);
     }
 
     /// Closes the producer and discards its unsent records. This takes up to 250 ms and does not block the runtime.
@@ -392,6 +429,25 @@ impl Producer {
     }
 }
 
+fn poll_events(client: &BaseProducer<Acks>) {
+    loop {
+        let before = client.context().event_count();
+        // Each poll handles at most one event. One delivery event covers all records of a request.
+        client.poll(Duration::ZERO);
+        if client.context().event_count() == before {
+            break;
+        }
+    }
+}
+
+/// librdkafka's statistics and connection events would otherwise pile up while the producer is idle.
+async fn keep_polling(client: &BaseProducer<Acks>) -> Infallible {
+    loop {
+        tokio::time::sleep(STATISTICS_INTERVAL).await;
+        poll_events(client);
+    }
+}
+
 /// Runs `meanwhile` until the `Producer` is retired or dropped, and then closes the client, even in the middle of a
 /// batch. The close is a blocking call, so it runs on a blocking thread.
 async fn close_when_dropped(
@@ -419,17 +475,16 @@ fn base_record<'a>(
     position: usize,
     timestamp_ms: i64,
 ) -> BaseRecord<'a, [u8], [u8], usize> {
-    let exact = record.headers.exact.unwrap_or(Exact {
-        timestamp_ms,
-        has_null_key: false,
-        has_null_value: record.payload.is_empty() && record.headers.is_tombstone,
-    });
+    let has_null_value = record.payload.is_empty() && record.headers.is_tombstone;
+    let exact = record.headers.exact.unwrap_or(Exact { has_null_value, ..Exact::default() });
+    // librdkafka would choose a random partition for a null key, but the phases must know the partition.
+    let fixed_target = target.filter(|_| exact.has_null_key || exact.partition.is_some());
     BaseRecord {
         key: (!exact.has_null_key).then_some(record.key),
         payload: (!exact.has_null_value).then_some(record.payload),
-        // librdkafka would choose a random partition for a null key, but the phases must know the partition.
-        partition: target.filter(|_| exact.has_null_key).and_then(|target| target.partition.try_into().ok()),
+        partition: fixed_target.and_then(|target| target.partition.try_into().ok()),
         headers: std::mem::take(&mut record.headers).into_list(),
-        ..BaseRecord::with_opaque_to(record.topic, position).timestamp(exact.timestamp_ms)
+        ..BaseRecord::with_opaque_to(record.topic, position)
+            .timestamp(exact.timestamp_ms.unwrap_or(timestamp_ms))
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the retention and cleanup policy of topics.
+//! Reads the retention and the other settings of topics.
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, time::Duration};
 
@@ -29,8 +29,46 @@ pub async fn retentions(
 /// # Errors
 /// Returns the same errors as [`retentions`].
 pub async fn is_compacted(options: &KafkaOptions, topic: &str, timeout: Duration) -> Result<bool, Error> {
-    let found = describe(options, &[topic.to_owned()], timeout, |topic| has_policy(topic, "compact")).await?;
-    Ok(found.into_values().any(|compacted| compacted))
+    Ok(topic_settings(options, topic, timeout).await?.is_compacted)
+}
+
+/// The settings of a topic that affect Brew.
+#[derive(Debug, Clone, Copy)]
+pub struct TopicSettings {
+    /// Whether `cleanup.policy` includes `compact`.
+    pub is_compacted: bool,
+    /// Retention deletes no record that is younger than this. It is zero if `retention.bytes` is set.
+    pub min_retention: Duration,
+    /// The lower of `max.message.bytes` and `segment.bytes`.
+    pub max_request_bytes: usize,
+    /// `unclean.leader.election.enable`.
+    pub has_unclean_elections: bool,
+}
+
+/// Reads the settings of `topic`, which needs the DescribeConfigs ACL.
+pub async fn topic_settings(
+    options: &KafkaOptions,
+    topic: &str,
+    timeout: Duration,
+) -> Result<TopicSettings, Error> {
+    let read = |topic: &ConfigResource| {
+        // -1 means that there is no limit. Some Kafka-compatible brokers omit the limits that they do not have.
+        let limit = |name| value(topic, name).ok().and_then(|text| text.parse::<u64>().ok());
+        let min_retention_ms = match has_policy(topic, "delete")? {
+            true if limit("retention.bytes").is_some() => Some(0),
+            true => limit("retention.ms"),
+            false => None,
+        };
+        let max_request_bytes = ["max.message.bytes", "segment.bytes"].into_iter().filter_map(limit).min();
+        Ok(TopicSettings {
+            is_compacted: has_policy(topic, "compact")?,
+            min_retention: Duration::from_millis(min_retention_ms.unwrap_or(u64::MAX)),
+            max_request_bytes: max_request_bytes.map_or(usize::MAX, |bytes| bytes as usize),
+            has_unclean_elections: value(topic, "unclean.leader.election.enable") == Ok("true"),
+        })
+    };
+    let mut found = describe(options, &[topic.to_owned()], timeout, read).await?;
+    found.remove(topic).ok_or_else(|| Error::NoTopic(topic.to_owned()))
 }
 
 /// Fetches the configuration of each topic, and calls `read` to extract a value from it. Returns the values, keyed by

@@ -60,7 +60,9 @@ begin
         --    to those tables since the first release.
         alter table if exists outbox_control
             add column if not exists binary_payloads boolean not null default false,
-            add column if not exists keep_through_id bigint null;
+            add column if not exists keep_through_id bigint null,
+            add column if not exists kafka_problem text null,
+            add column if not exists kafka_problem_at timestamptz null;
         alter table if exists outbox_shard alter streamed drop not null;
         alter table if exists outbox_stream add column if not exists connector jsonb null;
         alter table if exists outbox_decisions

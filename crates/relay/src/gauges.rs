@@ -8,6 +8,7 @@ use std::{
 };
 
 use opentelemetry::{KeyValue, metrics::Gauge};
+use outbox::internal::{WaitingTopic, store_kafka_problem, waiting_topics};
 use telemetry::{catalogue, metrics};
 use time::OffsetDateTime;
 use tokio_postgres::error::SqlState;
@@ -34,12 +35,13 @@ const STATUS_GAUGES: [&catalogue::Metric; 5] = [
 
 /// Updates the gauges periodically.
 ///
-/// Reports the relay as not ready while a Kafka ACL denies writes to a topic. The relay is also not ready if a row that
+/// Reports the relay as not ready while the broker refuses writes to a topic. The relay is also not ready if a row that
 /// the migrations inserted is missing, such as a shard's row in `outbox_shard`. If Postgres is unreachable or the
 /// outbox is locked, the gauges keep their last values, and the workers report the failure.
 pub(crate) async fn record_status(setup: &Config) -> Infallible {
     let Config { source, health, .. } = setup;
     let (session, [schema_part, topics_part]) = (setup.options.direct_session(source), health_parts(setup));
+    let mut kafka_problem = setup.kafka_problem.subscribe();
     let mut previous_duration = Duration::ZERO;
     loop {
         let mut borrowed_at = None;
@@ -54,10 +56,15 @@ pub(crate) async fn record_status(setup: &Config) -> Infallible {
                 }
                 Err(error) => health.not_ready(&schema_part, telemetry::chain(&error)),
             }
-            match outbox::denied_topics(client).await?.as_slice() {
-                [] => health.ready(&topics_part),
-                denied => health
-                    .not_ready(&topics_part, format!("not authorized to write to {}", denied.join(", "))),
+            let refusals: Vec<_> =
+                waiting_topics(client).await?.iter().filter_map(WaitingTopic::refusal).collect();
+            match refusals.is_empty() {
+                true => health.ready(&topics_part),
+                false => health.not_ready(&topics_part, refusals.join("; ")),
+            }
+            if kafka_problem.has_changed().unwrap_or(false) {
+                let problem = kafka_problem.borrow_and_update().clone();
+                store_kafka_problem(client, &problem).await?;
             }
             let (found, queue_usage) =
                 (outbox::gauges(client).await?, outbox::notify_queue_usage(client).await?);

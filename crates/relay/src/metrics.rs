@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use messaging::{ProducerFailure, RefusedReason, SendOutcome};
+use messaging::{ProducerFailure, RefusedReason, SendOutcome, internal::NOT_AUTHORIZED};
 use opentelemetry::{
     KeyValue,
     metrics::{BoundCounter, BoundHistogram, Counter, Histogram},
@@ -96,7 +96,7 @@ impl BatchMetrics {
                     i64::try_from(waited().whole_milliseconds()).unwrap_or(i64::MAX),
                     i64::from(row.blocked.map_or(0, |blocked| blocked.attempts)) + 1,
                 )),
-                error: ack.is_none().then(|| unsent_reason(position, outcome)),
+                error: ack.is_none().then(|| unsent_reason(position, rows, outcome)),
             };
             spans::send(&send, started);
         }
@@ -108,7 +108,7 @@ impl BatchMetrics {
                 let topic = if events::topic::is_name(row.topic) { row.topic } else { "(invalid)" };
                 let (topic, reason) = (
                     KeyValue::new("topic", topic.to_owned()),
-                    KeyValue::new("reason", unsent_reason(position, outcome)),
+                    KeyValue::new("reason", unsent_reason(position, rows, outcome)),
                 );
                 UNSENT.add(1, &[self.source.clone(), topic, reason]);
             }
@@ -163,18 +163,27 @@ pub(crate) fn parked(source: &str, rows: usize) {
     PARKED.add(rows as u64, &[KeyValue::new("source", source.to_owned())]);
 }
 
-fn unsent_reason(position: usize, outcome: &SendOutcome) -> &'static str {
+fn unsent_reason(position: usize, rows: &[PendingRow<'_>], outcome: &SendOutcome) -> &'static str {
     let refused = outcome.refused.iter().find(|(refused, _)| *refused == position);
-    match (refused, &outcome.failure) {
-        (Some((_, RefusedReason::TooLarge { .. })), _) => "too_large",
-        (Some((_, RefusedReason::UnknownTopic)), _) => "unknown_topic",
-        (Some((_, RefusedReason::TopicName)), _) => "topic_name",
-        (Some((_, RefusedReason::Rejected(_))), _) => "rejected",
-        (Some((_, RefusedReason::PartitionAway(_))), _) => "partition_away",
-        (Some((_, RefusedReason::QueueFull)), _) => "queue_full",
-        (None, Some(failure)) => reason(failure),
-        (None, None) => "held_back",
+    let is_own_topic = |(refused, _): &(usize, RefusedReason)| rows[*refused].topic == rows[position].topic;
+    match (refused.map(|(_, why)| why), &outcome.failure) {
+        (Some(RefusedReason::TooLarge { .. }), _) => "too_large",
+        (Some(RefusedReason::UnknownTopic), _) => "unknown_topic",
+        (Some(RefusedReason::TopicName), _) => "topic_name",
+        (Some(RefusedReason::Rejected(_)), _) => "rejected",
+        (Some(RefusedReason::PartitionAway(NOT_AUTHORIZED)), _) => "unauthorized",
+        (Some(RefusedReason::PartitionAway(_)), _) => "partition_away",
+        (Some(RefusedReason::QueueFull), _) => "queue_full",
+        (None, Some(failure)) if !is_about_one_topic(failure) || outcome.refused.iter().any(is_own_topic) => {
+            reason(failure)
+        }
+        (None, _) => "held_back",
     }
+}
+
+fn is_about_one_topic(failure: &ProducerFailure) -> bool {
+    use ProducerFailure::{BadRecord, Silent, Topic, Unauthorized};
+    matches!(failure, BadRecord(_) | Silent | Topic(_) | Unauthorized(_))
 }
 
 fn reason(failure: &ProducerFailure) -> &'static str {

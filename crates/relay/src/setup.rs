@@ -7,6 +7,7 @@ use std::{
 
 use outbox::Wake;
 use runtime::Health;
+use tokio::sync::watch;
 
 use crate::{
     Observer, Options, RecordFormat, SharedOptions, Source, Target, UpkeepOptions,
@@ -82,6 +83,8 @@ pub(crate) struct Config {
     pub(crate) moment: f64,
     /// The number of rows published since this replica last updated `outbox_replicas`.
     pub(crate) unannounced_rows: Arc<AtomicI64>,
+    /// The latest problem with Kafka that concerns no single row. The relay stores it for `doctor`.
+    pub(crate) kafka_problem: watch::Sender<String>,
 }
 
 impl Config {
@@ -92,6 +95,7 @@ impl Config {
             configured_name: source.name.clone(),
             moment: fastrand::f64(),
             unannounced_rows: Arc::default(),
+            kafka_problem: watch::Sender::default(),
             connector: shared.connectors.get(&source.name).cloned(),
             format: shared.format,
             upkeep: shared.upkeep.clone(),
@@ -112,6 +116,7 @@ impl Config {
             schema: schema_of(&source.url),
             moment: fastrand::f64(),
             unannounced_rows: Arc::default(),
+            kafka_problem: watch::Sender::default(),
             source,
             ..self.clone()
         }

@@ -45,9 +45,21 @@ impl<'a> Tracker<'a> {
         if exclusive && matches!(error, TurnError::Kafka(_)) {
             wait = wait.max(HANDOVER_DELAY);
         }
+        let mut fix = None;
+        if let TurnError::Kafka(cause) = error {
+            let cause = telemetry::chain(cause);
+            fix = Some(messaging::internal::fix_for(&cause));
+            self.setup.kafka_problem.send_replace(cause);
+        }
         let source = &self.setup.source.name;
         metrics::failed(source, error);
-        tracing::warn!(source, error = telemetry::chain(error), ?wait, "relay iteration failed; retrying");
+        tracing::warn!(
+            source,
+            error = telemetry::chain(error),
+            fix,
+            ?wait,
+            "relay iteration failed; retrying"
+        );
         self.setup.health.not_ready(self.setup.health_part(), telemetry::chain(error));
         wait
     }

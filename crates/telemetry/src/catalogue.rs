@@ -234,6 +234,12 @@ pub const CERTIFICATE_EXPIRY: Metric = gauge(
     "Unix time at which the certificate that this process serves expires.",
     &[],
 );
+/// The number of throttled produce responses.
+pub const KAFKA_THROTTLED: Metric = counter(
+    "brew_kafka_throttled_responses_total",
+    "Responses with which a broker delayed this process's producers because of a quota.",
+    &[],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -248,6 +254,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         EXPORT_FAILURES,
         CREDENTIAL_FAILING,
         CERTIFICATE_EXPIRY,
+        KAFKA_THROTTLED,
     ])
 }
 

@@ -12,7 +12,11 @@ use rdkafka::{
     producer::{DeliveryResult, NoCustomPartitioner, ProducerContext},
 };
 
-use super::failure::{self, ProducerFailure};
+use super::{
+    failure::{self, ProducerFailure},
+    refusals::Refusal,
+    throttle::Throttle,
+};
 use crate::client_log;
 
 /// The position at which the broker stored a record.
@@ -40,7 +44,10 @@ impl Ack {
 /// The delivery state of the current batch. A producer sends one batch at a time and is closed after an error, so a
 /// late report is never counted for the next batch.
 #[derive(Clone, Default)]
-pub(super) struct Acks(Arc<Mutex<Batch>>);
+pub(super) struct Acks {
+    batch: Arc<Mutex<Batch>>,
+    throttle: Arc<Mutex<Throttle>>,
+}
 
 #[derive(Default)]
 struct Batch {
@@ -51,6 +58,7 @@ struct Batch {
     failed: Vec<(usize, ProducerFailure)>,
     /// The indexes of the records whose reports are no longer awaited.
     abandoned: BTreeSet<usize>,
+    refusals: BTreeSet<Refusal>,
     event_count: usize,
     refused_connection: Option<crate::Error>,
 }
@@ -76,7 +84,7 @@ impl Acks {
         self.batch().outstanding
     }
 
-    /// The batch's first error.
+    /// The batch's first error, or its rejection of a record.
     pub(super) fn failure(&self) -> Option<ProducerFailure> {
         self.batch().failure.clone()
     }
@@ -110,15 +118,29 @@ impl Acks {
         self.batch().acks.clone()
     }
 
+    pub(super) fn refusals(&self) -> BTreeSet<Refusal> {
+        self.batch().refusals.clone()
+    }
+
+    pub(super) fn throttle(&self) -> MutexGuard<'_, Throttle> {
+        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn batch(&self) -> MutexGuard<'_, Batch> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ClientContext for Acks {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         self.batch().event_count += 1;
+        self.batch().refusals.extend(Refusal::from_log(facility, message));
         client_log::line(level, facility, message);
+    }
+
+    fn stats_raw(&self, json: &[u8]) {
+        self.batch().event_count += 1;
+        self.throttle().read_statistics(json);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
@@ -157,7 +179,10 @@ impl ProducerContext<NoCustomPartitioner> for Acks {
                 if error.rdkafka_error_code() != Some(RDKafkaErrorCode::InvalidDifferentRecord) {
                     batch.failed.push((position, failure.clone()));
                 }
-                batch.failure.get_or_insert(failure);
+                // In a transaction, librdkafka reports the purged records before the record that caused the purge.
+                if batch.failure.is_none() || matches!(failure, ProducerFailure::BadRecord(_)) {
+                    batch.failure = Some(failure);
+                }
             }
         }
     }

@@ -49,7 +49,7 @@ pub enum ProducerFailure {
     /// The broker rejected a request because one of its records is too large or invalid.
     #[error("a record was refused: {0}")]
     BadRecord(String),
-    /// A topic or partition disappeared while records were in flight.
+    /// A topic or partition disappeared while records were in flight, or the broker refuses writes to it.
     #[error("topic or partition unavailable: {0}")]
     Topic(String),
     /// The Kafka ACLs deny this client write access. An operator must grant the permission.
@@ -68,6 +68,7 @@ pub(super) fn from_delivery_error(error: &KafkaError) -> ProducerFailure {
     match error.rdkafka_error_code() {
         Some(
             RDKafkaErrorCode::MessageSizeTooLarge
+            | RDKafkaErrorCode::MessageBatchTooLarge
             | RDKafkaErrorCode::InvalidRecord
             | RDKafkaErrorCode::InvalidDifferentRecord,
         ) => ProducerFailure::BadRecord(text),

@@ -1,15 +1,16 @@
 //! Skips a partition that accepts no writes, so that it does not delay the other partitions.
 //!
 //! A partition is **unresponsive** if the ack for its first record is missing after the [`AckTimeout`]. The producer
-//! then **backs off**: it refuses that partition's records for [`BACKOFF_FACTOR`] times that timeout. An authorization
-//! failure also starts a backoff.
+//! then **backs off**: it refuses that partition's records for [`BACKOFF_FACTOR`] times that timeout. A refusal by the
+//! broker also starts a backoff, which does not grow, because the next attempt need not wait for a timeout.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, ops::Range, time::Duration};
 
 use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
-use super::{Producer, TopicPartition};
+use super::{Producer, ProducerFailure, TopicPartition, refusals::Refusal};
+use crate::advice::{NOT_AUTHORIZED, fix_for};
 
 /// How long to wait for the ack of the first record sent to a partition. If the timeout expires and other partitions
 /// have responded, the producer starts to skip this partition. The timeout doubles each time the partition is skipped
@@ -123,23 +124,53 @@ impl Producer {
 
     /// Starts skipping the partition `target` for [`BACKOFF_FACTOR`] times its ack timeout. If the partition has been
     /// skipped before, its ack timeout is doubled beforehand, up to [`MAX_ACK_TIMEOUT`].
-    pub(super) fn back_off(&mut self, target: TopicPartition, reason: &'static str) {
+    pub(super) fn back_off(&mut self, target: TopicPartition) {
         let index = self.backoff_index(target);
         let ack_timeout =
             index.map_or(INITIAL_ACK_TIMEOUT, |index| doubled(self.backoffs[index].ack_timeout));
-        let until = Instant::now() + ack_timeout * BACKOFF_FACTOR;
         let Some(topic) = self.topics.name(target).map(str::to_owned) else { return };
+        let partition = target.partition;
+        self.skip(
+            &Refusal { topic, partition, reason: "no response" },
+            partition..partition + 1,
+            ack_timeout,
+        );
+    }
+
+    /// Starts skipping the partitions that the broker refused in this batch. Returns a failure that names one of them.
+    pub(super) fn back_off_refusing(&mut self) -> Option<ProducerFailure> {
+        let mut refusals = self.acks.refusals();
+        for refusal in &refusals {
+            let partitions = match refusal.covers_topic() {
+                true => 0..self.partitions(&refusal.topic).unwrap_or_default(),
+                false => refusal.partition..refusal.partition + 1,
+            };
+            self.skip(refusal, partitions, INITIAL_ACK_TIMEOUT);
+        }
+        refusals.pop_first().map(|Refusal { topic, reason, .. }| match reason {
+            NOT_AUTHORIZED => ProducerFailure::Unauthorized(format!("topic {topic}")),
+            _ => ProducerFailure::Topic(format!("{topic}: {reason}")),
+        })
+    }
+
+    fn skip(&mut self, refusal: &Refusal, partitions: Range<usize>, ack_timeout: Duration) {
+        let Refusal { topic, partition, reason } = refusal;
         tracing::warn!(
             topic,
-            partition = target.partition,
+            partition,
             why = reason,
+            fix = fix_for(reason),
             "a partition is not accepting writes; publishing to other partitions continues"
         );
-        let backoff = Backoff { topic, partition: target.partition, reason, until, ack_timeout };
-        match index {
-            Some(index) => self.backoffs[index] = backoff,
-            None => self.backoffs.push(backoff),
-        }
+        let until = Instant::now() + ack_timeout * BACKOFF_FACTOR;
+        self.backoffs.retain(|known| known.topic != *topic || !partitions.contains(&known.partition));
+        self.backoffs.extend(partitions.map(|partition| Backoff {
+            topic: topic.clone(),
+            partition,
+            reason,
+            until,
+            ack_timeout,
+        }));
     }
 
     pub(super) fn clear_backoff(&mut self, target: TopicPartition) {
@@ -164,7 +195,7 @@ fn doubled(ack_timeout: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{EmbeddedBroker, KafkaOptions};
+    use crate::{EmbeddedBroker, Headers, KafkaOptions, Record};
 
     #[tokio::test]
     async fn expired_backoff_is_extended_only_for_a_leaderless_partition() {
@@ -181,7 +212,8 @@ mod tests {
         };
         producer.backoffs = vec![expired(1), expired(2)];
         let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
-        let targets = producer.topics.locate(keys.iter().map(|key| ("t", key.as_bytes())));
+        let record = |key| Record { topic: "t", key, payload: b"", headers: Headers::default() };
+        let targets = producer.topics.locate(&Vec::from_iter(keys.iter().map(String::as_bytes).map(record)));
         producer.extend_leaderless_backoff(&targets).await;
         assert_eq!(producer.skipped_partitions(Instant::now()).into_keys().collect::<Vec<_>>(), [("t", 2)]);
         producer.retire().await;

@@ -7,6 +7,7 @@ use events::topic;
 use tokio::time::Instant;
 
 use super::{Ack, Producer, ProducerFailure, Record, RefusedReason, TopicPartition};
+use crate::advice::fix_for;
 
 /// A generous estimate of the protocol overhead per record.
 const OVERHEAD_BYTES: usize = 1024;
@@ -20,6 +21,8 @@ pub(super) struct Phase {
     /// Whether this group of records has at most one record per partition. If so, a record can fail without failing
     /// another record for the same partition.
     pub(super) alone: bool,
+    /// Whether records were left for the next phase, because they exceed the window (see `throttle.rs`).
+    pub(super) fills_window: bool,
     /// The index of each record that cannot be sent, and the reason. This list covers the whole batch, not only this
     /// phase.
     pub(super) refused: Vec<(usize, RefusedReason)>,
@@ -64,13 +67,20 @@ impl Producer {
             }
         }
         if !first.is_empty() {
-            return Phase { positions: first, alone: true, refused };
+            return Phase { positions: first, alone: true, fills_window: false, refused };
         }
+        let mut room = self.acks.throttle().window_bytes;
+        let beyond_window = rest.iter().position(|position| {
+            let is_full = room == 0;
+            room = room.saturating_sub(records[*position].bytes());
+            is_full
+        });
+        rest.truncate(beyond_window.unwrap_or(usize::MAX));
         // Sort the records by partition. librdkafka starts sending while records are still being enqueued. If the
         // partitions were interleaved, the first request for each partition would hold only a few records. Records with
         // the same key stay in order, because the sort is stable and a key has one partition per topic.
         rest.sort_by_key(|position| targets.get(*position));
-        Phase { positions: rest, alone: false, refused }
+        Phase { positions: rest, alone: false, fills_window: beyond_window.is_some(), refused }
     }
 
     /// Starts skipping each partition that did not acknowledge its record in `sent`. Stops skipping each partition that
@@ -86,7 +96,7 @@ impl Producer {
         for position in sent {
             match (targets[*position], acks[*position]) {
                 (Some(target), None) if self.acks.abandon(*position) => {
-                    self.back_off(target, "no response");
+                    self.back_off(target);
                     failure = Some(ProducerFailure::Silent);
                 }
                 (Some(target), Some(_)) => self.clear_backoff(target),
@@ -96,11 +106,10 @@ impl Producer {
         failure
     }
 
-    /// Adds to `faults` each record that the broker rejected. Also starts skipping the partitions to which this client
-    /// is not authorized to write. One bad record makes every record in its request fail. A record is therefore blamed
-    /// only if no other record failed in its partition.
+    /// Adds to `faults` each record that the broker rejected. One bad record makes every record in its request fail. A
+    /// record is therefore blamed only if no other record failed in its partition.
     pub(super) fn attribute_failures(
-        &mut self,
+        &self,
         targets: &[Option<TopicPartition>],
         faults: &mut BTreeMap<usize, RefusedReason>,
     ) {
@@ -115,7 +124,15 @@ impl Producer {
                 [(position, ProducerFailure::BadRecord(reason))] => {
                     faults.insert(*position, RefusedReason::Rejected(reason.clone()));
                 }
-                [(_, ProducerFailure::Unauthorized(_)), ..] => self.back_off(target, "not authorized"),
+                [(_, ProducerFailure::BadRecord(why)), ..] => {
+                    let topic = self.topics.name(target);
+                    tracing::warn!(
+                        topic,
+                        why,
+                        fix = fix_for(why),
+                        "the broker rejected a request with several records"
+                    );
+                }
                 _ => {}
             }
         }

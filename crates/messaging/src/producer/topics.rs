@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::Ack;
+use super::{Ack, Record};
 use crate::Partitioner;
 
 /// The producer sends its first record to a partition alone, and waits for the ack. It does so again if it has had no
@@ -78,23 +78,21 @@ impl Topics {
         (partitions > 0).then_some((index, partitions))
     }
 
-    /// Computes the partition for each topic and key. An entry is `None` if its topic is unknown.
-    pub(super) fn locate<'r>(
-        &self,
-        records: impl Iterator<Item = (&'r str, &'r [u8])>,
-    ) -> Vec<Option<TopicPartition>> {
-        // Consecutive records usually share a topic, so cache the last lookup.
-        let mut last: Option<(&str, usize, usize)> = None;
-        let locate = |(name, key): (&'r str, &'r [u8])| {
-            if last.is_none_or(|(known, ..)| known != name) {
-                last = self.find(name).map(|(topic, partitions)| (name, topic, partitions));
-            }
-            last.map(|(_, topic, partitions)| TopicPartition {
-                topic,
-                partition: self.partitioner.partition_of(key, partitions),
-            })
-        };
-        records.map(locate).collect()
+    /// Computes the partition of each record. An entry is `None` if its topic is unknown.
+    pub(super) fn locate(&self, records: &[Record<'_>]) -> Vec<Option<TopicPartition>> {
+        let mut targets = Vec::with_capacity(records.len());
+        for same_topic in records.chunk_by(|one, next| one.topic == next.topic) {
+            let found = self.find(same_topic[0].topic);
+            targets.extend(same_topic.iter().map(|record| {
+                let (topic, partitions) = found?;
+                let chosen =
+                    record.headers.exact.and_then(|exact| exact.partition).filter(|one| *one < partitions);
+                let partition =
+                    chosen.unwrap_or_else(|| self.partitioner.partition_of(record.key, partitions));
+                Some(TopicPartition { topic, partition })
+            }));
+        }
+        targets
     }
 
     pub(super) fn is_warm(&self, target: TopicPartition, now: Instant) -> bool {

@@ -33,7 +33,7 @@ impl Producer {
             // librdkafka requires the message timeout not to exceed the transaction timeout. The message timeout should
             // never be reached, because the caller passes a shorter deadline to `send`.
             .set("message.timeout.ms", &transaction_ms);
-        let mut producer = Self::create(options, &config)?;
+        let mut producer = Self::create(options, config)?;
         let initialized = producer
             .blocking("failed to initialize transactions and fence the previous producer", move |client| {
                 client.init_transactions(timeout)
@@ -59,6 +59,7 @@ impl Producer {
     /// Returns an error if the commit fails or times out. The caller must then call [`Self::retire`]. The transaction
     /// may still have committed. Its outcome becomes final when a new producer connects with the same transactional id.
     pub async fn commit(&self, timeout: Duration) -> Result<(), Error> {
+        let timeout = timeout + self.acks.throttle().extra_time();
         self.blocking("failed to commit a transaction", move |client| client.commit_transaction(timeout))
             .await
     }
@@ -68,6 +69,7 @@ impl Producer {
     /// # Errors
     /// Returns an error if the abort fails or times out. The caller must then call [`Self::retire`].
     pub async fn abort(&self, timeout: Duration) -> Result<(), Error> {
+        let timeout = timeout + self.acks.throttle().extra_time();
         self.blocking("failed to abort a transaction", move |client| client.abort_transaction(timeout)).await
     }
 

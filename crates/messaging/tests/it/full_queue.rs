@@ -13,7 +13,9 @@ const KEYS: usize = 5;
 async fn producer_keeps_each_key_in_order_when_its_queue_is_full() {
     let broker = EmbeddedBroker::start(&[("t".to_owned(), 6)]).unwrap();
     broker.delay(Duration::from_millis(200)).unwrap();
-    let options = KafkaOptions::new(broker.brokers());
+    let mut options = KafkaOptions::new(broker.brokers());
+    // The producer's first window must hold more records than the queue.
+    options.client.insert("queue_buffering_max_messages".to_owned(), "10000".into());
     let mut producer = Producer::connect(&options, "test", Duration::from_secs(20)).await.unwrap();
     let keys: Vec<String> = (0..KEYS).map(|n| n.to_string()).collect();
     let record = |n: usize| Record {

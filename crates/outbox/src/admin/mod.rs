@@ -5,6 +5,7 @@
 pub(crate) mod audit;
 pub(crate) mod control;
 pub(crate) mod explain;
+pub(crate) mod kafka_problems;
 pub(crate) mod parked;
 pub(crate) mod rename;
 pub(crate) mod republish;

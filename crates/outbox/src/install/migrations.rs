@@ -46,5 +46,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0022_cheaper_append"),
         migration!("0023_follow_the_schema"),
         migration!("0024_connector_mode"),
+        migration!("0025_kafka_problem"),
     ]
 }

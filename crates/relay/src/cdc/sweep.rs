@@ -88,7 +88,6 @@ impl Stream<'_> {
         state.paused = status.paused;
         if state.heartbeat_at.elapsed() > HEARTBEAT_INTERVAL {
             state.heartbeat_at = Instant::now();
-            state.producer.poll_events();
             leader.emit_heartbeat().await?;
         }
         let is_stuck = state.polled_at.elapsed() > POLL_INTERVAL && self.has_stuck_row(state).await?;

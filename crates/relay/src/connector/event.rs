@@ -90,7 +90,8 @@ impl RawRecord {
     pub(super) fn for_producer<'a>(&'a self, event_id: &'a Uuid) -> Record<'a> {
         let bytes = |data: &'a Option<Data>| data.as_ref().map(|data| data.0.as_slice());
         let exact = Headers::from(Exact {
-            timestamp_ms: self.timestamp_ms,
+            timestamp_ms: Some(self.timestamp_ms),
+            partition: None,
             has_null_key: self.key.is_none(),
             has_null_value: self.value.is_none(),
         });

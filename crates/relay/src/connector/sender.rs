@@ -114,11 +114,6 @@ impl<'a> Sender<'a> {
         );
     }
 
-    /// librdkafka's connection events would otherwise pile up while the producer is idle.
-    pub(super) fn drain_events(&self) {
-        self.producer.iter().for_each(Producer::poll_events);
-    }
-
     pub(super) async fn close(self) -> Report {
         if let Some(producer) = self.producer {
             producer.retire().await;

@@ -90,7 +90,6 @@ impl<'a> Stream<'a> {
             }
             if self.next_store_at <= Instant::now() {
                 self.store(&[]).await?;
-                sender.drain_events();
             }
         }
         // Debezium would send the unconfirmed events again after a return.

@@ -174,13 +174,6 @@ impl KafkaLink {
         }
     }
 
-    /// Polls the producer, because librdkafka's connection events would otherwise pile up while the producer is idle.
-    pub(super) fn drain_events(&self) {
-        if let Some(producer) = &self.producer {
-            producer.poll_events();
-        }
-    }
-
     pub(super) async fn close(&mut self) {
         if let Some(producer) = self.producer.take() {
             producer.retire().await;

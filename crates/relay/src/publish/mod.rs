@@ -15,7 +15,7 @@ mod waiting;
 
 use std::time::{Duration, SystemTime};
 
-use messaging::{Producer, ProducerFailure};
+use messaging::{Producer, ProducerFailure, internal::THROTTLED};
 use outbox::{
     SHARDS, Session, Settlement,
     shared::{ScanState, Sequence},
@@ -125,6 +125,9 @@ impl<S: Strategy> Worker<S> {
             connector: self.setup.connector.as_deref(),
         };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
+        if producer.is_throttled() {
+            self.setup.kafka_problem.send_replace(THROTTLED.to_owned());
+        }
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
         let acknowledged = report_acks(&self.setup, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
@@ -169,7 +172,6 @@ impl<S: Strategy> Worker<S> {
                 if worker.watermark_saved_at.elapsed() > SAVE_WATERMARK_INTERVAL {
                     worker.watermark_saved_at = Instant::now();
                     session.save_watermark().await?;
-                    worker.kafka.drain_events();
                 }
                 let shards =
                     match worker.strategy.choose(session, std::mem::take(&mut worker.truncated)).await? {

@@ -17,6 +17,8 @@ use crate::options::Options;
 /// refuses writes. The delay doubles with each attempt.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The producer already backs off from a partition that refuses writes, and the two delays add up.
+const MAX_PARTITION_RETRY_DELAY: Duration = Duration::from_secs(8);
 
 /// How long [`DeferredRejections`] remembers a rejected row.
 const REMEMBERED: Duration = Duration::from_secs(10);
@@ -108,7 +110,8 @@ pub(crate) fn classify(
                 unknown_topic(*position, row, denied_topics, options, &mut rejections)
             }
             RefusedReason::PartitionAway(_) => {
-                rejections.waiting.push((*position, reason.to_string(), retry_delay(row)))
+                let delay = retry_delay(row).min(MAX_PARTITION_RETRY_DELAY);
+                rejections.waiting.push((*position, reason.to_string(), delay))
             }
             // The producer's queue was full. The row is valid, so it stays pending for the next batch.
             RefusedReason::QueueFull => {}

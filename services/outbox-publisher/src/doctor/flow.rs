@@ -1,10 +1,15 @@
 //! The `doctor` checks that detect whether an outbox is being published. These checks report a paused outbox, a topic
-//! to which Kafka's ACLs deny writes, a parked row, and a row that stays pending. They also report the rows
+//! to which the broker refuses writes, a parked row, and a row that stays pending. They also report the rows
 //! that stay pending in a bridged table.
 
 use std::time::Duration;
 
-use outbox::{Error, bridge::Status, internal::pending_source_rows};
+use messaging::internal::{NOT_AUTHORIZED, fix_for};
+use outbox::{
+    Error,
+    bridge::Status,
+    internal::{WaitingTopic, pending_source_rows, recent_kafka_problem, waiting_topics},
+};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
 
@@ -35,22 +40,41 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     for bridge in outbox::bridge::bridges(client).await?.iter().filter(|bridge| bridge.problem.is_none()) {
         check_bridge(client, bridge, report).await;
     }
-    for topic in outbox::denied_topics(client).await? {
-        let fix = "grant the Kafka login Write on the topic";
-        report.problem(format_args!("the ACLs refuse writes to {topic}"), fix);
+    check_unsent_rows(client, report).await?;
+    if paused.is_none() {
+        check_oldest_row(client, report).await?;
     }
-    if let Some(row) = outbox::parked(client, 0, 1).await?.pop() {
-        let found = format!("row {} cannot be sent: {}", row.outbox_id, row.reason);
+    Ok(())
+}
+
+async fn check_unsent_rows(client: &Client, report: &mut Report) -> Result<(), Error> {
+    if let Some(problem) = recent_kafka_problem(client).await? {
+        report.warning(
+            format_args!("a publisher reported within the last minute: {problem}"),
+            fix_for(&problem),
+        );
+    }
+    for WaitingTopic { topic, reason } in waiting_topics(client).await? {
+        let fix = format!("{}; the rows are then sent by themselves", fix_for(&reason));
+        match reason.contains(NOT_AUTHORIZED) {
+            true => report.problem(format_args!("the ACLs refuse writes to {topic}"), fix),
+            false => report.problem(format_args!("rows for {topic} cannot be sent: {reason}"), fix),
+        }
+    }
+    let first_parked = "select min(id) - 1 from outbox where parked_at is not null";
+    let Some(before) = client.query_typed_one(first_parked, &[]).await?.try_get(0)? else { return Ok(()) };
+    for row in outbox::parked(client, before, 1).await? {
         let fix = match row.topic.as_str() {
             "(unmapped)" => {
                 "correct the mapping: run `bridge` again, or change the connector's file and redrive the row"
+                    .to_owned()
             }
-            _ => "list such rows with `brewctl outbox parked`, then redrive or discard them",
+            topic => format!(
+                "for {topic:?}, {}; then list such rows with `brewctl outbox parked`, and redrive them",
+                fix_for(&row.reason)
+            ),
         };
-        report.problem(found, fix);
-    }
-    if paused.is_none() {
-        check_oldest_row(client, report).await?;
+        report.problem(format_args!("row {} cannot be sent: {}", row.outbox_id, row.reason), fix);
     }
     Ok(())
 }

@@ -3,10 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use events::topic;
-use messaging::admin;
+use messaging::{admin, internal::topic_settings};
+use relay::Delivery;
 
 use super::report::Report;
 use crate::settings::AllSettings;
+
+/// With a shorter retention, a consumer's outage or restore easily outlasts its unread events.
+const MIN_RETENTION: Duration = Duration::from_secs(3600);
 
 pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: &mut Report) {
     let settings = &all.base;
@@ -28,7 +32,10 @@ pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: 
             ),
             // Read the topic's offsets to check that each partition leader is reachable at its advertised address.
             (Some(_), _) => match admin::offsets(kafka, name, timeout).await {
-                Ok(_) => report.ok(format_args!("topic {name} exists")),
+                Ok(_) => {
+                    report.ok(format_args!("topic {name} exists"));
+                    check_settings(all, name, timeout, report).await;
+                }
                 Err(error) => report.problem(
                     format_args!("topic {name}: {}", telemetry::chain(&error)),
                     "check the partitions' leaders and the brokers' advertised.listeners",
@@ -53,5 +60,51 @@ pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: 
                 );
             }
         }
+    }
+}
+
+async fn check_settings(all: &AllSettings, name: &str, timeout: Duration, report: &mut Report) {
+    let kafka = &all.base.kafka;
+    let Ok(found) = topic_settings(kafka, name, timeout).await else {
+        let fix = "grant the Kafka login DescribeConfigs on the topic; publishing does not need it";
+        return report.warning(format_args!("the settings of topic {name} were not checked"), fix);
+    };
+    let may_repeat = all.base.sources.values().any(|source| source.delivery == Delivery::AtLeastOnce);
+    if found.is_compacted && may_repeat && !name.starts_with(&topic::progress("")) {
+        report.warning(
+            format_args!("topic {name} is compacted, and a frozen publisher can leave a key on an old event"),
+            match all.connectors.is_empty() {
+                true => {
+                    "set delivery = \"exactly-once\" for its outbox, or run `brewctl outbox verify` regularly"
+                }
+                false => {
+                    "run one replica in connector mode, which cannot repair that (docs/outbox/guarantees.md)"
+                }
+            },
+        );
+    }
+    if found.max_request_bytes < kafka.max_message_bytes {
+        report.warning(
+            format_args!(
+                "topic {name} takes only {} bytes at once, which slows a backlog",
+                found.max_request_bytes
+            ),
+            format_args!(
+                "raise its max.message.bytes and segment.bytes to at least {}",
+                kafka.max_message_bytes
+            ),
+        );
+    }
+    if found.min_retention < MIN_RETENTION {
+        report.warning(
+            format_args!("topic {name} can delete records within an hour, even if no consumer has read them"),
+            "raise its retention.ms, and set its retention.bytes to -1",
+        );
+    }
+    if found.has_unclean_elections {
+        report.warning(
+            format_args!("topic {name} can lose acknowledged records when a broker fails"),
+            "set its unclean.leader.election.enable to false",
+        );
     }
 }

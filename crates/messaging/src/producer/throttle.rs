@@ -1,0 +1,101 @@
+//! Keeps a producer within the broker's quotas.
+//!
+//! A broker throttles a client by not reading its next request for a while. That request is still written later, so a
+//! producer that gave up on it would cause duplicates. The producer therefore waits longer while it is throttled, and
+//! limits the bytes that it has in flight to a **window**.
+
+use std::{collections::HashMap, sync::LazyLock, time::Duration};
+
+use opentelemetry::metrics::Counter;
+use serde::Deserialize;
+use telemetry::{catalogue, metrics};
+use tokio::time::Instant;
+
+use crate::advice::{THROTTLED, fix_for};
+
+static THROTTLED_RESPONSES: LazyLock<Counter<u64>> =
+    LazyLock::new(|| metrics::counter(&catalogue::KAFKA_THROTTLED));
+
+/// The rdkafka crate reports throttling only in its statistics. They must arrive within a partition's ack timeout.
+pub(super) const STATISTICS_INTERVAL: Duration = Duration::from_millis(500);
+/// Throttling extends a deadline by this much. With the default settings, the sum stays below the transaction timeout.
+const EXTRA_TIME: Duration = Duration::from_secs(15);
+/// A producer counts as throttled for this long after the broker's last delay has ended.
+const AFTERMATH: Duration = Duration::from_secs(2);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A quota allows a burst of about ten seconds' worth. The window grows gradually, so that it exceeds that burst by
+/// only a few seconds' worth.
+const INITIAL_WINDOW_BYTES: usize = 64 * 1024;
+const MIN_WINDOW_BYTES: usize = 4 * 1024;
+const SLOW_PHASE: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize)]
+struct Statistics {
+    brokers: HashMap<String, Broker>,
+}
+
+#[derive(Deserialize)]
+struct Broker {
+    throttle: Delays,
+}
+
+#[derive(Deserialize)]
+struct Delays {
+    #[serde(rename = "cnt")]
+    count: u64,
+    #[serde(rename = "max")]
+    longest_ms: u64,
+}
+
+pub(super) struct Throttle {
+    pub(super) window_bytes: usize,
+    until: Instant,
+    next_log_at: Instant,
+}
+
+impl Default for Throttle {
+    fn default() -> Self {
+        THROTTLED_RESPONSES.add(0, &[]);
+        Self { window_bytes: INITIAL_WINDOW_BYTES, until: Instant::now(), next_log_at: Instant::now() }
+    }
+}
+
+impl Throttle {
+    pub(super) fn read_statistics(&mut self, json: &[u8]) {
+        let Ok(Statistics { brokers }) = serde_json::from_slice(json) else { return };
+        for (broker, Broker { throttle }) in
+            brokers.into_iter().filter(|(_, broker)| broker.throttle.count > 0)
+        {
+            let now = Instant::now();
+            THROTTLED_RESPONSES.add(throttle.count, &[]);
+            self.until = self.until.max(now + Duration::from_millis(throttle.longest_ms) + AFTERMATH);
+            if self.next_log_at <= now {
+                self.next_log_at = now + LOG_INTERVAL;
+                tracing::warn!(
+                    broker,
+                    delay_ms = throttle.longest_ms,
+                    fix = fix_for(THROTTLED),
+                    "{THROTTLED}"
+                );
+            }
+        }
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        Instant::now() < self.until
+    }
+
+    pub(super) fn extra_time(&self) -> Duration {
+        if self.is_active() { EXTRA_TIME } else { Duration::ZERO }
+    }
+
+    pub(super) fn adapt_window(&mut self, was_full: bool, phase_took: Duration) {
+        if self.is_active() && phase_took > SLOW_PHASE {
+            let per_second = self.window_bytes as f64 / phase_took.as_secs_f64();
+            self.window_bytes = (per_second as usize).max(MIN_WINDOW_BYTES);
+        } else if was_full {
+            self.window_bytes += self.window_bytes / 2;
+        }
+    }
+}
