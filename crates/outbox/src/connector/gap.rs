@@ -34,9 +34,12 @@ pub async fn accept_gap(
         return Err(Error::Invalid { field: "the connection", rule: "bypass the pooler" });
     }
     // The lock ends with the session. A stopped stream holds it only briefly.
-    if client.execute(&format!("select pg_advisory_lock({LOCK})"), &[&name]).await.is_err() {
-        return Err(not_ready("a publisher is still reading the slot", "stop the publishers first"));
-    }
+    match client.execute(&format!("select pg_advisory_lock({LOCK})"), &[&name]).await {
+        Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            return Err(not_ready("a publisher is still reading the slot", "stop the publishers first"));
+        }
+        locked => locked?,
+    };
     client.batch_execute("set lock_timeout = 0").await?;
 
     let mut state = load().await?;
@@ -77,6 +80,12 @@ pub async fn accept_gap(
             progress_from(slot::create(client, &name, CdcSetup::of_server(client).await?.version).await?)
         }
     };
+    if capture.cluster == state.capture.cluster {
+        // The slot may have unread rows of a table that was renamed and then dropped. Only its OID identifies them.
+        capture.tables.extend(&state.capture.tables);
+        capture.tables.sort_unstable();
+        capture.tables.dedup();
+    }
     let state = serde_json::to_value(State { capture, gap: None, ..state })?;
     let record = "
         with stored as (update outbox_stream set connector = $1)
