@@ -1,6 +1,7 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
 pub use crate::{
+    admin::compaction::{Newest, RowTopics, newest_of_keys, superseded_topics, topics_of},
     admin::kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics},
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},

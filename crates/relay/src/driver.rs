@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Config, Delivery, Error, Mode, Report, TurnError, cdc, connector, drift, exactly_once, gauges,
-    maintenance, metrics, polling, presence::registered, seeded_bugs, tracker::Tracker,
+    late_copies, maintenance, metrics, polling, presence::registered, seeded_bugs, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -35,8 +35,12 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
             None => follow_mode(&setup, &shutdown).await,
         }
     };
+    // Kafka fences an exactly-once publisher, and connector mode has no rows of the newest events.
+    let repairs_keys =
+        is_forever && setup.connector.is_none() && setup.source.delivery == Delivery::AtLeastOnce;
     tokio::select! {
         report = publish => report,
+        never = late_copies::repair(&setup), if repairs_keys => match never {},
         never = gauges::record_status(&setup), if is_forever => match never {},
         never = drift::watch(&setup), if is_forever => match never {},
         never = gauges::scan_for_late_rows(&setup), if is_forever => match never {},

@@ -15,6 +15,7 @@ mod exactly_once;
 mod gauges;
 #[doc(hidden)]
 pub mod internal;
+mod late_copies;
 mod maintenance;
 mod metrics;
 mod notify_listener;

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use crate::{
     Observer, Options, RecordFormat, SharedOptions, Source, Target, UpkeepOptions,
     connector::Connector,
+    late_copies::Suspects,
     shared::{Database, schema_of},
 };
 
@@ -85,6 +86,7 @@ pub(crate) struct Config {
     pub(crate) unannounced_rows: Arc<AtomicI64>,
     /// The latest problem with Kafka that concerns no single row. The relay stores it for `doctor`.
     pub(crate) kafka_problem: watch::Sender<String>,
+    pub(crate) suspects: Suspects,
 }
 
 impl Config {
@@ -96,6 +98,7 @@ impl Config {
             moment: fastrand::f64(),
             unannounced_rows: Arc::default(),
             kafka_problem: watch::Sender::default(),
+            suspects: Suspects::default(),
             connector: shared.connectors.get(&source.name).cloned(),
             format: shared.format,
             upkeep: shared.upkeep.clone(),
@@ -117,6 +120,7 @@ impl Config {
             moment: fastrand::f64(),
             unannounced_rows: Arc::default(),
             kafka_problem: watch::Sender::default(),
+            suspects: Suspects::default(),
             source,
             ..self.clone()
         }

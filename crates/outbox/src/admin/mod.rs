@@ -3,6 +3,7 @@
 //! Every change is recorded in `outbox_decisions`, with the operator's name and reason.
 
 pub(crate) mod audit;
+pub(crate) mod compaction;
 pub(crate) mod control;
 pub(crate) mod explain;
 pub(crate) mod kafka_problems;

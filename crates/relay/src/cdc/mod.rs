@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Config, Mode, Options, Report, TurnError,
     gauges::StreamGauges,
+    late_copies::Unconfirmed,
     metrics::BatchMetrics,
     publish::{self, Worker, refresh_unknown_topics},
     records::Decoded,
@@ -133,6 +134,8 @@ struct StreamState {
     producer: Producer,
     metrics: BatchMetrics,
     marker: Marker,
+    /// The next query of the leader's session proves that the last batch was sent under the leader lock.
+    last_batch: Unconfirmed,
     /// Aggregates that have an unsent row in the table. Their later rows from the WAL are skipped to preserve order.
     /// Each call to [`Stream::sweep`] rebuilds this set.
     skipped_aggregates: HashSet<String>,
@@ -241,6 +244,7 @@ impl Stream<'_> {
             producer,
             metrics,
             marker,
+            last_batch: Unconfirmed::new(self.setup, &[]),
             skipped_aggregates: HashSet::new(),
             unswept: Vec::new(),
             deferred_lsn: None,
@@ -312,6 +316,7 @@ impl Stream<'_> {
         if !rows.is_empty() {
             let (changed, invisible) =
                 tokio::try_join!(leader.publication_changed(), await_visible(leader, &rows))?;
+            state.last_batch.confirm();
             if changed {
                 return Ok(false);
             }
@@ -347,6 +352,8 @@ impl Stream<'_> {
         target.check(|topic| state.producer.partitions(topic))?;
         let rows: Vec<PendingRow<'_>> = changes.iter().map(Change::row).collect();
         let decoded = Decoded::new(&rows);
+        state.last_batch = Unconfirmed::new(self.setup, &rows);
+        fail::fail_point!("relay-streamed");
         let deadline = Instant::now() + Duration::from_millis(options.send_deadline_ms);
         let started = SystemTime::now();
         let StreamState { producer, changes: stream, .. } = state;

@@ -79,6 +79,7 @@ impl Stream<'_> {
         stop: &CancellationToken,
     ) -> Result<bool, TurnError> {
         let status = leader.status().await?;
+        state.last_batch.confirm();
         self.gauges.record_active(
             status.end,
             state.changes.confirmed(),

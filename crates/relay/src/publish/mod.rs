@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Config, Error, Mode, Report, Turn, TurnError,
+    late_copies::Unconfirmed,
     metrics::BatchMetrics,
     shared::{Connections, Lease},
     tracker::Tracker,
@@ -117,6 +118,7 @@ impl<S: Strategy> Worker<S> {
 
         // 3. Produce, and wait for the acks.
         let started = SystemTime::now();
+        let mut unconfirmed = Unconfirmed::new(&self.setup, &rows);
         let batch = Batch {
             rows: &rows,
             skip: self.deferred.among(&rows),
@@ -148,6 +150,10 @@ impl<S: Strategy> Worker<S> {
         let settled = claim.settle(settlement).await;
         self.kafka.finish_batch(producer, &outcome, found_invalid_row).await;
         let (marked, acknowledged) = (settled?, acknowledged.len());
+        // After a missed deadline, a request can still be on its way to the broker.
+        if outcome.failure != Some(ProducerFailure::Deadline) {
+            unconfirmed.confirm();
+        }
         fail::fail_point!("relay-committed", |_| std::process::abort());
         if marked < acknowledged as u64 {
             tracing::warn!(marked, acknowledged, "some acknowledged rows had already been marked");
