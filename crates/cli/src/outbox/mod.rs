@@ -15,6 +15,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use cli_common::selftest;
+use messaging::KafkaOptions;
 use operations::{Database, Databases};
 use tokio_postgres::Client;
 
@@ -58,7 +59,8 @@ pub(crate) enum Command {
     Republish(republish::Args),
     /// Check that every published row is in Kafka with the same key and value. Publishers can keep running.
     ///
-    /// Exit codes: 0 if no event is missing, 1 if any is, 2 if the check failed or no row could be checked.
+    /// Exit codes: 0 if all is well, 1 if an event is missing or a compacted key ends on an old event, 2 if the check
+    /// failed or no row could be checked.
     Verify(verify::Args),
     /// Follow an event from its row through Kafka to each consumer.
     Find(find::Args),
@@ -227,6 +229,10 @@ impl OutboxSelector {
             return Ok(known);
         }
         self.all().await
+    }
+
+    async fn kafka(&self) -> anyhow::Result<KafkaOptions> {
+        self.target.kafka(self.url().is_none() && self.target.databases().await?.is_shop())
     }
 
     async fn open(&self) -> anyhow::Result<Client> {

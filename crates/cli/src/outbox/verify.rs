@@ -46,15 +46,24 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
     };
     let republish = republish_command(&args, &report);
+    let repair = repair_command(&args, &report);
     if args.json {
         let mut json = serde_json::to_value(&report)?;
         json["republish"] = republish.into();
+        json["repair"] = repair.into();
         line(format_args!("{json:#}"));
     } else {
         show(&report, republish);
+        if let Some(command) = repair {
+            let stale = report.stale;
+            line(format_args!(
+                "\n{stale} key(s) of compacted topics end on an old event. To repair that, run:"
+            ));
+            line(format_args!("  {command}"));
+        }
     }
     Ok(ExitCode::from(match report {
-        Report { missing: 1.., .. } => 1,
+        Report { missing: 1.., .. } | Report { stale: 1.., .. } => 1,
         Report { verified: 0, not_checked: 1.., .. } => 2,
         _ => 0,
     }))
@@ -66,8 +75,7 @@ async fn check(args: &Args) -> anyhow::Result<Report> {
     }
     let mut window = Window::default();
     (window.topic, window.since, window.until) = (args.topic.clone(), args.since, args.until);
-    let is_shop = args.selector.url().is_none() && args.selector.target.databases().await?.is_shop();
-    Ok(verify(&mut args.selector.open().await?, &args.selector.target.kafka(is_shop)?, &window).await?)
+    Ok(verify(&mut args.selector.open().await?, &args.selector.kafka().await?, &window).await?)
 }
 
 fn republish_command(args: &Args, report: &Report) -> Option<String> {
@@ -83,6 +91,13 @@ fn republish_command(args: &Args, report: &Report) -> Option<String> {
         Some("--why missing-from-kafka".to_owned()),
     ];
     Some(words.into_iter().flatten().collect::<Vec<_>>().join(" "))
+}
+
+fn repair_command(args: &Args, report: &Report) -> Option<String> {
+    let ids: Vec<String> = report.stale_rows.iter().take(MAX_IDS as usize).map(i64::to_string).collect();
+    let command =
+        format!("brewctl outbox republish --id {} --why stale-key {}", ids.join(","), args.selector.option());
+    (!ids.is_empty()).then(|| command.trim_end().to_owned())
 }
 
 fn show(report: &Report, republish: Option<String>) {

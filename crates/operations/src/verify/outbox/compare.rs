@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A report lists at most this many missing rows, and at most this many out-of-order rows.
-const MAX_EXAMPLES: usize = 10_000;
+pub(super) const MAX_EXAMPLES: usize = 10_000;
 
 /// The outbox rows and Kafka records of some of the events. A bucket is small enough to fit into memory.
 #[derive(Default)]
@@ -34,6 +34,7 @@ impl Extend<Fact> for Bucket {
             match fact {
                 Fact::Row(row) => self.rows.push(row),
                 Fact::Record(record) => self.records.entry(record.event).or_default().push(record),
+                Fact::KeyUse(_) => {}
             }
         }
     }
@@ -98,7 +99,7 @@ pub(super) fn compare(
             let own = || &partitions[partitioner.partition_of(row.aggregate_id.as_bytes(), partitions.len())];
             if row.before_adoption {
                 report.marked_before_adoption += 1;
-            } else if !partitions.is_empty() && own().may_have_removed(row.created_at) {
+            } else if !partitions.is_empty() && !own().must_have(row.created_at, row.published_at) {
                 report.removed_by_kafka += 1;
             } else {
                 report.add_missing(row, false);

@@ -9,6 +9,7 @@
 mod compare;
 mod retention;
 mod sources;
+mod stale;
 
 use std::time::SystemTime;
 
@@ -21,7 +22,8 @@ use crate::{
     Result,
     spool::{self, Spool},
 };
-use sources::Fact;
+use sources::{Estimate, Fact};
+use stale::KeyUse;
 
 /// Selects the outbox rows to check. A row must satisfy every condition that is set.
 #[derive(Debug, Clone, Default)]
@@ -57,6 +59,11 @@ pub struct Report {
     pub missing_rows: Vec<MissingRow>,
     /// Up to 10,000 of the out-of-order rows, sorted by id.
     pub inverted_rows: Vec<InvertedRow>,
+    /// The number of keys on compacted topics whose last record is not their newest event. A window with an end does
+    /// not show a key's newest event, so it is not checked for this.
+    pub stale: u64,
+    /// The ids of the newest rows of up to 10,000 stale keys. Republishing these rows repairs the keys.
+    pub stale_rows: Vec<i64>,
     /// The earliest and latest `published_at` of all missing rows.
     #[serde(skip)]
     pub missing_between: Option<(SystemTime, SystemTime)>,
@@ -95,10 +102,30 @@ pub async fn verify(client: &mut Client, kafka: &KafkaOptions, window: &Window) 
     if is_spill(client).await? {
         return Err(crate::Error::Invalid(NO_STORED_ROWS.to_owned()));
     }
-    let (rows, records) = sources::estimate(client, kafka, window).await?;
-    let add = |spool: &mut Spool<Fact>, fact: &Fact| spool.add(fact.event(), fact);
-    let read = async |facts| sources::read(client, kafka, window, &facts).await;
-    let (spool, topics) = spool::fill(Spool::new(rows + records)?, add, rows + records, read).await?;
+    let Estimate { rows, facts, key_uses, compacted } = sources::estimate(client, kafka, window).await?;
+    let spools = Spools { by_event: Spool::new(facts)?, by_key: Spool::new(key_uses)? };
+    let read = async |facts| sources::read(client, kafka, window, &compacted, &facts).await;
+    let (spools, topics) = spool::fill(spools, Spools::add, facts + key_uses, read).await?;
     let partitioner = kafka.partitioner();
-    tokio::task::spawn_blocking(move || compare::compare(spool, topics, rows, partitioner)).await?
+    let check = move || {
+        let mut report = compare::compare(spools.by_event, topics, rows, partitioner)?;
+        stale::add(spools.by_key, &mut report)?;
+        Ok(report)
+    };
+    tokio::task::spawn_blocking(check).await?
+}
+
+struct Spools {
+    by_event: Spool<Fact>,
+    by_key: Spool<KeyUse>,
+}
+
+impl Spools {
+    fn add(&mut self, fact: &Fact) -> Result<()> {
+        match fact {
+            Fact::Row(row) => self.by_event.add(row.event, fact),
+            Fact::Record(record) => self.by_event.add(record.event, fact),
+            Fact::KeyUse(one) => self.by_key.add(one.key, one),
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Decides whether Kafka may have removed a row's record.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The signs that retention or compaction has removed records from one Kafka partition.
 pub(super) struct Partition {
@@ -9,13 +9,22 @@ pub(super) struct Partition {
     may_have_expired: bool,
     /// True if the topic is compacted and some of this partition's offsets have no record.
     may_be_compacted: bool,
+    /// The topic's retention cannot have deleted a record that was published after this time.
+    retained_since: SystemTime,
     /// The earliest `published_at` among the rows whose records are still in this partition.
     first_mark: Option<SystemTime>,
 }
 
 impl Partition {
-    pub(super) fn new(may_have_expired: bool, may_be_compacted: bool) -> Self {
-        Self { may_have_expired, may_be_compacted, first_mark: None }
+    pub(super) fn new(may_have_expired: bool, may_be_compacted: bool, min_retention: Duration) -> Self {
+        // The margin allows for the difference between the clocks, and for the time from a send to its mark.
+        let retained_since = SystemTime::now().checked_sub(min_retention / 10 * 9).unwrap_or(UNIX_EPOCH);
+        Self { may_have_expired, may_be_compacted, retained_since, first_mark: None }
+    }
+
+    /// Whether Kafka must still have a record of a row with these times.
+    pub(super) fn must_have(&self, created_at: SystemTime, published_at: SystemTime) -> bool {
+        !self.may_have_removed(created_at) || !self.may_be_compacted && published_at > self.retained_since
     }
 
     /// Notes that the partition still has the Kafka record of a row that was published at `published_at`.

@@ -4,7 +4,7 @@ with adoption as (
     select to_jsonb(control) ->> 'keep_through_id' as kept,
            exists (select from outbox_decisions where action = 'prune-adopted') as released
       from outbox_control control)
-select id, event_id, topic, aggregate_id, least(created_at, published_at) as created_at, published_at,
+select id, event_id, source, topic, aggregate_id, least(created_at, published_at) as created_at, published_at,
        sha256(case
            when headers ->> 'outbox-binary-content-type' is null then convert_to(payload::text, 'UTF8')
            when payload = 'null' then ''

@@ -8,14 +8,17 @@ use std::{
 
 use events::header;
 use futures::TryStreamExt;
-use messaging::{Group, KafkaOptions, Offsets, RangeReader, Received, admin};
+use messaging::{
+    Group, KafkaOptions, Offsets, RangeReader, Received, admin,
+    internal::{TopicSettings, topic_settings},
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc::Sender;
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
 
-use super::{Window, retention::Partition};
+use super::{Window, retention::Partition, stale::KeyUse};
 use crate::{
     Result,
     error::Context,
@@ -46,6 +49,7 @@ pub(super) type Event = (Uuid, i64);
 pub(super) enum Fact {
     Row(Row),
     Record(Record),
+    KeyUse(KeyUse),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,33 +73,39 @@ pub(super) struct Record {
     pub(super) offset: i64,
 }
 
-impl Fact {
-    pub(super) fn event(&self) -> Event {
-        let (Self::Row(Row { event, .. }) | Self::Record(Record { event, .. })) = self;
-        *event
-    }
+/// How much [`read`] will send.
+#[derive(Default)]
+pub(super) struct Estimate {
+    pub(super) rows: u64,
+    /// The number of rows and records.
+    pub(super) facts: u64,
+    pub(super) key_uses: u64,
+    /// The topics to check for stale keys.
+    pub(super) compacted: Vec<String>,
 }
 
-/// Estimates how many rows and how many records [`read`] will send.
-pub(super) async fn estimate(
-    client: &mut Client,
-    kafka: &KafkaOptions,
-    window: &Window,
-) -> Result<(u64, u64)> {
+pub(super) async fn estimate(client: &mut Client, kafka: &KafkaOptions, window: &Window) -> Result<Estimate> {
     let tx = database::session::begin(client).await?;
     let topics = tx.query(TOPICS, &[&window.topic, &window.since, &window.until]).await?;
     tx.commit().await?;
-    let (mut rows, mut records) = (0, 0);
+    let mut total = Estimate::default();
     for topic in topics {
-        rows += topic.try_get::<_, i64>("rows")?.unsigned_abs();
-        if let Some(range) =
-            ReadRange::of(kafka, topic.try_get("topic")?, topic.try_get("first_created")?).await?
-        {
-            let lengths = range.to.zip(&range.from, i64::saturating_sub);
-            records += lengths.iter().map(|(_, _, length)| length.unsigned_abs()).sum::<u64>();
+        let name: String = topic.try_get("topic")?;
+        let rows = topic.try_get::<_, i64>("rows")?.unsigned_abs();
+        total.rows += rows;
+        total.facts += rows;
+        let Some(range) = ReadRange::of(kafka, &name, topic.try_get("first_created")?).await? else {
+            continue;
+        };
+        let lengths = range.to.zip(&range.from, i64::saturating_sub);
+        let records: u64 = lengths.iter().map(|(_, _, length)| length.unsigned_abs()).sum();
+        total.facts += records;
+        if range.settings.is_compacted && window.until.is_none() {
+            total.key_uses += rows + records;
+            total.compacted.push(name);
         }
     }
-    Ok((rows, records))
+    Ok(total)
 }
 
 /// Sends the rows in `window` to the channel `facts`, followed by the records of their topics. Returns, for each
@@ -105,13 +115,14 @@ pub(super) async fn read(
     client: &mut Client,
     kafka: &KafkaOptions,
     window: &Window,
+    compacted: &[String],
     facts: &Sender<Fact>,
 ) -> Result<BTreeMap<String, Vec<Partition>>> {
     let mut topics = BTreeMap::new();
     for (topic, first_created) in
-        read_rows(client, window, facts).await.context("failed to read the outbox")?
+        read_rows(client, window, compacted, facts).await.context("failed to read the outbox")?
     {
-        let partitions = read_records(kafka, &topic, first_created, facts).await;
+        let partitions = read_records(kafka, &topic, first_created, compacted.contains(&topic), facts).await;
         topics.insert(topic.clone(), partitions.context(format!("failed to read the topic {topic}"))?);
     }
     Ok(topics)
@@ -121,6 +132,7 @@ pub(super) async fn read(
 async fn read_rows(
     client: &mut Client,
     window: &Window,
+    compacted: &[String],
     facts: &Sender<Fact>,
 ) -> Result<BTreeMap<String, SystemTime>> {
     let tx = database::session::begin(client).await?;
@@ -141,6 +153,12 @@ async fn read_rows(
             .entry(topic.clone())
             .and_modify(|first| *first = created_at.min(*first))
             .or_insert(created_at);
+        if compacted.contains(&topic) {
+            let key = hash((&topic, aggregate_id.as_bytes()));
+            let source = hash(row.try_get::<_, Option<&str>>("source")?);
+            send(facts, Fact::KeyUse(KeyUse { key, source, outbox_id: row.try_get("id")?, is_row: true }))
+                .await?;
+        }
         let row = Row {
             event: (row.try_get("event_id")?, row.try_get("id")?),
             content: content(&topic, aggregate_id.as_bytes(), row.try_get("digest")?),
@@ -159,9 +177,10 @@ async fn read_records(
     kafka: &KafkaOptions,
     topic: &str,
     first_created: SystemTime,
+    checks_keys: bool,
     facts: &Sender<Fact>,
 ) -> Result<Vec<Partition>> {
-    let Some(ReadRange { from, to, may_compact }) = ReadRange::of(kafka, topic, first_created).await? else {
+    let Some(ReadRange { from, to, settings }) = ReadRange::of(kafka, topic, first_created).await? else {
         return Ok(Vec::new());
     };
     let mut counts: BTreeMap<i32, i64> = BTreeMap::new();
@@ -169,6 +188,15 @@ async fn read_records(
     while let Some(records) = reader.next_batch().await? {
         for record in records {
             *counts.entry(record.partition).or_default() += 1;
+            if checks_keys {
+                let key = hash((topic, record.key.as_slice()));
+                let source = hash(record.header(header::OUTBOX_SOURCE));
+                send(
+                    facts,
+                    Fact::KeyUse(KeyUse { key, source, outbox_id: record.outbox_id(), is_row: false }),
+                )
+                .await?;
+            }
             if let Some(fact) = fact_of(&record) {
                 send(facts, fact).await?;
             }
@@ -180,7 +208,11 @@ async fn read_records(
     let partitions = (0..).zip(retained).map(|(number, retained)| {
         let (from, to) = (from.get(topic, number), to.get(topic, number));
         let has_gaps = counts.get(&number).copied().unwrap_or_default() < to - from;
-        Partition::new(!is_whole && retained.start >= from, may_compact && has_gaps)
+        Partition::new(
+            !is_whole && retained.start >= from,
+            settings.is_compacted && has_gaps,
+            settings.min_retention,
+        )
     });
     Ok(partitions.collect())
 }
@@ -189,7 +221,7 @@ async fn read_records(
 struct ReadRange {
     from: Offsets,
     to: Offsets,
-    may_compact: bool,
+    settings: TopicSettings,
 }
 
 impl ReadRange {
@@ -201,10 +233,10 @@ impl ReadRange {
             retained => retained?,
         };
         let to: Offsets = (0..).zip(&retained).map(|(number, range)| (topic, number, range.end)).collect();
-        let may_compact = messaging::is_compacted(kafka, topic, TIMEOUT).await;
-        let may_compact =
-            may_compact.context("cannot read the cleanup.policy, which needs the DescribeConfigs ACL")?;
-        let from = if may_compact {
+        let settings = topic_settings(kafka, topic, TIMEOUT).await;
+        let settings =
+            settings.context("cannot read the cleanup.policy, which needs the DescribeConfigs ACL")?;
+        let from = if settings.is_compacted {
             // Read a compacted topic from its start. A lookup by time would skip any gap before the first remaining
             // record, and such gaps are the evidence that compaction has removed records.
             (0..).zip(&retained).map(|(number, range)| (topic, number, range.start)).collect()
@@ -214,7 +246,7 @@ impl ReadRange {
             let (client, topics) = (Group::new(kafka, "brew-reader")?, [topic.to_owned()]);
             to.zip(&client.at_time(&topics, since.as_millis() as i64).await?, i64::min)
         };
-        Ok(Some(Self { from, to, may_compact }))
+        Ok(Some(Self { from, to, settings }))
     }
 }
 
