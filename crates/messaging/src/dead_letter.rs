@@ -2,6 +2,7 @@
 //! the reason for the failure.
 
 use std::{
+    borrow::Borrow,
     sync::LazyLock,
     time::{Duration, SystemTime},
 };
@@ -12,7 +13,11 @@ use telemetry::{catalogue, metrics, spans};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
 
-use crate::{Ack, Error, Headers, KafkaOptions, Producer, Received, Record, processing::count_retry};
+use crate::{
+    Ack, Error, KafkaOptions, Producer, Received, Record,
+    processing::count_retry,
+    verbatim::{Omissions, Verbatim},
+};
 
 /// The size limit of a dead-letter topic is raised by this many bytes, so that a record of maximum size still fits
 /// after the dead-letter headers are added.
@@ -51,11 +56,24 @@ impl DeadLetters {
     /// Returns [`Error::DeadLetter`] if any records remain in `letters`. The caller must then retry them. Until all are
     /// written, the caller must not commit the offset of any record that it passed in.
     pub async fn write(&mut self, letters: &mut Vec<(&Received, String)>) -> Result<(), Error> {
+        self.write_with(letters, Omissions::assumed).await
+    }
+
+    #[doc(hidden)]
+    pub async fn write_verbatim(&mut self, letters: &mut Vec<(&Verbatim, String)>) -> Result<(), Error> {
+        self.write_with(letters, |record| record.omissions.clone()).await
+    }
+
+    async fn write_with<R: Borrow<Received>>(
+        &mut self,
+        letters: &mut Vec<(&R, String)>,
+        omissions: fn(&R) -> Omissions,
+    ) -> Result<(), Error> {
         let total = letters.len();
-        let failure = self.try_write(letters).await;
+        let failure = self.try_write(letters, omissions).await;
         DEAD_LETTERS.add((total - letters.len()) as u64, &[KeyValue::new("group", self.consumer.clone())]);
         let Some((record, reason)) = letters.first() else { return Ok(()) };
-        let (place, failure) = (record.place().to_string(), failure.unwrap_or_default());
+        let place = R::borrow(record).place().to_string();
         tracing::error!(place, reason, failure, left = letters.len(), "failed to write a dead letter");
         count_retry(&self.consumer, "dead_letter");
         Err(Error::DeadLetter(place))
@@ -63,7 +81,11 @@ impl DeadLetters {
 
     /// Makes one attempt to send the dead letters, and removes the acknowledged ones from `unwritten`. Returns a
     /// description of the failure, or `None` on success.
-    async fn try_write(&mut self, unwritten: &mut Vec<(&Received, String)>) -> Option<String> {
+    async fn try_write<R: Borrow<Received>>(
+        &mut self,
+        unwritten: &mut Vec<(&R, String)>,
+        omissions: fn(&R) -> Omissions,
+    ) -> Option<String> {
         if unwritten.is_empty() {
             return None;
         }
@@ -74,12 +96,16 @@ impl DeadLetters {
                 Err(error) => return Some(error.to_string()),
             },
         };
-        let topics: Vec<String> =
-            unwritten.iter().map(|(record, _)| topic::dead_letter(&record.topic, &self.consumer)).collect();
+        let topics: Vec<String> = unwritten
+            .iter()
+            .map(|(record, _)| topic::dead_letter(&R::borrow(record).topic, &self.consumer))
+            .collect();
         let records: Vec<Record<'_>> = unwritten
             .iter()
             .zip(&topics)
-            .map(|((record, reason), topic)| build_record(record, topic, reason, &self.consumer))
+            .map(|((record, reason), topic)| {
+                build_record(R::borrow(record), &omissions(record), topic, reason, &self.consumer)
+            })
             .collect();
         let started = SystemTime::now();
         let outcome = producer.send(records, Instant::now() + ACK_TIMEOUT).await;
@@ -87,6 +113,7 @@ impl DeadLetters {
         let mut acks = outcome.acks.iter().zip(&topics);
         unwritten.retain(|(record, reason)| {
             let Some((Some(ack), topic)) = acks.next() else { return true };
+            let record = R::borrow(record);
             tracing::warn!(place = %record.place(), reason, "record sent to the dead-letter topic");
             record_span(record, topic, *ack, &sender, started);
             false
@@ -117,12 +144,17 @@ fn record_span(record: &Received, topic: &str, ack: Ack, sender: &spans::Sender,
     spans::send(&send, started);
 }
 
-fn build_record<'a>(record: &'a Received, topic: &'a str, reason: &str, consumer: &'a str) -> Record<'a> {
+fn build_record<'a>(
+    record: &'a Received,
+    omissions: &Omissions,
+    topic: &'a str,
+    reason: &str,
+    consumer: &'a str,
+) -> Record<'a> {
     let now = OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default();
     let reason: String = reason.chars().take(1000).collect();
-    let headers = record
-        .header_pairs()
-        .collect::<Headers>()
+    let headers = omissions
+        .restore(&record.headers, None)
         .with(header::DEAD_REASON, reason)
         .with(header::DEAD_AT, now)
         .with(header::DEAD_ORIGIN, record.place().to_string())

@@ -50,12 +50,8 @@ impl Offsets {
     }
 
     pub(crate) fn ranges_to(&self, ends: &Self, topic: &str) -> Vec<Range<i64>> {
-        ends.0
-            .get(topic)
-            .into_iter()
-            .flatten()
-            .map(|(partition, end)| self.get(topic, *partition)..*end)
-            .collect()
+        let last = ends.0.get(topic).and_then(|offsets| offsets.keys().last()).copied().unwrap_or(-1);
+        (0..=last).map(|partition| self.get(topic, partition)..ends.get(topic, partition)).collect()
     }
 
     fn from_list(list: &TopicPartitionList) -> KafkaResult<Self> {

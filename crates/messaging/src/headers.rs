@@ -1,6 +1,8 @@
 //! Record headers in librdkafka's representation.
 
-use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::message::OwnedHeaders;
+
+use crate::raw_headers::{self, RawHeader};
 
 /// The number of headers that Brew's outbox relay usually puts on a record. The list grows if there are more.
 const INITIAL_CAPACITY: usize = 8;
@@ -45,13 +47,15 @@ impl Headers {
 
     #[doc(hidden)]
     #[must_use]
-    pub fn with_nullable(self, name: &str, value: Option<&[u8]>) -> Self {
-        let list = self.list.unwrap_or_else(|| OwnedHeaders::new_with_capacity(INITIAL_CAPACITY));
+    pub fn with_nullable(self, name: impl AsRef<[u8]>, value: Option<&[u8]>) -> Self {
+        let name = name.as_ref();
+        let mut list = self.list.unwrap_or_else(|| OwnedHeaders::new_with_capacity(INITIAL_CAPACITY));
+        raw_headers::push(&mut list, RawHeader { name, value });
         Self {
-            list: Some(list.insert(Header { key: name, value })),
+            list: Some(list),
             bytes: self.bytes + name.len() + value.map_or(0, <[u8]>::len),
             exact: self.exact,
-            is_tombstone: self.is_tombstone || name == events::header::TOMBSTONE,
+            is_tombstone: self.is_tombstone || name == events::header::TOMBSTONE.as_bytes(),
         }
     }
 

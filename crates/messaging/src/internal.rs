@@ -3,5 +3,7 @@
 pub use crate::{
     advice::{NOT_AUTHORIZED, THROTTLED, fix_for},
     headers::Exact,
+    redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},
+    verbatim::{Omissions, Verbatim},
 };

@@ -27,11 +27,13 @@ mod partition;
 mod plain_client;
 mod processing;
 mod producer;
+mod raw_headers;
 mod reader;
 mod received;
 mod redrive;
 mod retention;
 mod tally;
+mod verbatim;
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
@@ -51,7 +53,7 @@ pub use processing::Processing;
 pub use producer::{Ack, Avoided, Producer, ProducerFailure, Record, RefusedReason, SendOutcome};
 pub use reader::{PartitionChunk, RangeReader, fold, follow, read_all, read_from};
 pub use received::Received;
-pub use redrive::{DeadLetter, dead_letters, dead_letters_with_attempts, redrive};
+pub use redrive::DeadLetter;
 pub use retention::{RetentionFuture, is_compacted, retention_fetcher, retentions};
 pub use tally::Tally;
 

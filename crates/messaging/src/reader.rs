@@ -14,6 +14,7 @@ use crate::{
     Error, KafkaOptions, Offsets, Received, admin,
     login::Login,
     plain_client::{self, Plain},
+    verbatim::Verbatim,
 };
 
 /// The longest wait for a record in one poll.
@@ -103,13 +104,14 @@ pub async fn read_from(
 
 /// Reads the committed records of a topic between two sets of offsets, in bounded memory.
 pub struct RangeReader {
-    records: mpsc::Receiver<Received>,
-    /// The task that reads the topic. After the `records` receiver is dropped, the task stops at its next record.
+    records: mpsc::Receiver<Vec<Verbatim>>,
+    /// The task that reads the topic. After the `records` receiver is dropped, the task stops at its next batch.
     task: Option<JoinHandle<Result<(), Error>>>,
 }
 
 impl RangeReader {
     const BATCH: usize = 200;
+    const BATCH_BYTES: usize = 1 << 20;
     /// How long to wait for the next record. A crashed publisher's open Kafka transaction blocks the reader until
     /// `transaction.timeout.ms` expires, so this wait must be longer. Brew's outbox relay sets `transaction.timeout.ms`
     /// to `send_deadline_cap_ms` plus 5 seconds, which is 25 seconds by default.
@@ -119,13 +121,30 @@ impl RangeReader {
     /// runtime.
     #[must_use]
     pub fn new(options: &KafkaOptions, topic: &str, from: &Offsets, to: &Offsets) -> Self {
-        let (sender, records) = mpsc::channel(Self::BATCH);
-        let (options, topic, ranges) = (options.clone(), topic.to_owned(), from.ranges_to(to, topic));
-        let send =
-            move |record| sender.blocking_send(record).map_or(ControlFlow::Break(()), ControlFlow::Continue);
-        let task =
-            tokio::task::spawn_blocking(move || read_ranges(&options, &topic, &ranges, Self::TIMEOUT, send));
-        Self { records, task: Some(task) }
+        let (sender, records) = mpsc::channel(1);
+        let ranges = from.ranges_to(to, topic);
+        let options = options.clone();
+        let topic = topic.to_owned();
+        let read = move || {
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            let result = read_ranges(&options, &topic, &ranges, Self::TIMEOUT, |record| {
+                bytes += record.bytes();
+                batch.push(record);
+                if batch.len() < Self::BATCH && bytes < Self::BATCH_BYTES {
+                    return ControlFlow::Continue(());
+                }
+                bytes = 0;
+                sender
+                    .blocking_send(std::mem::take(&mut batch))
+                    .map_or(ControlFlow::Break(()), ControlFlow::Continue)
+            });
+            if !batch.is_empty() {
+                let _reader_may_be_gone = sender.blocking_send(batch);
+            }
+            result
+        };
+        Self { records, task: Some(tokio::task::spawn_blocking(read)) }
     }
 
     /// The next records, in offset order within each partition, or `None` at the end.
@@ -133,8 +152,12 @@ impl RangeReader {
     /// # Errors
     /// Returns the same errors as [`read_all`].
     pub async fn next_batch(&mut self) -> Result<Option<Vec<Received>>, Error> {
-        let mut batch = Vec::new();
-        if self.records.recv_many(&mut batch, Self::BATCH).await > 0 {
+        Ok(self.next_verbatim().await?.map(|batch| batch.into_iter().map(|record| record.received).collect()))
+    }
+
+    #[doc(hidden)]
+    pub async fn next_verbatim(&mut self) -> Result<Option<Vec<Verbatim>>, Error> {
+        if let Some(batch) = self.records.recv().await {
             return Ok(Some(batch));
         }
         if let Some(task) = self.task.take() {
@@ -156,7 +179,7 @@ async fn fold_ranges<T: Send + 'static>(
 ) -> Result<T, Error> {
     let (options, topic) = (options.clone(), topic.to_owned());
     let read = move || {
-        read_ranges(&options, &topic, &ranges, timeout, |record| visit(&mut state, record))?;
+        read_ranges(&options, &topic, &ranges, timeout, |record| visit(&mut state, record.received))?;
         Ok(state)
     };
     tokio::task::spawn_blocking(read).await?
@@ -181,7 +204,7 @@ pub async fn follow(
         while !shutdown.is_cancelled() {
             login.update(consumer.client());
             match consumer.poll(POLL_TIMEOUT) {
-                Some(Ok(message)) => visit(Received::from_message(&message)),
+                Some(Ok(message)) => visit(Verbatim::from_message(&message).received),
                 Some(Err(error)) => fail_if_fatal(error)?,
                 None => {}
             }
@@ -227,7 +250,7 @@ fn read_ranges(
     topic: &str,
     ranges: &[Range<i64>],
     timeout: Duration,
-    mut visit: impl FnMut(Received) -> ControlFlow<()>,
+    mut visit: impl FnMut(Verbatim) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     if ranges.iter().all(Range::is_empty) {
         return Ok(());
@@ -251,7 +274,7 @@ fn read_ranges(
                     unfinished.remove(&partition);
                 }
                 if offset < end(partition) {
-                    if visit(Received::from_message(&message)).is_break() {
+                    if visit(Verbatim::from_message(&message)).is_break() {
                         return Ok(());
                     }
                     deadline = Instant::now() + timeout;

@@ -1,7 +1,6 @@
 //! An owned copy of a consumed record. The copy exposes no librdkafka type.
 
 use events::{Place, header};
-use rdkafka::{Message, message::BorrowedMessage, message::Headers};
 
 /// A record that was read from a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,28 +15,12 @@ pub struct Received {
     pub key: Vec<u8>,
     /// The record's value. A null value is represented as empty.
     pub payload: Vec<u8>,
-    /// The record's headers, in order. A null header value is represented as empty.
+    /// The record's headers, in order. A null header value is represented as empty. Invalid UTF-8 in a name is
+    /// replaced.
     pub headers: Vec<(String, Vec<u8>)>,
 }
 
 impl Received {
-    pub(crate) fn from_message(message: &BorrowedMessage<'_>) -> Self {
-        let headers = message.headers().map_or_else(Vec::new, |headers| {
-            headers
-                .iter()
-                .map(|header| (header.key.to_owned(), header.value.unwrap_or_default().to_owned()))
-                .collect()
-        });
-        Self {
-            topic: message.topic().to_owned(),
-            partition: message.partition(),
-            offset: message.offset(),
-            key: message.key().unwrap_or_default().to_owned(),
-            payload: message.payload().unwrap_or_default().to_owned(),
-            headers,
-        }
-    }
-
     /// Iterates over the headers in the form that `Envelope::from_headers` takes.
     pub fn header_pairs(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.headers.iter().map(|(name, value)| (name.as_str(), value.as_slice()))
@@ -82,12 +65,16 @@ impl Received {
 
 /// Returns the position at which a record was first published. A redrive from a dead-letter topic stores that position
 /// in the `redriven-from` header. Returns `current` if there is no such header. Also returns `current` if the header
-/// names another partition, because offsets of different partitions are not comparable.
+/// names another partition or a later offset, as it can in a record that was mirrored from another cluster.
 pub(crate) fn first_place(headers: &[(String, Vec<u8>)], current: Place) -> Place {
     let original = headers.iter().rfind(|(name, _)| name == header::REDRIVEN_FROM);
     let original = original.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<Place>().ok());
     match original {
-        Some(first) if first.topic == current.topic && first.partition == current.partition => first,
+        Some(first)
+            if first.topic == current.topic && first.partition == current.partition && first < current =>
+        {
+            first
+        }
         _ => current,
     }
 }

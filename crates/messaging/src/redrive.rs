@@ -1,15 +1,12 @@
 //! Reads dead letters and redrives them. A redrive sends the failed records back to their original topics.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::time::Duration;
 
-use events::{Place, header};
+use events::{Place, header, topic};
 use tokio::time::Instant;
 
 use crate::{
-    Error, Headers, KafkaOptions, Producer, Received, Record, SendOutcome, read_all, received::first_place,
+    Error, KafkaOptions, Producer, Received, Record, SendOutcome, received::first_place, verbatim::Omissions,
 };
 
 /// A redrive adds this to `max_message_bytes`, to leave room for librdkafka's overhead per record.
@@ -60,81 +57,47 @@ impl DeadLetter {
         &self.received.headers[..self.received.headers.len().saturating_sub(ADDED_HEADERS.len())]
     }
 
-    /// Rebuilds the failed record byte for byte, addressed to its original topic. Adds a `redriven-from` header with
-    /// the original position, unless the record already has one.
-    fn original(&self) -> Record<'_> {
-        let original = self.original_headers();
-        let mut headers: Headers = original.iter().map(|(name, value)| (name.as_str(), value)).collect();
-        if !original.iter().any(|(name, _)| name == header::REDRIVEN_FROM) {
-            headers = headers.with(header::REDRIVEN_FROM, self.first_place.to_string());
+    /// Whether the headers name the consumer and the topic to which this record's dead-letter topic belongs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn names_its_topic(&self) -> bool {
+        topic::dead_letter(&self.origin.topic, &self.consumer) == self.received.topic
+    }
+}
+
+/// A dead letter to send back.
+pub struct Redrive<'a> {
+    /// The dead letter.
+    pub letter: &'a DeadLetter,
+    /// The omissions of the dead letter's record.
+    pub omissions: Option<&'a Omissions>,
+    /// The source topic of the dead-letter topic. A header could name any topic.
+    pub topic: &'a str,
+}
+
+impl Redrive<'_> {
+    /// Rebuilds the failed record byte for byte, for its original partition. Adds a `redriven-from` header with the
+    /// original position, unless the record already has a valid one.
+    fn record(&self) -> Record<'_> {
+        let DeadLetter { received, origin, first_place, .. } = self.letter;
+        let omissions = self.omissions.cloned().unwrap_or_else(|| Omissions::assumed(received));
+        let mut headers = omissions.restore(self.letter.original_headers(), origin.partition.try_into().ok());
+        if first_place == origin {
+            headers = headers.with(header::REDRIVEN_FROM, first_place.to_string());
         }
-        let (key, payload) = (&self.received.key, &self.received.payload);
-        Record { topic: &self.origin.topic, key, payload, headers }
+        Record { topic: self.topic, key: &received.key, payload: &received.payload, headers }
     }
 }
 
-/// Reads the dead letters in `topic` that have not been redriven or discarded. They are sorted by the position at which
-/// each failed record was first published.
-///
-/// If a record has several dead letters, only the latest counts. Each earlier one is either a duplicate or has already
-/// been redriven (and the record failed again). `settled` lists the dead letters that were already redriven or
-/// discarded. Each entry holds two positions: the dead letter's position in `topic`, and its
-/// [`origin`](DeadLetter::origin).
-///
-/// # Errors
-/// Returns the errors of [`read_all`].
-pub async fn dead_letters(
+/// Sends failed records back, and waits up to `timeout` for the acks. If one fails, the later records with its key are
+/// not written.
+pub async fn redrive_to(
     options: &KafkaOptions,
-    topic: &str,
-    settled: &BTreeSet<(Place, Place)>,
-    timeout: Duration,
-) -> Result<Vec<DeadLetter>, Error> {
-    let letters = dead_letters_with_attempts(options, topic, settled, timeout).await?;
-    Ok(letters.into_iter().map(|(letter, _)| letter).collect())
-}
-
-/// Returns the same as [`dead_letters`], and with each dead letter the number of times that its record has failed:
-/// once, and once more for each redrive.
-///
-/// # Errors
-/// Returns the errors of [`read_all`].
-pub async fn dead_letters_with_attempts(
-    options: &KafkaOptions,
-    topic: &str,
-    settled: &BTreeSet<(Place, Place)>,
-    timeout: Duration,
-) -> Result<Vec<(DeadLetter, usize)>, Error> {
-    let mut latest: BTreeMap<Place, (DeadLetter, usize)> = BTreeMap::new();
-    for received in read_all(options, topic, timeout).await? {
-        let place = received.place();
-        let Some(letter) = DeadLetter::read(received) else {
-            tracing::warn!(%place, "skipping a record that is not a Brew dead letter");
-            continue;
-        };
-        // A dead letter with the same origin as the previous one is a duplicate, not another attempt.
-        let attempts = latest
-            .get(&letter.first_place)
-            .map_or(1, |(previous, attempts)| attempts + usize::from(previous.origin != letter.origin));
-        latest.insert(letter.first_place.clone(), (letter, attempts));
-    }
-    let is_open = |letter: &DeadLetter| !settled.contains(&(letter.received.place(), letter.origin.clone()));
-    Ok(latest.into_values().filter(|(letter, _)| is_open(letter)).collect())
-}
-
-/// Sends the failed records of `letters` to their original topics, and waits up to `timeout` for the acks.
-///
-/// An aggregate's records are written in the given order. If one fails, the aggregate's later records are not written.
-/// Repeating a redrive after a crash creates duplicates, which the consumer's inbox skips.
-///
-/// # Errors
-/// Returns an error if the producer cannot connect. All other failures are reported in the outcome.
-pub async fn redrive(
-    options: &KafkaOptions,
-    letters: &[&DeadLetter],
+    letters: &[Redrive<'_>],
     timeout: Duration,
 ) -> Result<SendOutcome, Error> {
     let mut options = options.clone();
-    let records: Vec<Record<'_>> = letters.iter().map(|letter| letter.original()).collect();
+    let records: Vec<Record<'_>> = letters.iter().map(Redrive::record).collect();
     // Raise the producer's size limit to fit the largest record. This is safe because the original topics have already
     // accepted these records once.
     let largest = records.iter().map(Record::bytes).max().unwrap_or_default();

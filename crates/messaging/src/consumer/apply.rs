@@ -4,7 +4,7 @@ use std::{fmt::Display, future::Future, sync::Arc};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{DeadLetters, Error, HeldBack, Offsets, Received, processing::APPLY_TIMEOUT};
+use crate::{DeadLetters, Error, HeldBack, Offsets, Received, processing::APPLY_TIMEOUT, verbatim::Verbatim};
 
 use super::{Progress, Step, backoff, source::Source};
 
@@ -35,7 +35,7 @@ pub(super) enum Applied {
     Stopped,
 }
 
-type Item<'r, T> = (Arc<T>, &'r Received);
+type Item<'r, T> = (Arc<T>, &'r Verbatim);
 
 /// The Kafka clients and the shutdown token. They are used to wait between retries of a batch, and to write its dead
 /// letters.
@@ -46,7 +46,7 @@ pub(super) struct BatchIo<'a> {
 }
 
 pub(super) async fn batch<T, E, A, F, G, H>(
-    records: &[Received],
+    records: &[Verbatim],
     decode: &impl Fn(&Received) -> Result<T, E>,
     apply: &A,
     on_dead_letter: Option<&G>,
@@ -175,7 +175,7 @@ impl BatchIo<'_> {
     /// operator would have no dead letter to redrive.
     async fn dead_letter<G, H>(
         &mut self,
-        record: &Received,
+        record: &Verbatim,
         reason: String,
         on_dead_letter: Option<&G>,
     ) -> Result<bool, Error>
@@ -186,7 +186,7 @@ impl BatchIo<'_> {
         self.write(vec![(record, reason)]).await?;
         let Some(on_dead_letter) = on_dead_letter else { return Ok(false) };
         for delay in backoff() {
-            let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.clone())).await;
+            let recorded = tokio::time::timeout(APPLY_TIMEOUT, on_dead_letter(record.received.clone())).await;
             let recorded = recorded.unwrap_or_else(|_| Err(ApplyError::Unavailable("timed out".to_owned())));
             let Err(error) = recorded else { return Ok(false) };
             tracing::warn!(%error, place = %record.place(), ?delay, "failed to record the dead letter; retrying");
@@ -199,9 +199,9 @@ impl BatchIo<'_> {
 
     /// Writes dead letters, and retries until it succeeds or shutdown begins. This consumer group member keeps its
     /// partitions meanwhile, because another member could not write these dead letters either.
-    async fn write(&mut self, mut letters: Vec<(&Received, String)>) -> Result<(), Error> {
+    async fn write(&mut self, mut letters: Vec<(&Verbatim, String)>) -> Result<(), Error> {
         let mut delays = backoff();
-        while let Err(error) = self.writer.write(&mut letters).await {
+        while let Err(error) = self.writer.write_verbatim(&mut letters).await {
             if self.source.wait(delays.next().unwrap_or_default(), self.shutdown).await? {
                 return Err(error);
             }
@@ -211,7 +211,7 @@ impl BatchIo<'_> {
 
     /// Dead-letters the records whose aggregate is blocked, and returns their number.
     async fn write_blocked<T>(&mut self, part: &[Item<'_, T>], held: Vec<HeldBack>) -> Result<u64, Error> {
-        let blocked: Vec<(&Received, String)> = held
+        let blocked: Vec<(&Verbatim, String)> = held
             .into_iter()
             .filter_map(|held| part.get(held.position).map(|(_, record)| (*record, held.reason)))
             .collect();

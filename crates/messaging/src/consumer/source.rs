@@ -15,7 +15,7 @@ use rdkafka::{
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, KafkaOptions, Offsets, Received, login::Login};
+use crate::{Error, KafkaOptions, Offsets, login::Login, verbatim::Verbatim};
 
 use super::{
     ConsumeMode, ConsumerOptions, Step, backoff,
@@ -37,7 +37,7 @@ const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
 const QUIET_BATCH: f32 = 2.0;
 
 pub(super) enum Collected {
-    Records(Vec<Received>),
+    Records(Vec<Verbatim>),
     End,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Source {
     login: Login,
     options: ConsumerOptions,
     /// Records that arrived during a retry delay. They start the next batch.
-    buffered: VecDeque<Received>,
+    buffered: VecDeque<Verbatim>,
     /// A moving average of the records per batch. It is `None` before the first batch.
     recent_batch_size: Option<f32>,
     /// Whether the offsets are stored in the database too. See `tracking.rs`.
@@ -218,7 +218,7 @@ impl Source {
     /// Hands the offsets of `records` to librdkafka, which commits them later. The records must have been applied or
     /// dead-lettered. Skips partitions that another member now owns. A failed commit is harmless, because the inbox
     /// skips the redelivered records.
-    pub(super) fn settle(&mut self, records: &[Received]) {
+    pub(super) fn settle(&mut self, records: &[Verbatim]) {
         let mut next: BTreeMap<(&str, i32), i64> = BTreeMap::new();
         for record in records {
             next.insert((&record.topic, record.partition), record.offset + 1);
@@ -381,9 +381,9 @@ impl Source {
         }
     }
 
-    async fn receive(&self) -> Result<Option<Received>, Error> {
+    async fn receive(&self) -> Result<Option<Verbatim>, Error> {
         match self.inner.recv().await {
-            Ok(message) => Ok(Some(Received::from_message(&message))),
+            Ok(message) => Ok(Some(Verbatim::from_message(&message))),
             Err(error) => {
                 if let Some((_, reason)) = self.inner.client().fatal_error() {
                     tracing::error!(reason, "fatal Kafka consumer error");

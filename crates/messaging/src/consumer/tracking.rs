@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::{HeldBack, Offsets, Received};
+use crate::{HeldBack, Offsets, verbatim::Verbatim};
 
 pub(crate) const METADATA: &str = "brew-inbox";
 
@@ -113,7 +113,7 @@ impl ExpectedOffsets {
     }
 
     /// Returns the steps that advance the database's offsets past `records`. The steps are sorted by partition.
-    pub(super) fn steps_past<'r>(&self, records: impl Iterator<Item = &'r Received>) -> Vec<Step> {
+    pub(super) fn steps_past<'r>(&self, records: impl Iterator<Item = &'r Verbatim>) -> Vec<Step> {
         let ends: BTreeMap<_, _> =
             records.map(|one| ((one.topic.as_str(), one.partition), one.offset + 1)).collect();
         let step = |((topic, partition), to): ((&str, i32), i64)| {
@@ -143,8 +143,8 @@ impl ExpectedOffsets {
 
     /// Whether any of `records` comes from a partition that a rebalance has revoked. A partition that was revoked and
     /// then assigned again also counts.
-    pub(super) fn has_lost_any(&self, records: &[Received]) -> bool {
-        let expected = |record: &Received| self.0.get(&(record.topic.clone(), record.partition));
+    pub(super) fn has_lost_any(&self, records: &[Verbatim]) -> bool {
+        let expected = |record: &Verbatim| self.0.get(&(record.topic.clone(), record.partition));
         records.iter().any(|record| matches!(expected(record), None | Some(Expected::Unknown)))
     }
 }

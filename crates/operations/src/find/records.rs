@@ -21,11 +21,7 @@ struct Window {
 
 pub(super) async fn add(kafka: &KafkaOptions, search: &mut Search) -> Result<()> {
     for Window { topic, partition, offsets } in windows(kafka, &search.events).await? {
-        let only_at = |offset| {
-            (0..=partition)
-                .map(|one| (topic.as_str(), one, if one == partition { offset } else { 0 }))
-                .collect::<Offsets>()
-        };
+        let only_at = |offset| Offsets::from_iter([(topic.as_str(), partition, offset)]);
         let mut reader = RangeReader::new(kafka, &topic, &only_at(offsets.start), &only_at(offsets.end));
         while let Some(batch) = reader.next_batch().await? {
             for record in batch {
