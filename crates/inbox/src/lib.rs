@@ -185,6 +185,11 @@ pub fn migrations() -> Vec<Migration> {
                 include_str!("../migrations/0007_follow_the_schema.down.sql")
             ),
         ),
+        Migration::new(
+            "inbox_0008_warn_about_young_ids",
+            include_str!("../migrations/0008_warn_about_young_ids.up.sql"),
+            include_str!("../migrations/0008_warn_about_young_ids.down.sql"),
+        ),
     ]
     .map(repeatable)
     .into()
