@@ -17,7 +17,21 @@ use crate::{Error, Service};
 
 /// Identifies a record by its position and its outbox id. The position alone is ambiguous, because offsets are reused
 /// if a topic is deleted and created again.
-type RecordId = (Place, Option<i64>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RecordId {
+    offset: i64,
+    partition: i32,
+    outbox_id: Option<i64>,
+}
+
+impl RecordId {
+    fn new(place: &Place, record: &Received) -> Self {
+        Self { offset: place.offset, partition: place.partition, outbox_id: record.outbox_id() }
+    }
+}
+
+/// A topic with more dead letters than this is replayed in several passes, which limits the memory.
+const DEAD_LETTERS_PER_PASS: usize = 50_000;
 
 pub(super) struct Check<'a, R> {
     pub(super) service: &'a Service,
@@ -46,10 +60,20 @@ impl<R: Rebuild> Check<'_, R> {
         let committed = committed.zip(&ends, i64::min).zip(&starts, i64::max);
         let to = if self.replay_to_end { &ends } else { &committed };
         for topic in &consumer.topics {
-            let dead_letters = self.dead_letters(topic, &from).await?;
-            let mut input = RangeReader::new(kafka, topic, &from, to);
-            while let Some(records) = input.next_batch().await? {
-                database::with_timeout(self.replay(records, &dead_letters, &committed)).await?;
+            let mut from = to.zip(&from, |_, first| first);
+            loop {
+                let dead_letters = self.dead_letters(topic, &from).await?;
+                let last = dead_letters.last().filter(|_| dead_letters.len() >= DEAD_LETTERS_PER_PASS);
+                let limit = last.map_or(i64::MAX, |last| last.offset.saturating_add(1));
+                let pass_end = to.zip(to, |end, _| end.min(limit));
+                let mut input = RangeReader::new(kafka, topic, &from, &pass_end);
+                while let Some(records) = input.next_batch().await? {
+                    database::with_timeout(self.replay(records, &dead_letters, &committed)).await?;
+                }
+                if pass_end == *to {
+                    break;
+                }
+                from = from.zip(to, |first, _| first.max(limit));
             }
         }
         let dead_letters =
@@ -127,7 +151,8 @@ impl<R: Rebuild> Check<'_, R> {
         Ok(tx.commit().await?)
     }
 
-    /// The records of `topic` that this service has dead-lettered, from the offsets `from` on.
+    /// The records of `topic` that this service has dead-lettered, from the offsets `from` on. If there are too many,
+    /// returns all those up to some offset.
     async fn dead_letters(&self, topic: &str, from: &Offsets) -> Result<BTreeSet<RecordId>, Error> {
         let topics = [events::topic::dead_letter(topic, self.service.name)];
         let (starts, ends) = (self.group.starts(&topics).await?, self.group.ends(&topics).await?);
@@ -135,11 +160,22 @@ impl<R: Rebuild> Check<'_, R> {
         let starts = starts.zip(&checkpoint.unwrap_or_default(), i64::max);
         let mut reader = RangeReader::new(&self.service.kafka, &topics[0], &starts, &ends);
         let mut found = BTreeSet::new();
+        let mut highest = i64::MAX;
+        let partitions = 0..from.iter().filter(|(name, ..)| *name == topic).count() as i32;
         while let Some(records) = reader.next_batch().await? {
-            let letters = records.into_iter().filter_map(DeadLetter::read);
-            let letters =
-                letters.filter(|letter| letter.origin.offset >= from.get(topic, letter.origin.partition));
-            found.extend(letters.map(|letter| (letter.origin, letter.received.outbox_id())));
+            for DeadLetter { origin, received, .. } in records.into_iter().filter_map(DeadLetter::read) {
+                let offsets = from.get(topic, origin.partition)..=highest;
+                if origin.topic == topic
+                    && partitions.contains(&origin.partition)
+                    && offsets.contains(&origin.offset)
+                {
+                    found.insert(RecordId::new(&origin, &received));
+                }
+            }
+            if found.len() > 2 * DEAD_LETTERS_PER_PASS {
+                highest = found.iter().nth(DEAD_LETTERS_PER_PASS).map_or(highest, |id| id.offset);
+                found.retain(|id| id.offset <= highest);
+            }
         }
         Ok(found)
     }
@@ -153,7 +189,7 @@ impl<R: Rebuild> Check<'_, R> {
         let tx = self.begin_step().await?;
         // Skip the records that were dead-lettered, even if they could be applied now. Only an operator may decide to
         // process them again, by redriving them.
-        let is_dead = |record: &Received| dead_letters.contains(&(record.place(), record.outbox_id()));
+        let is_dead = |record: &Received| dead_letters.contains(&RecordId::new(&record.place(), record));
         for record in &records {
             if is_dead(record) {
                 self.block_aggregate(&tx, record).await?;
