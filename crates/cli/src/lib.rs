@@ -6,6 +6,7 @@ mod commands;
 mod console;
 mod dlq;
 mod end_offsets;
+mod force;
 mod inbox;
 #[cfg(feature = "lab")]
 mod lab_commands;

@@ -46,7 +46,7 @@ impl DeadLetter {
         let text =
             |index: usize| added.get(index).map(|(_, value)| String::from_utf8_lossy(value).into_owned());
         let (reason, at, consumer) = (text(0)?, text(1)?, text(3)?);
-        let origin: Place = text(2)?.parse().ok()?;
+        let origin: Place = text(2)?.parse().ok().filter(|origin: &Place| topic::is_name(&origin.topic))?;
         let first_place = first_place(original, origin.clone());
         Some(Self { received, reason, at, consumer, origin, first_place })
     }

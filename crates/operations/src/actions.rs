@@ -5,14 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use events::EventId;
 use messaging::{DeadLetter, KafkaOptions};
-use outbox::{Decider, Selection};
+use outbox::{Decider, Selection, internal::superseded_topics};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
-    Database, Databases, Error, Result,
-    dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, envelope, position},
+    Database, Databases, Error, Result, compaction,
+    dead_letters::{self, Filter, Queue, REDRIVE_BATCH, Subscription, envelope, index::batches, position},
     failures,
 };
 
@@ -94,6 +95,19 @@ pub async fn perform(
 ) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
     for source in resolve(databases, kafka, action, targets).await? {
+        if let Source::Outbox(database, ids) = &source
+            && action != Action::Discard
+        {
+            let mut selection = Selection::default();
+            selection.ids = Some(ids.iter().copied().collect());
+            let topics = superseded_topics(&database.open().await?, &selection).await?;
+            if let Some(why) = refusal(compaction::objection(kafka, &topics).await) {
+                outcomes.extend(
+                    ids.iter().map(|id| outcome(Target::new(Kind::Row, &database.name, id), Err(&why))),
+                );
+                continue;
+            }
+        }
         outcomes.extend(match (source, action) {
             (Source::Outbox(database, ids), Action::Republish) => {
                 republish(&database, ids, decider, dry_run).await?
@@ -102,7 +116,7 @@ pub async fn perform(
                 decide_rows(&database, ids, action, decider, dry_run).await?
             }
             (Source::Topic(subscription, positions), _) => {
-                let queue = Queue::read_bounded(&subscription, kafka).await?;
+                let queue = Queue::open(&subscription, kafka).await?;
                 decide_dead_letters(queue, positions, action, decider, dry_run).await?
             }
         });
@@ -159,6 +173,12 @@ async fn resolve(
 /// Builds a target's outcome. `effect` is `Ok` with the consequence, or `Err` with the reason why nothing changes.
 fn outcome(target: Target, effect: Result<String, &str>) -> Outcome {
     Outcome { target, changed: effect.is_ok(), effect: effect.unwrap_or_else(str::to_owned) }
+}
+
+/// A check that fails refuses nothing, because earlier releases did not need the DescribeConfigs ACL.
+fn refusal(objection: Result<Option<String>>) -> Option<String> {
+    let objection = objection.inspect_err(|error| tracing::warn!("{}", telemetry::chain(error))).ok()??;
+    Some(format!("Refused: {objection}. Select the key's newer events too, or run brewctl with --force."))
 }
 
 async fn decide_rows(
@@ -232,41 +252,52 @@ async fn decide_dead_letters(
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Vec<Outcome>> {
-    let letters = queue.take(|letter| positions.contains(&position(&letter.received.place())));
-    let (remaining, mut outcomes) = (queue.remaining_events(), Vec::new());
-    for letter in &letters {
-        let (key, consumer, topic) = (failures::key(letter), &queue.consumer, &letter.origin.topic);
-        let is_earlier = |other: &DeadLetter| {
-            other.received.key == letter.received.key && other.first_place < letter.first_place
-        };
-        let effect = match action {
-            Action::Discard if envelope(letter).is_some_and(|event| remaining.contains(&event.event_id)) => {
-                format!(
-                    "This copy of an event of {key} is dropped. Another dead letter still holds the same event."
-                )
-            }
-            Action::Discard => format!("{consumer} never applies this event of {key}."),
-            _ if queue.waiting.contains_key(&key) && queue.letters.iter().any(is_earlier) => format!(
-                "The event of {key} is sent back to {topic}, but fails again. \
-                 An earlier dead letter of {key} is not selected."
-            ),
-            _ => format!("The event of {key} is sent back to {topic}, and {consumer} tries it again."),
-        };
-        let id = position(&letter.received.place());
-        positions.remove(&id);
-        outcomes.push(outcome(Target::new(Kind::DeadLetter, &queue.topic, id), Ok(effect)));
+    let entries = queue.select(|entry| positions.contains(&entry.position()));
+    let topic = queue.topic.clone();
+    let target = |id: &String| Target::new(Kind::DeadLetter, &topic, id);
+    if action == Action::Redrive
+        && let Some(why) = refusal(queue.objection(&entries).await)
+    {
+        return Ok(positions.iter().map(|id| outcome(target(id), Err(&why))).collect());
     }
-    let unknown = |id| {
-        outcome(
-            Target::new(Kind::DeadLetter, &queue.topic, id),
-            Err("No unresolved dead letter has this position."),
-        )
-    };
-    outcomes.extend(positions.into_iter().map(unknown));
-    match action {
-        _ if dry_run || letters.is_empty() => {}
-        Action::Discard => queue.discard(&letters, decider).await?,
-        _ => queue.redrive(&letters, decider).await?,
+    let remaining = queue.remaining_events();
+    let mut outcomes = Vec::new();
+    for batch in Vec::from_iter(batches(&entries)) {
+        let letters = queue.load(batch).await?;
+        let warning = if action == Action::Redrive { queue.age_warning(&letters).await } else { None };
+        for letter in &letters {
+            let mut effect = effect_on(letter, action, &queue, &remaining);
+            effect.extend(warning.iter().map(|warning| format!(" Warning: {warning}.")));
+            let id = position(&letter.received.place());
+            positions.remove(&id);
+            outcomes.push(outcome(target(&id), Ok(effect)));
+        }
+        match action {
+            _ if dry_run => {}
+            Action::Discard => queue.discard(&letters, decider).await?,
+            _ => queue.redrive(&letters, decider).await?,
+        }
     }
+    outcomes.extend(
+        positions.iter().map(|id| outcome(target(id), Err("No unresolved dead letter has this position."))),
+    );
     Ok(outcomes)
+}
+
+fn effect_on(letter: &DeadLetter, action: Action, queue: &Queue, remaining: &BTreeSet<EventId>) -> String {
+    let key = failures::key(letter);
+    let Queue { consumer, event_topic: topic, .. } = queue;
+    match action {
+        Action::Discard if envelope(letter).is_some_and(|event| remaining.contains(&event.event_id)) => {
+            format!(
+                "This copy of an event of {key} is dropped. Another dead letter still holds the same event."
+            )
+        }
+        Action::Discard => format!("{consumer} never applies this event of {key}."),
+        _ if queue.waiting.contains_key(&key) && queue.has_unread_before(letter) => format!(
+            "The event of {key} is sent back to {topic}, but fails again. \
+             An earlier dead letter of {key} is not selected."
+        ),
+        _ => format!("The event of {key} is sent back to {topic}, and {consumer} tries it again."),
+    }
 }

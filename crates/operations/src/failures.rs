@@ -16,6 +16,7 @@ use crate::{
 };
 
 const PREVIEW_CHARS: usize = 200;
+const REASON_CHARS: usize = 1000;
 
 /// An event that could not be published or applied.
 #[derive(Clone, Serialize, ToSchema)]
@@ -149,11 +150,11 @@ pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
         state: "dead-lettered",
         aggregate_id: key(letter),
         event_type: shortened(letter.received.header(header::EVENT_TYPE).unwrap_or_default()),
-        topic: letter.origin.topic.clone(),
+        topic: queue.event_topic.clone(),
         cause: Cause::of_dead_letter(letter),
-        reason: without_source_line(&letter.reason).to_owned(),
+        reason: without_source_line(&letter.reason).chars().take(REASON_CHARS).collect(),
         failed_at: timestamp::parse(&letter.at).map(timestamp::format).unwrap_or_default(),
-        attempts: queue.attempts.get(&letter.first_place).copied().unwrap_or(1),
+        attempts: queue.attempts(letter),
         blocks: 0,
         preview: Some(
             match (letter.received.payload.as_slice(), std::str::from_utf8(&letter.received.payload)) {

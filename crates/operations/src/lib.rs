@@ -5,12 +5,15 @@
 
 pub mod actions;
 pub mod audit;
+mod compaction;
 mod compat;
 mod connection;
 pub mod dead_letters;
 mod error;
 pub mod failures;
 pub mod find;
+#[doc(hidden)]
+pub mod internal;
 pub mod list;
 mod pool;
 pub mod shop;

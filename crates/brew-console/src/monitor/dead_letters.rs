@@ -1,20 +1,29 @@
 //! Keeps the unresolved dead letters of each topic. A topic is read again only if it has changed, or if an operator has
 //! redriven or discarded one of its records.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
 use messaging::{Group, KafkaOptions, Offsets};
 use operations::{
     Pool,
     actions::MAX_TARGETS,
     dead_letters::{Queue, Subscription},
     failures::{self, Failure},
+    internal::batches,
 };
 use serde::Serialize;
+use tokio::time::timeout;
 use tokio_postgres::types::Type;
+use tokio_util::task::AbortOnDropHandle;
 use utoipa::ToSchema;
 
-use crate::problem::Result;
+use crate::problem::{Problem, Result};
+
+const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The maximum number of failures that are listed for each outbox and each dead letter topic.
 pub(crate) const MAX_FAILURES: usize = MAX_TARGETS;
@@ -46,7 +55,13 @@ struct Version {
 pub(super) struct Reader {
     pool: Pool,
     /// The key is a dead letter topic and the name of its consumer's database.
-    known: BTreeMap<(String, String), (Version, Arc<FailureList>)>,
+    scans: BTreeMap<(String, String), Scan>,
+}
+
+/// One read of a topic. It has its own task, because a large topic takes longer than one sample waits.
+struct Scan {
+    version: Version,
+    result: Shared<BoxFuture<'static, Result<Arc<FailureList>>>>,
 }
 
 impl Reader {
@@ -67,14 +82,33 @@ impl Reader {
         inbox.batch_execute(FAIL_IF_LOCKED).await?;
         let decisions = inbox.query_typed_one(DECISIONS, &[(&topic, Type::TEXT)]).await?.try_get(0)?;
         self.pool.give_back(database, inbox);
-        let (key, version) = ((topic.clone(), database.name.clone()), Version { starts, ends, decisions });
-        if let Some((_, list)) = self.known.get(&key).filter(|(known, _)| *known == version) {
-            return Ok(Arc::clone(list));
-        }
-        let queue = Queue::read_bounded(subscription, kafka).await?;
-        let failures = failures::of_queue(&queue).take(MAX_FAILURES).collect();
-        let list = Arc::new(FailureList { source: topic, total: queue.letters.len(), failures });
-        self.known.insert(key, (version, Arc::clone(&list)));
-        Ok(list)
+        let key = (topic, database.name.clone());
+        let version = Version { starts, ends, decisions };
+        let is_usable =
+            |scan: &Scan| scan.result.peek().is_none_or(|result| result.is_ok() && scan.version == version);
+        let scan = self.scans.remove(&key).filter(is_usable).unwrap_or_else(|| {
+            let task = AbortOnDropHandle::new(tokio::spawn(timeout(
+                SCAN_TIMEOUT,
+                list(subscription.clone(), kafka.clone()),
+            )));
+            let result = async { task.await.map_err(Problem::unavailable)?.map_err(Problem::unavailable)? };
+            Scan { version, result: result.boxed().shared() }
+        });
+        self.scans.entry(key).or_insert(scan).result.clone().await
     }
+}
+
+async fn list(subscription: Subscription, kafka: KafkaOptions) -> Result<Arc<FailureList>> {
+    let mut queue = Queue::open(&subscription, &kafka).await?;
+    let mut total = 0;
+    let listed = queue.select(|_| {
+        total += 1;
+        total <= MAX_FAILURES
+    });
+    let mut failures = Vec::new();
+    for batch in Vec::from_iter(batches(&listed)) {
+        queue.letters = queue.load(batch).await?;
+        failures.extend(failures::of_queue(&queue));
+    }
+    Ok(Arc::new(FailureList { source: queue.topic, total, failures }))
 }

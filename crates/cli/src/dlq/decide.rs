@@ -4,11 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use cli_common::output::{line, note};
+use cli_common::output::{line, note, printable};
 use messaging::DeadLetter;
-use operations::dead_letters::{Queue, REDRIVE_BATCH, position};
+use operations::{
+    dead_letters::{Queue, position},
+    internal::{Entry, batches},
+};
 
-use crate::attribution::Attribution;
+use crate::{attribution::Attribution, force::Force};
 
 use super::QueueSelector;
 
@@ -32,38 +35,51 @@ pub(crate) struct Decision {
     attribution: Attribution,
 }
 
+/// The selected dead letters of one topic.
+struct Selected {
+    entries: Vec<Entry>,
+    queue: Queue,
+}
+
 impl Decision {
-    fn selects(&self, letter: &DeadLetter) -> bool {
-        let is_key = |key: &String| letter.received.key == key.as_bytes();
-        self.all || self.key.iter().any(is_key) || self.at.contains(&position(&letter.received.place()))
+    fn selects(&self, entry: &Entry) -> bool {
+        self.all
+            || self.key.iter().any(|key| entry.has_key(key.as_bytes()))
+            || self.at.contains(&entry.position())
     }
 
-    /// Reads each selected dead letter topic. For each topic, returns the selected dead letters and a `Queue` with the
-    /// topic's other dead letters.
-    async fn open(&self) -> anyhow::Result<Vec<(Vec<DeadLetter>, Queue)>> {
-        let queues = self.selector.open().await?.into_iter();
-        let selected: Vec<_> =
-            queues.map(|mut queue| (queue.take(|letter| self.selects(letter)), queue)).collect();
-        let letters = || selected.iter().flat_map(|(letters, _)| letters);
+    async fn open(&self) -> anyhow::Result<Vec<Selected>> {
+        let select =
+            |mut queue: Queue| Selected { entries: queue.select(|entry| self.selects(entry)), queue };
+        let mut selected: Vec<_> = self.selector.open().await?.into_iter().map(select).collect();
+        selected.retain(|one| !one.entries.is_empty());
         for at in &self.at {
-            if !letters().any(|letter| position(&letter.received.place()) == *at) {
+            if !selected.iter().flat_map(|one| &one.entries).any(|entry| entry.position() == *at) {
                 bail!("no unresolved dead letter at {at}; see `brewctl dlq list`");
             }
         }
-        if letters().next().is_none() {
+        if selected.is_empty() {
             note("no unresolved dead letters match");
         }
         Ok(selected)
     }
 }
 
-pub(super) async fn redrive(decision: Decision) -> anyhow::Result<ExitCode> {
-    for (letters, mut queue) in decision.open().await? {
-        for batch in letters.chunks(REDRIVE_BATCH) {
-            if !decision.dry_run {
-                queue.redrive(batch, decision.attribution.decider()).await?;
+pub(super) async fn redrive(decision: Decision, force: Force) -> anyhow::Result<ExitCode> {
+    let selected = decision.open().await?;
+    for Selected { entries, queue } in &selected {
+        force.check(async { Ok(queue.objection(entries).await?) }).await?;
+    }
+    for Selected { entries, mut queue } in selected {
+        for batch in batches(&entries) {
+            let letters = queue.load(batch).await?;
+            if let Some(warning) = queue.age_warning(&letters).await {
+                note(format_args!("warning: {warning}"));
             }
-            print(&decision, "redrive", &queue.topic, batch);
+            if !decision.dry_run {
+                queue.redrive(&letters, decision.attribution.decider()).await?;
+            }
+            print(&decision, "redrive", &queue.topic, &letters);
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -71,11 +87,14 @@ pub(super) async fn redrive(decision: Decision) -> anyhow::Result<ExitCode> {
 
 pub(super) async fn discard(decision: Decision) -> anyhow::Result<ExitCode> {
     decision.attribution.require_reason(decision.dry_run)?;
-    for (letters, mut queue) in decision.open().await? {
-        if !decision.dry_run {
-            queue.discard(&letters, decision.attribution.decider()).await?;
+    for Selected { entries, mut queue } in decision.open().await? {
+        for batch in batches(&entries) {
+            let letters = queue.load(batch).await?;
+            if !decision.dry_run {
+                queue.discard(&letters, decision.attribution.decider()).await?;
+            }
+            print(&decision, "discard", &queue.topic, &letters);
         }
-        print(&decision, "discard", &queue.topic, &letters);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -83,7 +102,8 @@ pub(super) async fn discard(decision: Decision) -> anyhow::Result<ExitCode> {
 fn print(decision: &Decision, action: &str, topic: &str, letters: &[DeadLetter]) {
     let would = if decision.dry_run { "would " } else { "" };
     for letter in letters {
-        let (at, key) = (position(&letter.received.place()), String::from_utf8_lossy(&letter.received.key));
+        let at = position(&letter.received.place());
+        let key = printable(&String::from_utf8_lossy(&letter.received.key));
         line(format_args!("{would}{action} {topic} {at}, key {key}, from {}", letter.origin));
     }
 }

@@ -5,9 +5,12 @@ use std::process::ExitCode;
 use anyhow::Context;
 use cli_common::output::{field, line, note, printable, table};
 use comfy_table::ContentArrangement;
-use events::header;
-use messaging::{DeadLetter, read_all};
-use operations::dead_letters::{Queue, TIMEOUT, position};
+use events::{Place, header};
+use messaging::{DeadLetter, read_from};
+use operations::{
+    dead_letters::{Queue, TIMEOUT, position},
+    internal::batches,
+};
 use serde_json::json;
 
 use crate::target::Target;
@@ -15,16 +18,31 @@ use crate::target::Target;
 use super::QueueSelector;
 
 pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result<ExitCode> {
-    let queues = selector.open().await?;
+    let mut queues = selector.open().await?;
+    let mut listed = 0;
+    // The JSON array is printed as it is read. An element waits here until it is known whether a comma follows.
+    let mut unprinted = "[".to_owned();
+    for queue in &mut queues {
+        for batch in batches(&queue.select(|_| true)) {
+            let letters = queue.load(batch).await?;
+            if !json {
+                listed += letters.len();
+                show_table(queue, &letters);
+                continue;
+            }
+            for letter in &letters {
+                line(format_args!("{unprinted}{}", if listed > 0 { "," } else { "" }));
+                unprinted = format!("  {:#}", as_json(queue, letter)).replace('\n', "\n  ");
+                listed += 1;
+            }
+        }
+    }
     if json {
-        let all = queues.iter().flat_map(|queue| queue.letters.iter().map(|letter| as_json(queue, letter)));
-        line(serde_json::to_string_pretty(&all.collect::<Vec<_>>())?);
+        line(format_args!("{unprinted}{}]", if listed > 0 { "\n" } else { "" }));
         return Ok(ExitCode::SUCCESS);
     }
-    if queues.iter().all(|queue| queue.letters.is_empty()) {
+    if listed == 0 {
         note("no unresolved dead letters");
-    } else {
-        show_all(&queues);
     }
     for queue in &queues {
         for (aggregate, count) in &queue.waiting {
@@ -37,7 +55,7 @@ pub(super) async fn list(selector: &QueueSelector, json: bool) -> anyhow::Result
     Ok(ExitCode::SUCCESS)
 }
 
-fn show_all(queues: &[Queue]) {
+fn show_table(queue: &Queue, letters: &[DeadLetter]) {
     let mut table = table();
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_header([
@@ -51,21 +69,19 @@ fn show_all(queues: &[Queue]) {
         "failed at",
         "origin",
     ]);
-    for queue in queues {
-        for letter in &queue.letters {
-            let cells = [
-                queue.topic.clone(),
-                position(&letter.received.place()),
-                letter.consumer.clone(),
-                text(&letter.received.key),
-                header_or_dash(letter, header::OUTBOX_ID),
-                header_or_dash(letter, header::EVENT_TYPE),
-                letter.reason.clone(),
-                letter.at.clone(),
-                position(&letter.origin),
-            ];
-            table.add_row(cells.map(|cell| printable(&cell)));
-        }
+    for letter in letters {
+        let cells = [
+            queue.topic.clone(),
+            position(&letter.received.place()),
+            letter.consumer.clone(),
+            text(&letter.received.key),
+            header_or_dash(letter, header::OUTBOX_ID),
+            header_or_dash(letter, header::EVENT_TYPE),
+            letter.reason.clone(),
+            letter.at.clone(),
+            position(&letter.origin),
+        ];
+        table.add_row(cells.map(|cell| printable(&cell)));
     }
     line(table);
 }
@@ -91,8 +107,12 @@ fn as_json(queue: &Queue, letter: &DeadLetter) -> serde_json::Value {
 
 pub(super) async fn show(target: &Target, topic: &str, at: &str, json: bool) -> anyhow::Result<ExitCode> {
     let is_shop = events::topic::ALL.iter().any(|shop| topic.starts_with(shop));
-    let records = read_all(&target.kafka(is_shop)?, topic, TIMEOUT).await?;
-    let found = records.into_iter().find(|record| position(&record.place()) == at);
+    let Place { partition, offset, .. } = format!("{topic}/{}", at.replace(':', "/"))
+        .parse()
+        .ok()
+        .context("the position must be partition:offset")?;
+    let chunk = read_from(&target.kafka(is_shop)?, topic, (partition as usize, offset), 0, TIMEOUT).await?;
+    let found = chunk.records.into_iter().find(|record| record.offset == offset);
     let found = found.with_context(|| format!("no record at position {at} (partition:offset) in {topic}"))?;
     let letter =
         DeadLetter::read(found).with_context(|| format!("{topic} {at} is not a Brew dead letter"))?;

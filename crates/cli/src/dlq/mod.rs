@@ -14,7 +14,7 @@ use operations::{
     dead_letters::{self, Discovery, Filter, Queue},
 };
 
-use crate::target::Target;
+use crate::{force::Force, target::Target};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -41,7 +41,12 @@ pub(crate) enum Command {
     /// Send dead letters back to their original topics, in order.
     ///
     /// Consumers skip any event that they have already applied.
-    Redrive(decide::Decision),
+    Redrive {
+        #[command(flatten)]
+        decision: decide::Decision,
+        #[command(flatten)]
+        force: Force,
+    },
     /// Discard dead letters permanently and unblock their aggregates.
     Discard(decide::Decision),
     /// Unblock an aggregate that is blocked by a dead letter which Kafka has since deleted.
@@ -80,9 +85,25 @@ impl QueueSelector {
         let kafka = self.target.kafka(databases.is_shop())?;
         let topics = dead_letters::topics(&kafka).await?;
         let filter = Filter { consumer: self.of.as_deref(), topic: self.topic.as_deref() };
+        let mut subscriptions = dead_letters::subscriptions(&databases, &topics, filter).await?;
+        // A consumer that has applied no event yet is known only from its dead letters. If the inbox has other
+        // consumers, the database may be the wrong one, so --of is required.
+        if let (true, None, Some(topic)) = (subscriptions.is_empty(), filter.consumer, filter.topic)
+            && topics.iter().any(|known| known == topic)
+            && dead_letters::discover(&databases, &topics).await.inboxes.is_empty()
+        {
+            let Some(owner) = operations::internal::owner(&kafka, topic).await? else {
+                note(format_args!(
+                    "no record of {topic} names its consumer; if it has dead letters, pass --of"
+                ));
+                return Ok(Vec::new());
+            };
+            let filter = Filter { consumer: Some(&owner), ..filter };
+            subscriptions = dead_letters::subscriptions(&databases, &topics, filter).await?;
+        }
         let mut queues = Vec::new();
-        for subscription in dead_letters::subscriptions(&databases, &topics, filter).await? {
-            queues.push(Queue::read(&subscription, &kafka).await?);
+        for subscription in subscriptions {
+            queues.push(Queue::open(&subscription, &kafka).await?);
         }
         if queues.is_empty() {
             // A dead letter topic is optional, so it is not an error if a selected consumer has none.
@@ -115,7 +136,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { selector, json } => inspect::list(&selector, json).await,
         Command::Show { target, topic, at, json } => inspect::show(&target, &topic, &at, json).await,
-        Command::Redrive(decision) => decide::redrive(decision).await,
+        Command::Redrive { decision, force } => decide::redrive(decision, force).await,
         Command::Release(args) => release::run(args).await,
         Command::Discard(decision) => decide::discard(decision).await,
     }

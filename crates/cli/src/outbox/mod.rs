@@ -12,6 +12,7 @@ mod verify;
 
 use std::process::ExitCode;
 
+use ::outbox::{Selection, internal::superseded_topics};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use cli_common::selftest;
@@ -19,7 +20,10 @@ use messaging::KafkaOptions;
 use operations::{Database, Databases};
 use tokio_postgres::Client;
 
-use crate::target::{Target, own_databases};
+use crate::{
+    force::Force,
+    target::{Target, own_databases},
+};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -49,7 +53,12 @@ pub(crate) enum Command {
         json: bool,
     },
     /// Retry rows that failed to publish. The later events of an aggregate follow once its failed row is published.
-    Redrive(parked::Decision),
+    Redrive {
+        #[command(flatten)]
+        decision: parked::Decision,
+        #[command(flatten)]
+        force: Force,
+    },
     /// Leave rows parked, but publish the later events of their aggregates.
     SkipHead(parked::Decision),
     /// Discard failed rows permanently and unblock their aggregates.
@@ -235,6 +244,14 @@ impl OutboxSelector {
         self.target.kafka(self.url().is_none() && self.target.databases().await?.is_shop())
     }
 
+    /// Returns why the selected rows must not be sent again.
+    async fn objection(&self, client: &Client, selection: &Selection) -> anyhow::Result<Option<String>> {
+        match superseded_topics(client, selection).await?.as_slice() {
+            [] => Ok(None),
+            topics => Ok(operations::internal::objection(&self.kafka().await?, topics).await?),
+        }
+    }
+
     async fn open(&self) -> anyhow::Result<Client> {
         Ok(self.one().await?.open().await?)
     }
@@ -247,9 +264,9 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List(args) => list::run(args).await,
         Command::Tail(filter) => list::tail(filter).await,
         Command::Parked { selector, json } => parked::list(&selector, json).await,
-        Command::Redrive(decision) => parked::decide(Action::Redrive, decision).await,
-        Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision).await,
-        Command::Discard(decision) => parked::decide(Action::Discard, decision).await,
+        Command::Redrive { decision, force } => parked::decide(Action::Redrive, decision, Some(force)).await,
+        Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision, None).await,
+        Command::Discard(decision) => parked::decide(Action::Discard, decision, None).await,
         Command::Explain { selector, outbox_id, json } => explain::run(&selector, outbox_id, json).await,
         Command::Republish(args) => republish::run(args).await,
         Command::Verify(args) => verify::run(args).await,

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio_postgres::Client;
 
 use super::OutboxSelector;
-use crate::attribution::Attribution;
+use crate::{attribution::Attribution, force::Force};
 
 /// The maximum number of rows that `brewctl outbox parked` lists. `--all` also reads the ids in pages of this size.
 const LIMIT: i64 = 1000;
@@ -75,12 +75,21 @@ fn as_json(row: &Parked) -> serde_json::Value {
     })
 }
 
-pub(super) async fn decide(action: Action, decision: Decision) -> anyhow::Result<ExitCode> {
+pub(super) async fn decide(
+    action: Action,
+    decision: Decision,
+    force: Option<Force>,
+) -> anyhow::Result<ExitCode> {
     if action != Action::Redrive {
         decision.attribution.require_reason(decision.dry_run)?;
     }
     let mut client = decision.selector.open().await?;
     let ids = if decision.all { failed_ids(&client, action).await? } else { decision.outbox_id.clone() };
+    if let Some(force) = force {
+        let mut selection = ::outbox::Selection::default();
+        selection.ids = Some(ids.clone());
+        force.check(decision.selector.objection(&client, &selection)).await?;
+    }
     for id in ids {
         match decide_one(&mut client, action, id, &decision).await {
             // The row was published after `--all` selected it, so skip it.

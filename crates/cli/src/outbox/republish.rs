@@ -8,7 +8,7 @@ use operations::timestamp;
 use outbox::internal::connector::{NO_STORED_ROWS, is_spill};
 
 use super::OutboxSelector;
-use crate::attribution::Attribution;
+use crate::{attribution::Attribution, force::Force};
 
 #[derive(clap::Args)]
 #[command(group = ArgGroup::new("selection").required(true).multiple(true))]
@@ -34,6 +34,8 @@ pub(crate) struct Args {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    force: Force,
+    #[command(flatten)]
     attribution: Attribution,
 }
 
@@ -52,6 +54,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if is_spill(&client).await? {
         cli_common::output::note(NO_STORED_ROWS);
     }
+    args.force.check(args.selector.objection(&client, &selection)).await?;
     let rows = ::outbox::republish(&mut client, &selection, args.attribution.decider(), args.dry_run).await?;
     line(format_args!("{} {rows} row(s)", if args.dry_run { "would republish" } else { "republishing" }));
     Ok(ExitCode::SUCCESS)

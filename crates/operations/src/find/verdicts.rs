@@ -116,10 +116,13 @@ async fn add_verdicts(
             )
             .await?;
         if let (Evidence::DeadLetters(kafka), [], None) = (evidence, stored.as_slice(), &queue) {
-            queue = Some(Queue::read_bounded(subscription, kafka).await?);
+            queue = Some(Queue::open(subscription, kafka).await?);
         }
-        let (outcome, reason) = match (stored.first(), queue.as_ref().and_then(|queue| failure(queue, event)))
-        {
+        let failure = match queue.as_mut().filter(|_| stored.is_empty()) {
+            Some(queue) => failure(queue, event).await?,
+            None => None,
+        };
+        let (outcome, reason) = match (stored.first(), failure) {
             (Some(row), _) if row.try_get("discarded")? => ("discarded", None),
             (Some(row), _) if row.try_get("may_be_discarded")? => ("applied or discarded", None),
             (Some(_), _) => ("applied", None),
@@ -132,8 +135,8 @@ async fn add_verdicts(
     Ok(())
 }
 
-fn failure(queue: &Queue, event: &Event) -> Option<String> {
-    let id = event.event_id.to_string();
-    let found = queue.letters.iter().find(|letter| letter.received.header(header::EVENT_ID) == Some(&id))?;
-    Some(found.reason.clone())
+async fn failure(queue: &mut Queue, event: &Event) -> Result<Option<String>> {
+    let found =
+        queue.unread.iter().find(|entry| entry.event.is_some_and(|id| id.0 == event.event_id)).copied();
+    Ok(queue.load(found.as_slice()).await?.pop().map(|letter| letter.reason))
 }

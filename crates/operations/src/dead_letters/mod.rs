@@ -1,20 +1,19 @@
 //! Lists, redrives and discards the records that consumers could not apply.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+pub(crate) mod index;
+mod queue;
 
-use events::{Envelope, EventId, Place, header, topic};
+use std::{collections::BTreeSet, time::Duration};
+
+use events::{Envelope, Place, header, topic};
 use futures::future::join_all;
-use inbox::Action;
 use messaging::{DeadLetter, Group, KafkaOptions};
-use outbox::Decider;
 use tokio_postgres::Client;
 
 use crate::{Database, Databases, Error, Pool, Result, connection::begin_search, error::Context, shop};
 
 pub use inbox::is_blocked_reason;
+pub use queue::Queue;
 
 /// The timeout for reading a whole dead letter topic.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -191,9 +190,7 @@ async fn consumers(
     let mut known =
         consumer_names(&mut client).await.context(format!("cannot read the inbox in {}", database.name))?;
     pool.give_back(database, client);
-    let in_topic = || filter.topic?.strip_suffix(".dlq")?.rsplit('.').next().filter(|_| known.is_empty());
-    let named = filter.consumer.or_else(in_topic).map(str::to_owned);
-    let unlisted = named.filter(|named| is_only && !known.contains(named));
+    let unlisted = filter.consumer.map(str::to_owned).filter(|named| is_only && !known.contains(named));
     known.extend(unlisted);
     Ok(known)
 }
@@ -221,121 +218,12 @@ async fn consumer_names(client: &mut Client) -> Result<Vec<String>> {
     Ok(names.into_iter().collect())
 }
 
-/// The dead letters of one subscription that have not been redriven or discarded.
-pub struct Queue {
-    /// The dead letter topic.
-    pub topic: String,
-    /// The consumer that failed to apply the records.
-    pub consumer: String,
-    /// The dead letters, in the order of their original records.
-    pub letters: Vec<DeadLetter>,
-    /// The aggregates that are blocked by dead letters, each with its number of dead letters.
-    pub waiting: BTreeMap<String, i64>,
-    /// How often each record has failed, by the position at which it was first published.
-    pub(crate) attempts: BTreeMap<Place, usize>,
-    event_topic: String,
-    kafka: KafkaOptions,
-    client: Client,
-}
-
-impl Queue {
-    /// Reads the whole dead letter topic.
-    pub async fn read(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
-        let (client, topic) = (subscription.database.open().await?, subscription.dead_letter_topic());
-        let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
-        let settled =
-            inbox::decided_dead_letters(&client, &topic).await.context("failed to read decisions")?;
-        let letters = messaging::dead_letters_with_attempts(kafka, &topic, &settled, TIMEOUT).await?;
-        Ok(Self {
-            attempts: letters.iter().map(|(letter, count)| (letter.first_place.clone(), *count)).collect(),
-            letters: letters.into_iter().map(|(letter, _)| letter).collect(),
-            waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
-            kafka: kafka.clone(),
-            event_topic,
-            consumer,
-            topic,
-            client,
-        })
-    }
-
-    /// Reads the whole dead letter topic, but returns an error if it has more than 10,000 records.
-    pub async fn read_bounded(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
-        let topic = subscription.dead_letter_topic();
-        let partitions = messaging::admin::offsets(kafka, &topic, TIMEOUT).await?;
-        match partitions.iter().map(|range| range.end - range.start).sum() {
-            ..=10_000_i64 => Self::read(subscription, kafka).await,
-            records => Err(Error::Invalid(format!(
-                "{topic} has {records} records, too many to read here; use `brewctl dlq`"
-            ))),
-        }
-    }
-
-    /// Removes the selected dead letters from `self.letters` and returns them, for the caller to redrive or discard.
-    pub fn take(&mut self, is_selected: impl Fn(&DeadLetter) -> bool) -> Vec<DeadLetter> {
-        self.letters.extract_if(.., |letter| is_selected(letter)).collect()
-    }
-
-    /// Sends `letters` back to their original topics. After Kafka acknowledges a record, the consumer's database
-    /// stores the redrive.
-    pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
-        let all: Vec<&DeadLetter> = letters.iter().collect();
-        let outcome = messaging::redrive(&self.kafka, &all, TIMEOUT).await?;
-        let with_acks = letters.iter().zip(&outcome.acks);
-        let sent: Vec<_> = with_acks.filter_map(|(letter, ack)| ack.is_some().then_some(letter)).collect();
-        self.record(Action::Redrive, &sent, decider).await?;
-        if sent.len() < letters.len() {
-            let (sent, all, why) = (sent.len(), letters.len(), outcome.why().unwrap_or_default());
-            return Err(Error::Unfinished(format!(
-                "redrive stopped after {sent} of {all} records: {why}; run the command again for the rest"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Discards the events permanently, and unblocks their aggregates.
-    pub async fn discard(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
-        self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await
-    }
-
-    /// Finds the dead letters that still block `aggregate` although Kafka has deleted them. Returns the positions of
-    /// their original records in the event topic.
-    pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
-        let mut expired =
-            inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
-        // Read the dead letter topic after the inbox, and include dead letters that were already redriven. Otherwise a
-        // dead letter could appear to be deleted from Kafka while its redrive is in progress.
-        let stored = messaging::dead_letters(&self.kafka, &self.topic, &BTreeSet::new(), TIMEOUT).await?;
-        expired.retain(|position| stored.iter().all(|letter| letter.first_place != *position));
-        Ok(expired)
-    }
-
-    /// Stops an expired dead letter from blocking its aggregate. A dead letter is expired if Kafka has deleted it.
-    /// `position` is one of the positions that [`Self::expired`] returns.
-    pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
-        Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
-    }
-
-    /// The ids of the events whose dead letters were not taken.
-    pub(crate) fn remaining_events(&self) -> BTreeSet<EventId> {
-        self.letters.iter().filter_map(envelope).map(|event| event.event_id).collect()
-    }
-
-    async fn record(&mut self, action: Action, letters: &[&DeadLetter], decider: Decider<'_>) -> Result<()> {
-        let remaining = self.remaining_events();
-        for letter in letters {
-            // An event that was published twice may have a second dead letter. In that case, do not pass the event's
-            // envelope to `record_decision`. Otherwise a discard would add the event to the inbox, and the consumer
-            // would skip a redrive of the second dead letter as a duplicate.
-            let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
-            let (place, origin, first_place) =
-                (&letter.received.place(), &letter.origin, &letter.first_place);
-            let letter = inbox::DeadLetter { place, origin, first_place, event: event.as_ref() };
-            inbox::record_decision(&mut self.client, &self.consumer, action, letter, decider)
-                .await
-                .context("failed to record the decision")?;
-        }
-        Ok(())
-    }
+/// Returns the consumer to which the dead letter topic `topic` belongs, if one of its first records proves that. The name
+/// alone is ambiguous, because the names of topics and of consumers can contain dots.
+pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> {
+    let records = index::whole_topic(kafka, topic).await?.next_batch().await?.unwrap_or_default();
+    let mut letters = records.into_iter().filter_map(DeadLetter::read);
+    Ok(letters.find(DeadLetter::names_its_topic).map(|letter| letter.consumer))
 }
 
 /// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the

@@ -1,0 +1,24 @@
+//! Detects that an operator's action would replace a key's newest value on a compacted topic.
+
+use std::time::Duration;
+
+use messaging::KafkaOptions;
+
+use crate::{Result, error::Context};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns why old events must not be sent to `topics`, or `None` if none of them is compacted.
+pub async fn objection(kafka: &KafkaOptions, topics: &[String]) -> Result<Option<String>> {
+    for topic in topics {
+        let is_compacted = messaging::is_compacted(kafka, topic, TIMEOUT).await;
+        if is_compacted
+            .context(format!("cannot check whether {topic} is compacted, which needs DescribeConfigs"))?
+        {
+            return Ok(Some(format!(
+                "{topic} is compacted, so an old event would replace the newest value of its key for every later reader"
+            )));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,183 @@
+//! Finds the unresolved dead letters of a topic. Only a small [`Entry`] for each stays in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use events::{EventId, Place};
+use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, admin, internal::Verbatim};
+use tokio_postgres::{Client, types::Type};
+
+use super::{REDRIVE_BATCH, Subscription, TIMEOUT, envelope};
+use crate::{Result, error::Context, spool::hash};
+
+const BATCH_BYTES: usize = 8 << 20;
+
+/// Returns the positions in the arrays, counted from 0, of the dead letters that were redriven or discarded.
+const DECIDED: &str = "
+    select array(select number - 1
+                   from unnest($2, $3, $4) with ordinality as letter (partition, record_offset, origin, number)
+                   join dead_letter_decisions using (partition, record_offset, origin)
+                  where topic = $1)";
+
+/// What all dead letters of one record have in common. The derived order is the order for a redrive.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Identity {
+    /// The partition and offset at which the record was first published.
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+    /// Hashes of the key and the value. The position is not enough, because it comes from a header.
+    pub(super) key: u64,
+    value: u64,
+}
+
+/// The latest dead letter of a record.
+#[derive(Clone, Copy)]
+pub struct Entry {
+    pub(super) identity: Identity,
+    pub(crate) event: Option<EventId>,
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+    origin_offset: i64,
+    bytes: u32,
+    pub(super) attempts: u32,
+}
+
+impl Entry {
+    fn new(letter: &DeadLetter, bytes: usize) -> Self {
+        let DeadLetter { received, origin, first_place: Place { partition, offset, .. }, .. } = letter;
+        Self {
+            identity: Identity {
+                partition: *partition,
+                offset: *offset,
+                key: hash(&received.key),
+                value: hash(&received.payload),
+            },
+            event: envelope(letter).map(|event| event.event_id),
+            partition: received.partition,
+            offset: received.offset,
+            origin_offset: origin.offset,
+            bytes: bytes as u32,
+            attempts: 1,
+        }
+    }
+
+    /// The dead letter's position, as `partition:offset`.
+    pub fn position(&self) -> String {
+        format!("{}:{}", self.partition, self.offset)
+    }
+
+    /// Whether the record's key is `key`.
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.identity.key == hash(key)
+    }
+}
+
+/// Divides `entries` into batches whose dead letters fit into memory.
+pub fn batches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fitting = entries.iter().take(REDRIVE_BATCH).take_while(|entry| {
+            bytes += entry.bytes as usize;
+            bytes <= BATCH_BYTES
+        });
+        let count = fitting.count().max(1);
+        entries.split_off(..count)
+    })
+}
+
+pub(super) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<RangeReader> {
+    let ranges = admin::offsets(kafka, topic, TIMEOUT).await?;
+    let from: Offsets =
+        (0..).zip(&ranges).map(|(partition, range)| (topic, partition, range.start)).collect();
+    let to: Offsets = (0..).zip(&ranges).map(|(partition, range)| (topic, partition, range.end)).collect();
+    Ok(RangeReader::new(kafka, topic, &from, &to))
+}
+
+/// Returns the unresolved dead letters of `subscription`, in the order of their original records.
+///
+/// Only a record's latest dead letter counts. An earlier one is a duplicate, or its redrive has failed again.
+pub(super) async fn read(
+    client: &Client,
+    kafka: &KafkaOptions,
+    subscription: &Subscription,
+) -> Result<Vec<Entry>> {
+    let topic = subscription.dead_letter_topic();
+    let mut unresolved = BTreeMap::<Identity, Entry>::new();
+    let mut reader = whole_topic(kafka, &topic).await?;
+    while let Some(records) = reader.next_verbatim().await? {
+        let Parsed { entries, origins } = parse(records, subscription);
+        let partitions: Vec<i32> = entries.iter().map(|entry| entry.partition).collect();
+        let offsets: Vec<i64> = entries.iter().map(|entry| entry.offset).collect();
+        let decided = client
+            .query_typed_one(
+                DECIDED,
+                &[
+                    (&topic, Type::TEXT),
+                    (&partitions, Type::INT4_ARRAY),
+                    (&offsets, Type::INT8_ARRAY),
+                    (&origins, Type::TEXT_ARRAY),
+                ],
+            )
+            .await;
+        let decided: Vec<i64> = decided.context("failed to read decisions")?.try_get(0)?;
+        let decided = BTreeSet::from_iter(decided);
+        for (number, entry) in (0..).zip(entries) {
+            if !decided.contains(&number) {
+                unresolved.insert(entry.identity, entry);
+            // The dead letters of a record without a key can be in different partitions, and arrive out of order.
+            } else if unresolved
+                .get(&entry.identity)
+                .is_some_and(|open| open.origin_offset <= entry.origin_offset)
+            {
+                unresolved.remove(&entry.identity);
+            }
+        }
+    }
+    if unresolved.values().any(|entry| entry.origin_offset != entry.identity.offset) {
+        count_attempts(&mut unresolved, whole_topic(kafka, &topic).await?, subscription).await?;
+    }
+    Ok(unresolved.into_values().collect())
+}
+
+/// This is a second pass, because the first one forgets each dead letter that was redriven.
+async fn count_attempts(
+    unresolved: &mut BTreeMap<Identity, Entry>,
+    mut reader: RangeReader,
+    subscription: &Subscription,
+) -> Result<()> {
+    let mut counted = BTreeMap::new();
+    while let Some(records) = reader.next_verbatim().await? {
+        for Entry { identity, origin_offset, .. } in parse(records, subscription).entries {
+            if let Some(latest) = unresolved.get_mut(&identity)
+                && origin_offset < latest.origin_offset
+                && counted.insert(identity, origin_offset) != Some(origin_offset)
+            {
+                latest.attempts += 1;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[derive(Default)]
+struct Parsed {
+    entries: Vec<Entry>,
+    origins: Vec<String>,
+}
+
+fn parse(records: Vec<Verbatim>, subscription: &Subscription) -> Parsed {
+    let mut parsed = Parsed::default();
+    for record in records {
+        let place = record.place();
+        let bytes = record.bytes();
+        match DeadLetter::read(record.received) {
+            // The consumer `b.c` of the topic `a` has the same dead letter topic as the consumer `c` of `a.b`.
+            Some(letter) if letter.consumer != subscription.consumer && letter.names_its_topic() => {}
+            Some(letter) => {
+                parsed.entries.push(Entry::new(&letter, bytes));
+                parsed.origins.push(letter.origin.to_string());
+            }
+            None => tracing::warn!(%place, "skipping a record that is not a Brew dead letter"),
+        }
+    }
+    parsed
+}

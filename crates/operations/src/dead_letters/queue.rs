@@ -1,0 +1,248 @@
+//! Redrives and discards the dead letters of one subscription.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+use events::{EventId, Place, header};
+use inbox::Action;
+use messaging::{
+    DeadLetter, KafkaOptions, Offsets, RangeReader,
+    internal::{Omissions, Redrive, redrive_to},
+};
+use outbox::Decider;
+use tokio_postgres::Client;
+
+use super::{
+    Subscription, TIMEOUT, envelope,
+    index::{self, Entry, whole_topic},
+};
+use crate::{Error, Result, compaction, error::Context, spool::hash, timestamp};
+
+/// The default of `inbox.longest_replay_ms`.
+const LONGEST_REPLAY: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// The dead letters of one subscription that have not been redriven or discarded.
+pub struct Queue {
+    /// The dead letter topic.
+    pub topic: String,
+    /// The consumer that failed to apply the records.
+    pub consumer: String,
+    /// The dead letters, in the order of their original records.
+    pub letters: Vec<DeadLetter>,
+    /// The aggregates that are blocked by dead letters, each with its number of dead letters.
+    pub waiting: BTreeMap<String, i64>,
+    /// The dead letters that are neither in `letters` nor selected.
+    pub(crate) unread: Vec<Entry>,
+    /// More about the dead letters that were last loaded, by their positions.
+    loaded: HashMap<Place, Loaded>,
+    pub(crate) event_topic: String,
+    kafka: KafkaOptions,
+    client: Client,
+}
+
+struct Loaded {
+    omissions: Omissions,
+    attempts: u32,
+}
+
+impl Queue {
+    /// Reads every unresolved dead letter into memory.
+    pub async fn read(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
+        let mut queue = Self::open(subscription, kafka).await?;
+        let all = queue.select(|_| true);
+        queue.letters = queue.load(&all).await?;
+        Ok(queue)
+    }
+
+    /// Finds the dead letters, but leaves `letters` empty. Use [`Self::select`], and [`Self::load`] for each batch.
+    #[doc(hidden)]
+    pub async fn open(subscription: &Subscription, kafka: &KafkaOptions) -> Result<Self> {
+        let client = subscription.database.open().await?;
+        let Subscription { topic: event_topic, consumer, .. } = subscription.clone();
+        Ok(Self {
+            topic: subscription.dead_letter_topic(),
+            letters: Vec::new(),
+            unread: index::read(&client, kafka, subscription).await?,
+            loaded: HashMap::new(),
+            waiting: inbox::blocked_aggregates(&client, &consumer, &event_topic).await?.into_iter().collect(),
+            kafka: kafka.clone(),
+            event_topic,
+            consumer,
+            client,
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn select(&mut self, mut is_selected: impl FnMut(&Entry) -> bool) -> Vec<Entry> {
+        self.unread.extract_if(.., |entry| is_selected(entry)).collect()
+    }
+
+    /// Reads the dead letters of `entries`, in that order. One that Kafka has deleted meanwhile is left out.
+    #[doc(hidden)]
+    pub async fn load(&mut self, entries: &[Entry]) -> Result<Vec<DeadLetter>> {
+        let topic = self.topic.as_str();
+        let place = |entry: &Entry| Place {
+            topic: topic.to_owned(),
+            partition: entry.partition,
+            offset: entry.offset,
+        };
+        let wanted: BTreeMap<Place, usize> = entries.iter().map(place).zip(0..).collect();
+        // The last offset for a partition replaces the earlier ones.
+        let from: Offsets = wanted.keys().rev().map(|place| (topic, place.partition, place.offset)).collect();
+        let to: Offsets = wanted.keys().map(|place| (topic, place.partition, place.offset + 1)).collect();
+        let mut reader = RangeReader::new(&self.kafka, topic, &from, &to);
+        let mut letters = vec![None; entries.len()];
+        self.loaded.clear();
+        while let Some(records) = reader.next_verbatim().await? {
+            for record in records {
+                let Some(&number) = wanted.get(&record.place()) else { continue };
+                let loaded = Loaded { omissions: record.omissions, attempts: entries[number].attempts };
+                self.loaded.insert(record.received.place(), loaded);
+                letters[number] = DeadLetter::read(record.received);
+            }
+        }
+        Ok(letters.into_iter().flatten().collect())
+    }
+
+    /// Whether an earlier dead letter with the same key is not selected.
+    pub(crate) fn has_unread_before(&self, letter: &DeadLetter) -> bool {
+        let key = hash(&letter.received.key);
+        self.unread
+            .iter()
+            .any(|Entry { identity, .. }| identity.key == key && identity.offset < letter.first_place.offset)
+    }
+
+    pub(crate) fn attempts(&self, letter: &DeadLetter) -> usize {
+        self.loaded.get(&letter.received.place()).map_or(1, |loaded| loaded.attempts as usize)
+    }
+
+    /// Returns why `entries` must not be redriven: their topic is compacted, and has a newer record of one of their keys.
+    #[doc(hidden)]
+    pub async fn objection(&self, entries: &[Entry]) -> Result<Option<String>> {
+        let topics = std::slice::from_ref(&self.event_topic);
+        let Some(objection) = compaction::objection(&self.kafka, topics).await? else { return Ok(None) };
+        let newest: HashMap<u64, i64> =
+            entries.iter().map(|entry| (entry.identity.key, entry.identity.offset)).collect();
+        let mut reader = whole_topic(&self.kafka, &self.event_topic).await?;
+        while let Some(records) = reader.next_batch().await? {
+            for record in records {
+                if newest.get(&hash(&record.key)).is_some_and(|offset| *offset < record.first_place().offset)
+                {
+                    return Ok(Some(objection));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a warning if one of `letters` is so old that another consumer may have pruned its id.
+    #[doc(hidden)]
+    pub async fn age_warning(&self, letters: &[DeadLetter]) -> Option<String> {
+        let is_old = |time: &str| {
+            timestamp::parse(time).is_ok_and(|at| at.elapsed().is_ok_and(|age| age > LONGEST_REPLAY))
+        };
+        let retained =
+            messaging::admin::offsets(&self.kafka, &self.event_topic, TIMEOUT).await.unwrap_or_default();
+        let may_be_pruned = |DeadLetter { received, at, first_place, .. }: &DeadLetter| {
+            match received.header(header::CREATED_AT) {
+                Some(created_at) => is_old(created_at),
+                // Each redrive gives another producer's record a new time, so only its first offset shows its age.
+                None => {
+                    let range = retained.get(first_place.partition as usize);
+                    is_old(at) || range.is_some_and(|range| first_place.offset < range.start)
+                }
+            }
+        };
+        letters.iter().any(may_be_pruned).then(|| {
+            format!(
+                "other consumers of {} apply such an old event again if they have pruned its id",
+                self.event_topic
+            )
+        })
+    }
+
+    /// Removes the selected dead letters from `self.letters` and returns them, for the caller to redrive or discard.
+    pub fn take(&mut self, is_selected: impl Fn(&DeadLetter) -> bool) -> Vec<DeadLetter> {
+        self.letters.extract_if(.., |letter| is_selected(letter)).collect()
+    }
+
+    /// Sends `letters` back to the subscription's topic. After Kafka acknowledges a record, the consumer's database
+    /// stores the redrive.
+    pub async fn redrive(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        let redrives = letters.iter().map(|letter| Redrive {
+            letter,
+            omissions: self.loaded.get(&letter.received.place()).map(|loaded| &loaded.omissions),
+            topic: &self.event_topic,
+        });
+        let outcome = redrive_to(&self.kafka, &Vec::from_iter(redrives), TIMEOUT).await?;
+        let with_acks = letters.iter().zip(&outcome.acks);
+        let sent: Vec<_> = with_acks.filter_map(|(letter, ack)| ack.is_some().then_some(letter)).collect();
+        self.record(Action::Redrive, &sent, decider).await?;
+        if sent.len() < letters.len() {
+            let (sent, all, why) = (sent.len(), letters.len(), outcome.why().unwrap_or_default());
+            return Err(Error::Unfinished(format!(
+                "redrive stopped after {sent} of {all} records: {why}; run the command again for the rest"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Discards the events permanently, and unblocks their aggregates.
+    pub async fn discard(&mut self, letters: &[DeadLetter], decider: Decider<'_>) -> Result<()> {
+        self.record(Action::Discard, &letters.iter().collect::<Vec<_>>(), decider).await
+    }
+
+    /// Finds the dead letters that still block `aggregate` although Kafka has deleted them. Returns the positions of
+    /// their original records in the event topic.
+    pub async fn expired(&self, aggregate: &str) -> Result<Vec<Place>> {
+        let mut expired =
+            inbox::blocking_positions(&self.client, &self.consumer, &self.event_topic, aggregate).await?;
+        // Read the dead letter topic after the inbox, and include dead letters that were already redriven. Otherwise a
+        // dead letter could appear to be deleted from Kafka while its redrive is in progress.
+        let mut reader = whole_topic(&self.kafka, &self.topic).await?;
+        while let Some(records) = reader.next_batch().await? {
+            for letter in records.into_iter().filter_map(DeadLetter::read) {
+                expired.retain(|position| letter.first_place != *position);
+            }
+        }
+        Ok(expired)
+    }
+
+    /// Stops an expired dead letter from blocking its aggregate. A dead letter is expired if Kafka has deleted it.
+    /// `position` is one of the positions that [`Self::expired`] returns.
+    pub async fn release(&self, position: &Place, decider: Decider<'_>) -> Result<()> {
+        Ok(inbox::release(&self.client, &self.consumer, position, decider).await?)
+    }
+
+    /// The ids of the events whose dead letters were not taken.
+    pub(crate) fn remaining_events(&self) -> BTreeSet<EventId> {
+        let unread = self.unread.iter().filter_map(|entry| entry.event);
+        self.letters.iter().filter_map(envelope).map(|event| event.event_id).chain(unread).collect()
+    }
+
+    async fn record(&mut self, action: Action, letters: &[&DeadLetter], decider: Decider<'_>) -> Result<()> {
+        let remaining = self.remaining_events();
+        for letter in letters {
+            // An event that was published twice may have a second dead letter. In that case, do not pass the event's
+            // envelope to `record_decision`. Otherwise a discard would add the event to the inbox, and the consumer
+            // would skip a redrive of the second dead letter as a duplicate.
+            let event = envelope(letter).filter(|event| !remaining.contains(&event.event_id));
+            let place = letter.received.place();
+            // A header that names another topic must not unblock an aggregate there.
+            let first_place =
+                if letter.origin.topic == self.event_topic { &letter.first_place } else { &place };
+            let letter = inbox::DeadLetter {
+                place: &place,
+                origin: &letter.origin,
+                first_place,
+                event: event.as_ref(),
+            };
+            inbox::record_decision(&mut self.client, &self.consumer, action, letter, decider)
+                .await
+                .context("failed to record the decision")?;
+        }
+        Ok(())
+    }
+}

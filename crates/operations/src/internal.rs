@@ -1,0 +1,9 @@
+//! Items that only Brew's own crates use. They can change in any release.
+
+pub use crate::{
+    compaction::objection,
+    dead_letters::{
+        index::{Entry, batches},
+        owner,
+    },
+};
