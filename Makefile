@@ -267,6 +267,18 @@ test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Pos
 	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- python3 -B dev/soak/test_roles.py
 	@KAFKA_JARS=$(KAFKA_JARS) $(VENV)/python -B dev/soak/test_acls.py
 
+KAFKA_3 := $(TARGET)/kafka-3
+$(KAFKA_3)/complete: dev/soak/kafka3.xml
+	@rm -rf $(@D) && mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
+	    -DoutputDirectory=$(abspath $(@D)) && touch $@
+
+# KAFKA_CELLS is a regular expression that selects cells by name, such as 'deny|/cdc'.
+KAFKA_VERSIONS ?= $(KAFKA_JARS) $(KAFKA_3)
+test-kafka: $(VENV)/ready $(addsuffix /complete,$(KAFKA_VERSIONS)) ## Test every publish mode under unusual topic settings, quotas and ACLs, on Kafka 4 and 3
+	@$(CARGO) build $(TESTED) --bins
+	@for jars in $(KAFKA_VERSIONS); do BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
+	    $(VENV)/python -B dev/soak/test_kafka.py $$jars $(TARGET)/kafka-logs '$(KAFKA_CELLS)' || exit; done
+
 # Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
 SOAK ?=
 test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (dev/soak/README.md)

@@ -158,6 +158,11 @@ async fn verify_does_not_report_expired_kafka_records_as_lost_events() {
     outbox.append(10).await;
     outbox.drain().await;
     admin::delete_records(&testkit::kafka(), &outbox.topic, 0, 4).await.unwrap();
+    assert_eq!(outbox.verify("").await, (Some(1), json!([6, 4, 0, 0])), "the rows are too young to expire");
+    outbox
+        .database
+        .execute("update outbox set published_at = now() - interval '2 hours' where id <= 4")
+        .await;
     assert_eq!(outbox.verify("").await, (Some(0), json!([6, 0, 4, 0])));
 
     outbox.lose(1).await;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use messaging::{RefusedReason, SendOutcome};
+use messaging::{RefusedReason, SendOutcome, internal::fix_for};
 use outbox::PendingRow;
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -164,6 +164,7 @@ fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate
             aggregate_id,
             topic,
             reason,
+            fix = fix_for(reason),
             ?pause,
             others,
             "row cannot be sent yet; it will be retried"
@@ -176,6 +177,7 @@ fn log(source: &str, rows: &[PendingRow<'_>], rejections: &Rejections, aggregate
             outbox_id = row.id,
             aggregate_id = row.aggregate_id,
             reason,
+            fix = fix_for(reason),
             aggregate_waits,
             "row parked: see `brewctl outbox parked`"
         );

@@ -110,3 +110,15 @@ async fn no_table_leaves_the_stream_unnoticed() {
     fixture.application.url += "_other";
     assert!(fixture.command("").await.unwrap_err().contains("the schema brew already has the position"));
 }
+
+#[tokio::test]
+async fn accepted_gap_keeps_the_unread_rows_of_a_table_that_was_renamed_and_dropped() {
+    let fixture = Captured::new("").await;
+    fixture.published().await;
+    fixture.execute("alter table outbox rename to old; create table outbox (like old including all)").await;
+    fixture.execute(&INSERT.replace("outbox", "old")).await;
+    fixture.execute("drop table old; alter publication dbz_publication set (publish = 'insert')").await;
+    let accepted = fixture.brewctl("accept-gap --why test").await;
+    assert!(accepted.starts_with("accepted"), "{accepted}");
+    assert_eq!(fixture.published().await, "a=0");
+}

@@ -1,0 +1,190 @@
+"""The cells of test_kafka.py that need their own steps."""
+
+import json
+import re
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from confluent_kafka import OFFSET_END, Producer, TopicPartition
+
+from foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
+from installation import admin_page, page, until
+from network import HOST, free_port
+
+PENDING = "select count(*) from outbox where published_at is null"
+
+
+def byte_quota_causes_no_duplicates(outbox: Outbox) -> None:
+    outbox.set_quota("producer_byte_rate=100000")
+    publisher = outbox.start_publisher()
+    until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
+    outbox.write(4000, outbox.topic)
+
+    def has_sent_all() -> bool:
+        readiness = admin_page(publisher, "/readyz")
+        assert readiness.startswith("200"), readiness
+        sent = re.findall(r"(?m)^brew_relay_published\S* (\d+)", admin_page(publisher, "/metrics"))
+        return sum(map(int, sent)) >= 4000
+
+    until("the events", has_sent_all, 120)
+    outbox.await_delivery(outbox.topic)
+    assert len(outbox.records(outbox.topic, "read_uncommitted")) == 4000
+    assert "producer_byte_rate" in publisher.log_file.read_text()
+    assert "producer_byte_rate" in outbox.run(f"{outbox.publisher} doctor")
+    assert re.search(r"(?m)^brew_kafka_throttled_responses_total\S* [1-9]", admin_page(publisher, "/metrics"))
+
+
+def denied_transactions_are_named(outbox: Outbox) -> None:
+    outbox.deny("WRITE", "TRANSACTIONAL_ID")
+    outbox.write(KEYS, outbox.topic)
+    outbox.start_publisher()
+    until("doctor's advice", lambda: "brew-relay-*" in outbox.try_run("outbox-publisher doctor").stdout)
+    outbox.allow()
+    outbox.await_delivery(outbox.topic)
+
+
+def live_keys(outbox: Outbox) -> int:
+    return sum(map(bool, {record.key(): record.value() for record in outbox.records(outbox.topic)}.values()))
+
+
+def delete_keys(outbox: Outbox) -> None:
+    outbox.sql("update outbox_control set binary_payloads = true")
+    outbox.sql("select outbox_append_bytes(aggregate_id, topic, null) from outbox")
+
+
+def frozen_publisher_brings_no_key_back(outbox: Outbox) -> None:
+    outbox.configure("cleanup.policy=compact")
+    is_cdc = outbox.mode == "cdc"
+    if not is_cdc:
+        outbox.write(KEYS, outbox.topic)
+    # The fail point stops the publisher's only thread, just before the send.
+    frozen = outbox.start_publisher(FAILPOINTS=f"relay-{'streamed' if is_cdc else 'claimed'}=1*sleep(6000)->off")
+    sessions = "from pg_stat_activity where datname = current_database() and application_name ~ '^brew'"
+    if is_cdc:
+        until("the stream", lambda: "now streaming" in frozen.log_file.read_text())
+        outbox.write(KEYS, outbox.topic)
+    until("the fail point", lambda: outbox.sql(f"select max(state_change) < now() - interval '2 s' {sessions}"))
+    frozen.freeze()
+    outbox.sql(f"select pg_terminate_backend(pid) {sessions}")
+    delete_keys(outbox)
+    outbox.start_publisher()
+    until("the takeover", lambda: not outbox.sql(PENDING))
+    frozen.thaw()
+    until("the late records", lambda: len(outbox.records(outbox.topic)) > 2 * KEYS)
+    until("the lost claim", lambda: "iteration failed" in frozen.log_file.read_text())
+    until("the repair", lambda: not live_keys(outbox), 30)
+    assert "exactly-once" in outbox.run("outbox-publisher doctor")
+
+
+def old_rows_need_force_and_verify_repairs_them(outbox: Outbox) -> None:
+    outbox.configure("cleanup.policy=compact")
+    outbox.write(KEYS, outbox.topic)
+    delete_keys(outbox)
+    drain = "outbox-publisher --exit-when-drained"
+    outbox.run(drain)
+    assert "is compacted" in outbox.run("brewctl outbox republish --id 1,2 --dry-run", status=1)
+    outbox.run("brewctl outbox republish --id 1,2 --why test", status=1)
+    outbox.run(f"brewctl outbox republish --aggregate {outbox.topic}-5 --why test")
+    outbox.run("brewctl outbox republish --id 1,2 --why test --force")
+    outbox.run(drain)
+    assert live_keys(outbox) == 2
+    outbox.run(json.loads(outbox.run("brewctl outbox verify --json", status=1))["repair"])
+    outbox.run(drain)
+    assert live_keys(outbox) == 0
+    outbox.run("brewctl outbox verify")
+
+
+def young_row_of_an_emptied_topic_is_missing(outbox: Outbox) -> None:
+    outbox.write(KEYS, outbox.topic, outbox.healthy)
+    outbox.run("outbox-publisher --exit-when-drained")
+    ends = [TopicPartition(outbox.healthy, partition, OFFSET_END) for partition in range(PARTITIONS)]
+    for deleted in outbox.cluster.admin.delete_records(ends).values():
+        deleted.result()
+    outbox.sql("update outbox set published_at = published_at - interval '8 days'")
+    outbox.write(10, outbox.healthy)
+    outbox.sql("update outbox set published_at = now() where published_at is null")
+    assert json.loads(outbox.run("brewctl outbox verify --json", status=1))["missing"] == 10
+
+
+class DeadLetters:
+    """Writes dead letters as a consumer in another language does."""
+
+    def __init__(self, outbox: Outbox, consumer: str = "billing") -> None:
+        self.consumer = consumer
+        self.topic = f"{outbox.topic}.{consumer}.dlq"
+        outbox.create_topic(self.topic)
+        self.producer = Producer(outbox.cluster.superuser)
+
+    def add(self, origin: str, key: bytes | None, value: bytes | None, at: str = "2100-01-01T00:00:00Z") -> None:
+        added = {"reason": "test", "at": at, "origin": origin, "consumer": self.consumer}
+        headers: Any = [("nothing", None), *((f"dead-letter-{name}", text) for name, text in added.items())]
+        self.producer.produce(self.topic, value, key, headers=headers)
+        if len(self.producer) > 1000:
+            self.producer.flush()
+
+
+def redrive_returns_to_the_source_partition(outbox: Outbox) -> None:
+    letters = DeadLetters(outbox, "eu.billing")
+    letters.add(f"{outbox.healthy}/0/0", b"a", b"forged")
+    letters.add(f"{outbox.topic}/1/0", b"a", None)
+    letters.add(f"{outbox.topic}/2/0", None, b"")
+    letters.producer.flush()
+    outbox.run(f"brewctl dlq redrive --all --topic {letters.topic}")
+    records = outbox.records(outbox.topic)
+    assert outbox.records(outbox.healthy) == []
+    found = sorted((record.partition(), record.key(), record.value()) for record in records)
+    assert found == [(0, b"a", b"forged"), (1, b"a", None), (2, None, b"")], found
+    assert all(record.headers()[0] == ("nothing", None) for record in records)
+
+
+def old_dead_letter_needs_force(outbox: Outbox) -> None:
+    outbox.configure("cleanup.policy=compact")
+    letters = DeadLetters(outbox)
+    for key in (b"newest", b"old", b"old"):
+        letters.producer.produce(outbox.topic, b"value", key, 0)
+    letters.add(f"{outbox.topic}/0/0", b"newest", b"value")
+    letters.add(f"{outbox.topic}/0/1", b"old", b"value")
+    letters.producer.flush()
+    redrive = f"brewctl dlq redrive --topic {letters.topic} --key"
+    outbox.run(f"{redrive} newest")
+    assert "is compacted" in outbox.run(f"{redrive} old", status=1)
+    outbox.run(f"{redrive} old --force")
+    assert len(outbox.records(outbox.topic)) == 5
+
+
+def late_redrive_and_early_prune_warn(outbox: Outbox) -> None:
+    notices: list[str | None] = []
+    outbox.database.add_notice_handler(lambda notice: notices.append(notice.severity))
+    outbox.sql("select inbox_prune('billing', '29 days'), inbox_prune('billing', '29')")
+    letters = DeadLetters(outbox)
+    letters.add(f"{outbox.topic}/0/0", b"a", b"", at="2020-01-01T00:00:00Z")
+    letters.producer.flush()
+    assert "pruned" in outbox.run(f"brewctl dlq redrive --all --dry-run --topic {letters.topic}")
+    assert notices == ["WARNING"]
+
+
+def console_lists_many_large_dead_letters(outbox: Outbox) -> None:
+    letters = DeadLetters(outbox, outbox.name)
+    outbox.sql(f"select inbox_accept('{outbox.name}', 'one')")
+    for offset in range(12_000):
+        letters.add(f"{outbox.topic}/0/{offset}", b"%d" % offset, b"x" * (100_000 if offset < 1500 else 1))
+    letters.producer.flush()
+    address = f"{HOST}:{free_port()}"
+    console = outbox.start(f"brew console --development --listen {address}")
+    until("the count", lambda: "12000 dead letters" in page(address, "/"), 120)
+    peak_kb = int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{console.child.pid}/status").read_text())[0])
+    assert peak_kb < 150_000, f"the console took {peak_kb} kB, for 150,000 kB of dead letters"
+
+
+CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
+    byte_quota_causes_no_duplicates: MODES,
+    console_lists_many_large_dead_letters: ["polling"],
+    denied_transactions_are_named: ["exactly-once"],
+    frozen_publisher_brings_no_key_back: ["polling", "cdc"],
+    old_rows_need_force_and_verify_repairs_them: ["polling", "cdc", "exactly-once"],
+    young_row_of_an_emptied_topic_is_missing: ["polling"],
+    redrive_returns_to_the_source_partition: ["polling"],
+    old_dead_letter_needs_force: ["polling"],
+    late_redrive_and_early_prune_warn: ["polling"],
+}

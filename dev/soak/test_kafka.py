@@ -1,0 +1,146 @@
+"""The Kafka half of the operations matrix: every publish mode under every unusual setting.
+
+The rule for a cell: write before and after the change. A healthy topic keeps flowing. Either every event of
+the troubled topic arrives in order, or `doctor` fails, and it and the log name a fix that makes that true.
+
+Usage: test_kafka.py JARS LOGS [PATTERN]. PATTERN selects cells by name.
+"""
+
+import re
+import shutil
+import sys
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from time import monotonic
+
+from foreign_kafka import MODES, Cluster, Outbox
+from installation import admin_page, until
+from kafka_cases import CASES
+from processes import Supervisor
+
+Step = Callable[[Outbox], None]
+CONCURRENT_CELLS = 5
+
+
+@dataclass
+class Setting:
+    change: Step
+    # A text that `doctor` must print.
+    advice: str = ""
+    # Set if the change stops the topic.
+    fix: Step | None = None
+    # A transaction cannot end while one of its partitions has too few replicas.
+    blocks_transactions: bool = False
+    modes: tuple[str, ...] = MODES
+
+
+def topic(settings: str) -> Step:
+    return lambda outbox: outbox.configure(settings)
+
+
+def raise_size_limit(outbox: Outbox) -> None:
+    outbox.configure("max.message.bytes=1000000")
+
+    def redrive() -> bool:
+        outbox.run("brewctl outbox redrive --all")
+        return outbox.has_delivered(outbox.topic)
+
+    until("the parked rows", redrive)
+
+
+SETTINGS = {
+    "compact": Setting(topic("cleanup.policy=compact,delete")),
+    "recompress": Setting(topic("compression.type=zstd")),
+    "append-time": Setting(topic("message.timestamp.type=LogAppendTime")),
+    "flush": Setting(topic("flush.messages=1 segment.bytes=1048576 segment.ms=1000")),
+    "retention": Setting(topic("retention.bytes=100000000"), "retention.bytes"),
+    "unclean": Setting(topic("unclean.leader.election.enable=true"), "unclean.leader.election.enable"),
+    "small-requests": Setting(topic("max.message.bytes=5000"), "max.message.bytes"),
+    "small-records": Setting(topic("max.message.bytes=500"), "max.message.bytes", raise_size_limit),
+    "timestamps": Setting(
+        topic("message.timestamp.before.max.ms=0"),
+        "message.timestamp.before.max.ms",
+        topic("message.timestamp.before.max.ms=3600000"),
+        # This stand-in for a wrong clock makes Kafka refuse its own transaction markers.
+        modes=("polling", "cdc", "connector"),
+    ),
+    "in-sync": Setting(
+        topic("min.insync.replicas=2"),
+        "min.insync.replicas",
+        topic("min.insync.replicas=1"),
+        blocks_transactions=True,
+    ),
+    "deny-write": Setting(lambda outbox: outbox.deny("WRITE"), "Write on the topic", Outbox.allow),
+    "deny-all": Setting(lambda outbox: outbox.deny("ALL"), "Write on the topic", Outbox.allow),
+    "deny-configs": Setting(lambda outbox: outbox.deny("DESCRIBE_CONFIGS"), "DescribeConfigs"),
+    "request-quota": Setting(lambda outbox: outbox.set_quota("request_percentage=0.5")),
+}
+
+
+def check_setting(setting: Setting, outbox: Outbox) -> None:
+    publisher = outbox.start_publisher()
+    outbox.write(30, outbox.topic, outbox.healthy)
+    outbox.await_delivery(outbox.topic)
+    setting.change(outbox)
+    doctor = f"{outbox.publisher} doctor --topic {outbox.topic}"
+    # A broker applies a change shortly after the controller has accepted it.
+    outbox.try_run(doctor)
+    for _ in range(2):
+        outbox.write(150, outbox.topic, outbox.healthy)
+        if not (setting.blocks_transactions and outbox.mode == "exactly-once"):
+            outbox.await_delivery(outbox.healthy, 30)
+
+    if setting.fix:
+        until("doctor to fail", lambda: outbox.try_run(doctor).returncode)
+        report = outbox.run(doctor, status=1)
+        problems = "".join(re.findall("PROBLEM.*\n.*", report))
+        assert setting.advice in problems and outbox.topic in problems, report
+        assert "discard" not in report and outbox.healthy not in problems, report
+        assert setting.advice in publisher.log_file.read_text(), "the log has no fix"
+        unsent = [line for line in admin_page(publisher, "/metrics").splitlines() if outbox.healthy in line]
+        assert not re.search('"(unauthorized|topic|bad_record)"', str(unsent)), unsent
+        setting.fix(outbox)
+    outbox.await_delivery(outbox.topic)
+    outbox.await_delivery(outbox.healthy)
+    until("doctor to pass", lambda: outbox.try_run(doctor).returncode == 0)
+    assert setting.fix or setting.advice in outbox.run(doctor)
+    if outbox.mode == "exactly-once":
+        assert all(len(outbox.records(name)) == count for name, count in outbox.written.items())
+
+
+def run_cell(cluster: Cluster, logs: Path, name: str, check: Step) -> bool:
+    started = monotonic()
+    try:
+        with Outbox(cluster, name.split("/")[1], logs / name) as outbox:
+            check(outbox)
+    except Exception:  # noqa: BLE001  # The other cells must still run.
+        print(f"FAILED {name}; see {logs / name}\n{traceback.format_exc(-2)}", flush=True)
+        return False
+    print(f"ok     {name} ({monotonic() - started:.0f} s)", flush=True)
+    return True
+
+
+def main(jars: str, log_folder: str, pattern: str = "") -> bool:
+    cells: dict[str, Step] = {f"{case.__name__}/{mode}": case for case, modes in CASES.items() for mode in modes}
+    for name, setting in SETTINGS.items():
+        cells |= {f"{name}/{mode}": partial(check_setting, setting) for mode in setting.modes}
+    cells = {name: check for name, check in cells.items() if re.search(pattern, name)}
+    logs = Path(log_folder).resolve()
+    shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True)
+    with TemporaryDirectory() as folder, closing(Supervisor(logs)) as supervisor:
+        cluster = Cluster(supervisor, Path(jars).resolve(), Path(folder))
+        with ThreadPoolExecutor(CONCURRENT_CELLS) as pool:
+            results = list(pool.map(partial(run_cell, cluster, logs), cells, cells.values()))
+    print(f"{sum(results)} of {len(results)} cells passed")
+    return bool(results) and all(results)
+
+
+if __name__ == "__main__":
+    sys.exit(not main(*sys.argv[1:]))
