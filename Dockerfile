@@ -35,7 +35,7 @@ RUN --mount=type=bind,target=/context \
     rsync --recursive --links --checksum --delete --exclude=/target /context/ ./ \
     && if [ "$PROFILE" = quick ]; then features=""; else features=inventory-service/jemalloc; fi \
     && cargo build --profile="$PROFILE" --locked --workspace --bins --features="$features" \
-    && for binary in order-service inventory-service payment-service payment-gateway outbox-publisher brew; do \
+    && for binary in order-service inventory-service payment-service payment-gateway outbox-publisher inbox-receiver brew; do \
         install -D --target-directory=/out "target/$PROFILE/$binary" || exit; \
     done
 
@@ -43,7 +43,7 @@ RUN --mount=type=bind,target=/context \
 FROM scratch AS binaries
 
 FROM scratch AS prebuilt
-COPY --from=binaries --chmod=755 order-service inventory-service payment-service payment-gateway outbox-publisher brew /out/
+COPY --from=binaries --chmod=755 order-service inventory-service payment-service payment-gateway outbox-publisher inbox-receiver brew /out/
 
 # hadolint ignore=DL3006
 FROM ${BINARIES} AS built
@@ -93,6 +93,12 @@ LABEL org.opencontainers.image.title="outbox-publisher" \
       org.opencontainers.image.description="Moves outbox rows to Kafka, in order per aggregate"
 COPY --from=built /out/outbox-publisher /usr/local/bin/
 ENTRYPOINT ["outbox-publisher"]
+
+FROM runtime AS inbox-receiver
+LABEL org.opencontainers.image.title="inbox-receiver" \
+      org.opencontainers.image.description="Posts Kafka records to an application, and checks its inbox"
+COPY --from=built /out/inbox-receiver /usr/local/bin/
+ENTRYPOINT ["inbox-receiver"]
 
 FROM runtime AS brew
 LABEL org.opencontainers.image.title="brew" \

@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-IMAGES=(order-service inventory-service payment-service payment-gateway outbox-publisher brew)
+IMAGES=(order-service inventory-service payment-service payment-gateway outbox-publisher inbox-receiver brew)
 
 usage() {
     printf '%s\n' "$1" "Usage: make push REGISTRY=HOST/PATH [VERSION=TAG], or deploy/push_images.sh HOST/PATH [TAG]" >&2

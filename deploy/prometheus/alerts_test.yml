@@ -385,3 +385,17 @@ tests:
             exp_annotations:
               summary: 'The certificate of old expires in less than a week'
               runbook: docs/operations/runbook.md#certificateexpiressoon
+  - name: keys are stuck
+    interval: 1m
+    input_series:
+      - series: 'brew_consumer_stuck_keys{group="ratings", reason="no_proof"}'
+        values: '0x4 100x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: KeysAreStuck, exp_alerts: []}
+      - eval_time: 10m
+        alertname: KeysAreStuck
+        exp_alerts:
+          - exp_labels: {severity: page, group: ratings, reason: no_proof}
+            exp_annotations:
+              summary: 'ratings cannot deliver the events of some keys: no_proof'
+              runbook: docs/operations/runbook.md#keysarestuck

@@ -77,6 +77,14 @@ spec:
           annotations:
             summary: '{{ $labels.group }} has been retrying failed batches for ten minutes: {{ $labels.reason }}'
             runbook: docs/operations/runbook.md#consumertriesagain
+        - alert: KeysAreStuck
+          expr: sum by (group, reason) (brew_consumer_stuck_keys) > 0
+          for: 2m
+          labels:
+            severity: page
+          annotations:
+            summary: '{{ $labels.group }} cannot deliver the events of some keys: {{ $labels.reason }}'
+            runbook: docs/operations/runbook.md#keysarestuck
         - alert: DeadLetters
           expr: sum by (group) (increase(brew_consumer_dead_letters_total[15m])) > 0
           labels:

@@ -6,8 +6,10 @@
 
 mod apply;
 mod context;
+pub(crate) mod keyed;
 mod source;
 pub(crate) mod tracking;
+mod window;
 
 use std::{
     convert::Infallible,
@@ -217,7 +219,7 @@ impl Consumer {
                 match apply::batch(&records, &decode, &apply, on_dead_letter, io).await {
                     Ok(Applied::All { dead_letters }) => {
                         total = total + Consumption { records: records.len() as u64, dead_letters };
-                        source.settle(&records);
+                        source.store_offsets(&tracking::offsets_past(&records));
                     }
                     Ok(Applied::Behind(offsets)) => source.rewind(&offsets).await?,
                     Ok(Applied::Revoked) => source.rewind(&Offsets::default()).await?,
@@ -275,7 +277,7 @@ pub async fn wait_for_topics(
 }
 
 /// An endless sequence of retry delays that doubles from 100 ms to 5 s, with jitter.
-pub(crate) fn backoff() -> impl Iterator<Item = Duration> + Send {
+pub fn backoff() -> impl Iterator<Item = Duration> + Send {
     ExponentialBuilder::default()
         .with_min_delay(Duration::from_millis(100))
         .with_max_delay(Duration::from_secs(5))

@@ -177,12 +177,20 @@ impl Group {
     /// # Errors
     /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn is_stable(&self, name: &str) -> Result<bool, Error> {
+        Ok(!self.members(name).await?.is_empty())
+    }
+
+    /// The client id and host of each member of the group `name`. The list is empty during a rebalance.
+    #[doc(hidden)]
+    pub async fn members(&self, name: &str) -> Result<Vec<String>, Error> {
         let name = name.to_owned();
         let describe = move |client: &Plain| {
             let found = client
                 .fetch_group_list(Some(&name), TIMEOUT)
                 .map_err(Error::kafka("describe a consumer group"))?;
-            Ok(found.groups().iter().any(|group| group.state() == "Stable"))
+            let stable = found.groups().iter().filter(|group| group.state() == "Stable");
+            let members = stable.flat_map(|group| group.members());
+            Ok(members.map(|member| format!("{}{}", member.client_id(), member.client_host())).collect())
         };
         self.client.run(describe).await
     }

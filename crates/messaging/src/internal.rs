@@ -2,7 +2,13 @@
 
 pub use crate::{
     advice::{NOT_AUTHORIZED, THROTTLED, fix_for},
+    consumer::{
+        backoff,
+        keyed::{KeyedHandler, Restart, consume_keyed},
+    },
     headers::Exact,
+    processing::{count_retry, start_span},
+    reader::has_records,
     redrive::{Redrive, redrive_to},
     retention::{TopicSettings, topic_settings},
     verbatim::{Omissions, Verbatim},

@@ -107,11 +107,12 @@ impl Processing {
 }
 
 /// Increments the retry counter of `group`.
-pub(crate) fn count_retry(group: &str, reason: &'static str) {
+pub fn count_retry(group: &str, reason: &'static str) {
     RETRIES.add(1, &[KeyValue::new("group", group.to_owned()), KeyValue::new("reason", reason)]);
 }
 
-fn start_span(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
+/// Starts the span in which an event is processed, and makes it the parent in the envelope's trace context.
+pub fn start_span(group: &str, envelope: &mut Envelope, place: &Place) -> Span {
     let event_id = envelope.event_id.0.to_string();
     let message = spans::Message {
         topic: &place.topic,

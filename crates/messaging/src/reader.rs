@@ -19,6 +19,7 @@ use crate::{
 
 /// The longest wait for a record in one poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(20);
+const PEEK_TIMEOUT: Duration = Duration::from_secs(3);
 
 const READ_FAILED: &str = "failed to read a partition";
 
@@ -164,6 +165,25 @@ impl RangeReader {
             task.await??;
         }
         Ok(None)
+    }
+}
+
+/// Whether a committed record lies between two sets of offsets. A consumer can stay behind transaction markers and
+/// aborted records indefinitely, so a lag alone does not show that.
+pub async fn has_records(
+    options: &KafkaOptions,
+    topic: &str,
+    from: &Offsets,
+    to: &Offsets,
+) -> Result<bool, Error> {
+    let stop_at_first = |found: &mut bool, _| {
+        *found = true;
+        ControlFlow::Break(())
+    };
+    match fold_ranges(options, topic, from.ranges_to(to, topic), PEEK_TIMEOUT, false, stop_at_first).await {
+        // An open transaction hides its records from every consumer.
+        Err(Error::EndNotReached { .. }) => Ok(false),
+        found => found,
     }
 }
 

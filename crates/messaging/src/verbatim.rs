@@ -18,8 +18,10 @@ pub struct Verbatim {
 /// A record's nulls, and its header names that are not UTF-8. Headers are identified by their positions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Omissions {
-    has_null_key: bool,
-    has_null_value: bool,
+    /// Whether the key is null.
+    pub has_null_key: bool,
+    /// Whether the record is a tombstone.
+    pub has_null_value: bool,
     null_headers: Vec<usize>,
     raw_names: BTreeMap<usize, Vec<u8>>,
 }
@@ -29,12 +31,6 @@ impl Omissions {
     pub(crate) fn assumed(record: &Received) -> Self {
         let is_tombstone = record.headers.iter().any(|(name, _)| name == events::header::TOMBSTONE);
         Self { has_null_value: is_tombstone && record.payload.is_empty(), ..Self::default() }
-    }
-
-    /// Whether the record's value is null.
-    #[must_use]
-    pub fn is_tombstone(&self) -> bool {
-        self.has_null_value
     }
 
     /// Builds the headers of a copy. `headers` must be the record's first headers.

@@ -240,6 +240,12 @@ pub const KAFKA_THROTTLED: Metric = counter(
     "Responses with which a broker delayed this process's producers because of a quota.",
     &[],
 );
+/// The number of keys that inbox-receiver cannot deliver.
+pub const CONSUMER_STUCK: Metric = gauge(
+    "brew_consumer_stuck_keys",
+    "Keys for which inbox-receiver cannot deliver the next event.",
+    &["group", "reason"],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -255,6 +261,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         CREDENTIAL_FAILING,
         CERTIFICATE_EXPIRY,
         KAFKA_THROTTLED,
+        CONSUMER_STUCK,
     ])
 }
 

@@ -10,6 +10,8 @@ image:
   digest: ""
   # The same for the image `brew`, which the console runs.
   consoleDigest: ""
+  # The same for the image `inbox-receiver`.
+  receiverDigest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
@@ -17,7 +19,8 @@ kafka:
   # Required. A comma-separated list of host:port.
   brokers: ""
 
-# Required. One entry for each outbox. The name may have lower-case letters, digits and single underscores.
+# Required without `receivers`. One entry for each outbox.
+# The name may have lower-case letters, digits and single underscores.
 #   ratings:
 #     # A Secret whose key `url` has the database URL.
 #     secret: ratings-database
@@ -27,6 +30,19 @@ kafka:
 #     # need a ?schema= that no other source uses.
 #     debeziumSecret: ratings-connector
 sources: {}
+
+# One Deployment of inbox-receiver for each entry (docs/outbox/receiver.md). The inbox must already be installed.
+#   loyalty:
+#     topics: [ratings]
+#     url: http://loyalty:8000/events
+#     # A Secret whose key `url` has the URL of the application's database.
+#     secret: loyalty-database
+#     # Optional, with their defaults.
+#     consumer: loyalty
+#     replicas: 2
+#     secrets: []
+#     env: {}
+receivers: {}
 
 # Further Secrets, such as Kafka's password and CA certificate. Every Secret is mounted at /etc/brew/NAME/KEY.
 secrets: []

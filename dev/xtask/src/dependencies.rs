@@ -76,6 +76,13 @@ fn check_package(package: &Package, workspace: &BTreeSet<&str>) -> Vec<String> {
 }
 
 fn is_service(name: &str) -> bool {
-    ["inventory-service", "order-service", "outbox-publisher", "payment-gateway", "payment-service"]
-        .contains(&name)
+    [
+        "inbox-receiver",
+        "inventory-service",
+        "order-service",
+        "outbox-publisher",
+        "payment-gateway",
+        "payment-service",
+    ]
+    .contains(&name)
 }

@@ -116,7 +116,8 @@ impl Consumer {
         Ok(self.consume_tracked(&handler, ConsumeMode::UntilIdle, CancellationToken::new()).await?)
     }
 
-    async fn prepare_topics(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn prepare_topics(&self) -> Result<(), Error> {
         for topic in &self.options.topics {
             admin::offsets(&self.kafka, topic, setup::TIMEOUT).await?;
             let dead_letters = events::topic::dead_letter(topic, self.name);

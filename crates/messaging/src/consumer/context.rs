@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         LazyLock, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -34,6 +34,8 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 /// Updates the lag gauge and the stalled partitions from librdkafka's statistics, which arrive every five seconds.
 pub(super) struct MemberContext {
     pub(super) group: String,
+    pub(super) rebalances: AtomicUsize,
+    pub(super) is_denied: AtomicBool,
     member: usize,
     unfetched: Mutex<Unfetched>,
     expected: Mutex<ExpectedOffsets>,
@@ -52,7 +54,14 @@ struct Unfetched {
 impl MemberContext {
     pub(super) fn new(group: &str) -> Self {
         let member = NEXT_MEMBER_ID.fetch_add(1, Ordering::Relaxed);
-        Self { group: group.to_owned(), member, unfetched: Mutex::default(), expected: Mutex::default() }
+        Self {
+            group: group.to_owned(),
+            rebalances: AtomicUsize::new(0),
+            is_denied: AtomicBool::new(false),
+            member,
+            unfetched: Mutex::default(),
+            expected: Mutex::default(),
+        }
     }
 
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
@@ -112,6 +121,11 @@ impl ClientContext for MemberContext {
 
 impl ConsumerContext for MemberContext {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        if matches!(rebalance, Rebalance::Assign(changed) | Rebalance::Revoke(changed) if changed.count() > 0)
+        {
+            self.rebalances.fetch_add(1, Ordering::Relaxed);
+            self.is_denied.store(false, Ordering::Relaxed);
+        }
         match rebalance {
             Rebalance::Assign(partitions) => self.expected().assign(partitions),
             Rebalance::Revoke(partitions) => self.expected().revoke(partitions),

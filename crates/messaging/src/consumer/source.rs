@@ -1,8 +1,8 @@
 //! One member of a consumer group. The member collects records into batches and stores their offsets.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Arc, MutexGuard},
+    collections::VecDeque,
+    sync::{Arc, MutexGuard, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -10,7 +10,10 @@ use futures::FutureExt;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _, StreamConsumer},
-    error::{KafkaError, KafkaResult},
+    error::{
+        KafkaError, KafkaResult,
+        RDKafkaErrorCode::{GroupAuthorizationFailed, TopicAuthorizationFailed},
+    },
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +31,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const WATERMARK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a tracked member (one that also stores its offsets in the database) checks those stored offsets. The check
 /// covers all of the member's partitions, including the idle ones.
-const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After a batch's first record, a member waits `WAIT_PER_RECORD * (average batch size - QUIET_BATCH)` for more
 /// records, up to `batch_wait_ms`. A lightly loaded consumer therefore does not wait, and a busy one spreads the cost
@@ -215,15 +218,11 @@ impl Source {
         Ok(stopped)
     }
 
-    /// Hands the offsets of `records` to librdkafka, which commits them later. The records must have been applied or
+    /// Hands offsets to librdkafka, which commits them later. The records before them must have been applied or
     /// dead-lettered. Skips partitions that another member now owns. A failed commit is harmless, because the inbox
     /// skips the redelivered records.
-    pub(super) fn settle(&mut self, records: &[Verbatim]) {
-        let mut next: BTreeMap<(&str, i32), i64> = BTreeMap::new();
-        for record in records {
-            next.insert((&record.topic, record.partition), record.offset + 1);
-        }
-        for ((topic, partition), next_offset) in next {
+    pub(super) fn store_offsets(&self, next_offsets: &Offsets) {
+        for (topic, partition, next_offset) in next_offsets.iter() {
             let mut list = TopicPartitionList::new();
             let mut element = list.add_partition(topic, partition);
             if self.is_tracked {
@@ -381,10 +380,34 @@ impl Source {
         }
     }
 
-    async fn receive(&self) -> Result<Option<Verbatim>, Error> {
+    /// The number of rebalances that have changed this member's partitions.
+    pub(super) fn rebalances(&self) -> usize {
+        self.inner.context().rebalances.load(Relaxed)
+    }
+
+    /// Whether the broker has reported a missing ACL since the last record or rebalance.
+    pub(super) fn is_denied(&self) -> bool {
+        self.inner.context().is_denied.load(Relaxed)
+    }
+
+    /// Returns true only once for each stall. See [`Self::reassign_stalled_partitions`].
+    pub(super) fn has_stalled_partitions(&self) -> bool {
+        !self.inner.context().take_stalled().is_empty()
+    }
+
+    pub(super) async fn receive(&self) -> Result<Option<Verbatim>, Error> {
+        let is_denied = &self.inner.context().is_denied;
         match self.inner.recv().await {
-            Ok(message) => Ok(Some(Verbatim::from_message(&message))),
+            Ok(message) => {
+                is_denied.store(false, Relaxed);
+                Ok(Some(Verbatim::from_message(&message)))
+            }
             Err(error) => {
+                let code = error.rdkafka_error_code();
+                is_denied.fetch_or(
+                    matches!(code, Some(TopicAuthorizationFailed | GroupAuthorizationFailed)),
+                    Relaxed,
+                );
                 if let Some((_, reason)) = self.inner.client().fatal_error() {
                     tracing::error!(reason, "fatal Kafka consumer error");
                     return Err(Error::Kafka { context: "failed to consume", source: error });
@@ -424,7 +447,7 @@ impl Source {
         self.inner.incremental_unassign(&list).and_then(|()| self.inner.incremental_assign(&list))
     }
 
-    fn set_paused(&self, paused: bool) {
+    pub(super) fn set_paused(&self, paused: bool) {
         let result = self
             .inner
             .assignment()

@@ -114,9 +114,11 @@ impl ExpectedOffsets {
 
     /// Returns the steps that advance the database's offsets past `records`. The steps are sorted by partition.
     pub(super) fn steps_past<'r>(&self, records: impl Iterator<Item = &'r Verbatim>) -> Vec<Step> {
-        let ends: BTreeMap<_, _> =
-            records.map(|one| ((one.topic.as_str(), one.partition), one.offset + 1)).collect();
-        let step = |((topic, partition), to): ((&str, i32), i64)| {
+        self.steps_to(&offsets_past(records))
+    }
+
+    pub(super) fn steps_to(&self, next_offsets: &Offsets) -> Vec<Step> {
+        let step = |(topic, partition, to): (&str, i32, i64)| {
             let from = match self.0.get(&(topic.to_owned(), partition))? {
                 Expected::Unknown => return None,
                 Expected::Any(_) => 0,
@@ -124,7 +126,7 @@ impl ExpectedOffsets {
             };
             (from != to).then(|| Step { topic: topic.to_owned(), partition, from, to })
         };
-        ends.into_iter().filter_map(step).collect()
+        next_offsets.iter().filter_map(step).collect()
     }
 
     /// Returns the steps for an offset check, at most one per partition. If a partition has an expected offset, its
@@ -147,4 +149,9 @@ impl ExpectedOffsets {
         let expected = |record: &Verbatim| self.0.get(&(record.topic.clone(), record.partition));
         records.iter().any(|record| matches!(expected(record), None | Some(Expected::Unknown)))
     }
+}
+
+/// The offset after the last of `records` in each partition.
+pub(super) fn offsets_past<'r>(records: impl IntoIterator<Item = &'r Verbatim>) -> Offsets {
+    records.into_iter().map(|record| (record.topic.as_str(), record.partition, record.offset + 1)).collect()
 }

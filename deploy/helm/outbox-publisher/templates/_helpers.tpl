@@ -1,4 +1,4 @@
-{{/* Each of these templates takes a list of the root context and a component: publisher, migration or console. */}}
+{{/* Each of these templates takes a list of the root context and a component: publisher, migration, console or rcv-NAME. */}}
 
 {{/* Selectors use it too, so that two aliases of this chart in one release do not select each other's pods. */}}
 {{- define "brew.instance" -}}
@@ -10,7 +10,7 @@ Helm deletes any Job that has the hook's name, so that name must differ from a p
 The longest name has 63 characters, which is the limit for a Job.
 */}}
 {{- define "brew.name" -}}
-{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ last . | replace "migration" "brew-migrate" }}
+{{ include "brew.instance" . | trunc 50 | trimSuffix "-" }}-{{ ternary "brew-migrate" (last .) (eq (last .) "migration") }}
 {{- end }}
 
 {{- define "brew.selector" -}}
@@ -33,7 +33,13 @@ labels:
 {{- $values := $root.Values }}
 {{- $secrets := $values.secrets }}
 {{- $env := dict "BREW__KAFKA__BROKERS" $values.kafka.brokers "BREW__ADMIN__ADDRESS" "0.0.0.0:9100" "MALLOC_ARENA_MAX" 2 }}
-{{- range $name, $source := $values.sources }}
+{{- $receiver := dict }}
+{{- if hasPrefix "rcv-" $component }}
+  {{- $receiver = get $values.receivers (trimPrefix "rcv-" $component) }}
+  {{- $secrets = concat $secrets (list $receiver.secret) ($receiver.secrets | default list) }}
+  {{- $_ := set $env "BREW__DATABASE__URL__FILE" (printf "/etc/brew/%s/url" $receiver.secret) }}
+{{- end }}
+{{- range $name, $source := ternary $values.sources dict (empty $receiver) }}
   {{- $secret := and (eq $component "migration") $source.migrationSecret | default $source.secret }}
   {{- $secrets = append $secrets $secret }}
   {{- $_ := set $env (printf "BREW__SOURCES__%s__URL__FILE" (upper $name)) (printf "/etc/brew/%s/url" $secret) }}
@@ -43,7 +49,13 @@ labels:
   {{- end }}
 {{- end }}
 {{- $secrets = uniq $secrets }}
-{{- $env = mergeOverwrite $env $values.env (ternary $values.console.env dict (eq $component "console")) -}}
+{{- /* A receiver would refuse the settings that only a publisher has. */}}
+{{- range $name, $value := $values.env }}
+  {{- if or (empty $receiver) (not (regexMatch "^BREW__(SOURCES|RELAY|UPKEEP|KAFKA__TOPIC)_" $name)) }}
+    {{- $_ := set $env $name $value }}
+  {{- end }}
+{{- end }}
+{{- $env = mergeOverwrite $env ($receiver.env | default dict) (ternary $values.console.env dict (eq $component "console")) -}}
 metadata:
   labels:
     {{- include "brew.selector" . | nindent 4 }}
@@ -88,9 +100,10 @@ spec:
   {{- end }}
   containers:
     - name: {{ $component }}
-      {{- $program := ternary "brew" "outbox-publisher" (eq $component "console") }}
+      {{- $program := ternary "brew" (ternary "outbox-publisher" "inbox-receiver" (empty $receiver)) (eq $component "console") }}
       {{- $image := printf "%s/%s:%s" $values.image.registry $program ($values.image.tag | default $root.Chart.AppVersion) }}
       {{- $digest := ternary $values.image.consoleDigest $values.image.digest (eq $component "console") }}
+      {{- $digest = ternary $digest $values.image.receiverDigest (empty $receiver) }}
       image: {{ list $image $digest | compact | join "@" | quote }}
       imagePullPolicy: {{ $values.image.pullPolicy }}
       resources: {{ toJson $values.resources }}

@@ -1,4 +1,4 @@
-{{- if .Values.migration.enabled }}
+{{- if and .Values.migration.enabled .Values.sources }}
 {{- $migration := list . "migration" -}}
 # A rollback does not run this Job, because an older publisher works with a newer schema.
 apiVersion: batch/v1

@@ -1,37 +1,7 @@
 {{- $publisher := list . "publisher" }}
 {{- $pods := printf "namespace=%q, pod=~\"%s-.*\"" .Release.Namespace (include "brew.name" $publisher) }}
-{{- if .Values.monitoring.enabled }}
-apiVersion: monitoring.coreos.com/v1
-kind: PodMonitor
-metadata:
-  {{- include "brew.metadata" $publisher | nindent 2 }}
-  {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
-spec:
-  selector:
-    matchLabels: {{- include "brew.selector" $publisher | nindent 6 }}
-  podMetricsEndpoints:
-    - { port: admin, interval: 15s }
-{{- if .Values.monitoring.alerts }}
----
-# Those of Brew's alerts that concern a publisher, limited to this release's pods.
-apiVersion: monitoring.coreos.com/v1
-kind: PrometheusRule
-metadata:
-  {{- include "brew.metadata" $publisher | nindent 2 }}
-  {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
-spec:
-  groups:
-    - name: outbox-publisher
-      rules:
-        {{- $metric := "brew_(outbox|relay|notify|credential|ready)[a-z_]*" }}
-        {{- range (.Files.Get "alerts.yml" | fromYaml).groups }}
-        {{- range .rules }}
-        {{- if regexMatch $metric .expr }}
-        - {{ set . "expr" (regexReplaceAll $metric .expr (printf "${0}{%s}" $pods)) | toJson }}
-        {{- end }}
-        {{- end }}
-        {{- end }}
-{{- end }}
+{{- if and .Values.monitoring.enabled .Values.sources }}
+{{ include "brew.monitoring" (list . "brew_(outbox|relay|notify|credential|ready)[a-z_]*" "publisher") }}
 {{- end }}
 {{- if .Values.autoscaling.enabled }}
 ---

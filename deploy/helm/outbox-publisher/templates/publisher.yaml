@@ -1,3 +1,4 @@
+{{- if .Values.sources }}
 {{- $publisher := list . "publisher" -}}
 apiVersion: apps/v1
 kind: Deployment
@@ -26,3 +27,4 @@ spec:
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "brew.selector" $publisher | nindent 6 }}
+{{- end }}

@@ -1,0 +1,36 @@
+{{/* Takes a list of the root context, a pattern of metric names and a component. */}}
+{{- define "brew.monitoring" -}}
+{{- $root := first . }}
+{{- $metric := index . 1 }}
+{{- $pods := printf "namespace=%q, pod=~\"%s-.*\"" $root.Release.Namespace (include "brew.name" .) -}}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "brew.metadata" $ | nindent 2 }}
+  {{- with $root.Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  selector:
+    matchLabels: {{- include "brew.selector" $ | nindent 6 }}
+  podMetricsEndpoints:
+    - { port: admin, interval: 15s }
+{{- if $root.Values.monitoring.alerts }}
+---
+# Those of Brew's alerts that use these metrics, limited to this release's pods.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "brew.metadata" $ | nindent 2 }}
+  {{- with $root.Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  groups:
+    - name: {{ last $ | replace "publisher" "outbox-publisher" }}
+      rules:
+        {{- range ($root.Files.Get "alerts.yml" | fromYaml).groups }}
+        {{- range .rules }}
+        {{- if regexMatch $metric .expr }}
+        - {{ set . "expr" (regexReplaceAll $metric .expr (printf "${0}{%s}" $pods)) | toJson }}
+        {{- end }}
+        {{- end }}
+        {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,161 @@
+//! Sends requests to the application's handler, and classifies its answers.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use credentials::{Credential, Source};
+use reqwest::{
+    Certificate, Client, Method, RequestBuilder, Response, Url,
+    header::{HeaderMap, RETRY_AFTER},
+    redirect::Policy,
+};
+use secrecy::{ExposeSecret, SecretString};
+
+use crate::settings;
+
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
+/// A response is read up to this size, so that its connection can be used again.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+const REASON_CHARS: usize = 200;
+
+pub(crate) enum Answer {
+    Success,
+    /// The event can never be applied.
+    Rejected(String),
+    /// The application is down or overloaded.
+    Unavailable {
+        why: String,
+        retry_after: Duration,
+    },
+    /// If the request `may_commit`, the application may still be working on it.
+    Failed {
+        why: String,
+        may_commit: bool,
+    },
+}
+
+enum Token {
+    None,
+    Fixed(SecretString),
+    Rotating(Credential),
+}
+
+pub(crate) struct Endpoint {
+    client: Client,
+    url: Url,
+    token: Token,
+}
+
+impl Endpoint {
+    /// Reads certificates, so call it before any other task runs.
+    pub(crate) fn new(settings: &settings::Handler) -> anyhow::Result<Self> {
+        let url = Url::parse(settings.url.expose_secret())
+            .ok()
+            .filter(|url| ["http", "https"].contains(&url.scheme()));
+        let url = url.context("--url is required, and must start with http:// or https://")?;
+        let timeout = Duration::from_millis(settings.timeout_ms);
+        // The connect timeout must be the shorter one, so that an unreachable host counts as an outage.
+        let mut client = telemetry::proxy::client_for(url.as_str())
+            .redirect(Policy::none())
+            .timeout(timeout)
+            .connect_timeout(timeout / 4);
+        if !settings.ca_file.is_empty() {
+            let pem = std::fs::read(&settings.ca_file).context("handler.ca_file")?;
+            client = client.tls_certs_merge(Certificate::from_pem_bundle(&pem).context("handler.ca_file")?);
+        }
+        let token = match [
+            settings.token.expose_secret(),
+            &settings.token_file,
+            settings.token_command.expose_secret(),
+        ] {
+            ["", "", ""] => Token::None,
+            [_, "", ""] => Token::Fixed(settings.token.clone()),
+            ["", file, ""] => Token::Rotating(Credential::of(&Source::File(file.into()))),
+            ["", "", line] => {
+                let source =
+                    Source::command(line).context("handler.token_command must have balanced quotes")?;
+                Token::Rotating(Credential::of(&source))
+            }
+            _ => bail!("set only one of handler.token, handler.token_file and handler.token_command"),
+        };
+        Ok(Self { client: client.build()?, url, token })
+    }
+
+    /// Checks that a server answers at the URL, without sending an event.
+    pub(crate) async fn probe(&self) -> anyhow::Result<()> {
+        let request = Self::authorize(
+            self.client.request(Method::OPTIONS, self.url.clone()),
+            self.token().await?.as_ref(),
+        );
+        let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
+        anyhow::ensure!(
+            !status.is_redirection(),
+            "the handler answers {status}, and redirects are not followed"
+        );
+        Ok(())
+    }
+
+    pub(crate) async fn post(&self, headers: HeaderMap, body: Vec<u8>) -> Answer {
+        let unavailable = |why| Answer::Unavailable { why, retry_after: Duration::ZERO };
+        let token = match self.token().await {
+            Ok(token) => token,
+            Err(error) => return unavailable(error.to_string()),
+        };
+        // Some servers need a length even for an empty body.
+        let request = self
+            .client
+            .post(self.url.clone())
+            .headers(headers)
+            .header("content-length", body.len())
+            .body(body);
+        match Self::authorize(request, token.as_ref()).send().await.map_err(reqwest::Error::without_url) {
+            Ok(response) => classify(response, token.as_ref()).await,
+            Err(error) if error.is_connect() || error.is_builder() => unavailable(telemetry::chain(&error)),
+            Err(error) => Answer::Failed { why: telemetry::chain(&error), may_commit: true },
+        }
+    }
+
+    async fn token(&self) -> Result<Option<SecretString>, credentials::Error> {
+        Ok(match &self.token {
+            Token::None => None,
+            Token::Fixed(token) => Some(token.clone()),
+            Token::Rotating(credential) => Some(credential.clone().secret().await?),
+        })
+    }
+
+    fn authorize(request: RequestBuilder, token: Option<&SecretString>) -> RequestBuilder {
+        match token {
+            Some(token) => request.bearer_auth(token.expose_secret()),
+            None => request,
+        }
+    }
+}
+
+async fn classify(mut response: Response, token: Option<&SecretString>) -> Answer {
+    let mut body = Vec::new();
+    while body.len() < MAX_RESPONSE_BYTES
+        && let Ok(Some(chunk)) = response.chunk().await
+    {
+        body.extend(chunk);
+    }
+    let why = format!("the handler answered {}", response.status());
+    match response.status().as_u16() {
+        200..300 => Answer::Success,
+        400 | 413 | 415 | 422 => {
+            // An error page can quote the request's headers.
+            let text = String::from_utf8_lossy(&body).into_owned();
+            let text = token.iter().fold(text, |text, token| text.replace(token.expose_secret(), "..."));
+            Answer::Rejected(format!("{why}: {:.REASON_CHARS$}", text.trim()))
+        }
+        429 | 503 => {
+            let seconds =
+                response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+            Answer::Unavailable {
+                why,
+                retry_after: Duration::from_secs(seconds.unwrap_or(0)).min(MAX_RETRY_AFTER),
+            }
+        }
+        // With these, a proxy reports that it stopped waiting for the application.
+        status => Answer::Failed { why, may_commit: matches!(status, 408 | 502 | 504) },
+    }
+}

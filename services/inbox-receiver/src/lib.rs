@@ -1,0 +1,54 @@
+//! Reads Kafka and posts each event to an application, which applies it with `inbox_accept`.
+//!
+//! An HTTP status is not proof. An offset passes a record only when the event's id is in the application's inbox, or
+//! when its dead letter is acknowledged. Start with `delivery.rs`. This crate is a program, and has no supported API.
+
+mod delivery;
+mod doctor;
+mod endpoint;
+mod ledger;
+mod request;
+mod retry;
+mod serve;
+mod settings;
+mod stuck;
+
+use std::time::Duration;
+
+use clap::{Parser, Subcommand};
+
+/// Reads Kafka and posts each event to your application, as a CloudEvent. Set DATABASE_URL and KAFKA_BROKERS.
+#[derive(Parser)]
+#[command(name = "inbox-receiver", version)]
+struct Args {
+    #[command(flatten)]
+    flags: settings::Flags,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Check the inbox, the topics and the handler's address, and that events are being consumed. Changes nothing.
+    Doctor,
+    /// Exit with 0 if the receiver on this machine is ready.
+    Healthcheck,
+}
+
+#[doc(hidden)]
+pub async fn main() -> anyhow::Result<()> {
+    let Args { flags, command } = Args::parse();
+    let settings = flags.load()?;
+    if let Some(Command::Healthcheck) = command {
+        return Ok(runtime::healthcheck(settings.admin.address).await?);
+    }
+    settings.validate()?;
+    if let Some(Command::Doctor) = command {
+        return doctor::run(settings).await;
+    }
+    let telemetry = telemetry::init("inbox-receiver")?;
+    let shutdown = runtime::shutdown_within(true, Duration::from_millis(settings.drain_grace_ms))?;
+    let result = serve::run(settings, shutdown).await;
+    tokio::task::spawn_blocking(|| telemetry.finish()).await?;
+    result
+}

@@ -1,0 +1,95 @@
+//! Builds a request's headers by the CloudEvents HTTP binding, in binary content mode.
+
+use events::{Envelope, header};
+use messaging::internal::Verbatim;
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
+use serde::de::IgnoredAny;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+/// The binding encodes these characters, and every byte outside ASCII.
+const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// Common servers refuse a request with more than 8 KB of headers, or with more than 100 of them.
+const MAX_HEADER_BYTES: usize = 6000;
+const MAX_HEADERS: usize = 64;
+const MAX_ATTRIBUTE_BYTES: usize = 512;
+
+#[derive(Default)]
+struct Headers {
+    map: HeaderMap,
+    bytes: usize,
+    omitted: usize,
+}
+
+impl Headers {
+    fn add(&mut self, name: &str, value: &str) {
+        let bytes = self.bytes + name.len() + value.len();
+        match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+            (Ok(name), Ok(value)) if bytes <= MAX_HEADER_BYTES && self.map.len() < MAX_HEADERS => {
+                self.map.append(name, value);
+                self.bytes = bytes;
+            }
+            _ => self.omitted += 1,
+        }
+    }
+
+    fn add_encoded(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        self.add(name, &percent_encode(value.as_ref(), IN_VALUE).to_string());
+    }
+}
+
+pub(crate) fn headers(record: &Verbatim, envelope: &Envelope) -> HeaderMap {
+    let attribute = |names: [&str; 2]| {
+        let mut values = names.into_iter().filter_map(|name| record.header(name));
+        values.find(|value| (1..=MAX_ATTRIBUTE_BYTES).contains(&value.len()))
+    };
+    let mut headers = Headers::default();
+    headers.add("ce-specversion", "1.0");
+    headers.add("ce-id", &envelope.event_id.0.to_string());
+    let source = attribute([header::CLOUDEVENTS_SOURCE, header::OUTBOX_SOURCE]);
+    headers.add_encoded("ce-source", source.unwrap_or(&record.topic));
+    headers.add_encoded(
+        "ce-type",
+        attribute([header::CLOUDEVENTS_TYPE, header::EVENT_TYPE]).unwrap_or("unknown"),
+    );
+    match record.omissions.has_null_value {
+        true => headers.add("ce-tombstone", "true"),
+        false => headers.add("content-type", content_type(record)),
+    }
+    if let Some(key) = record.aggregate() {
+        headers.add_encoded("ce-subject", key);
+    }
+    let time = attribute(["ce_time", header::CREATED_AT])
+        .and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
+    if let Some(time) = time.and_then(|time| time.format(&Rfc3339).ok()) {
+        headers.add("ce-time", &time);
+    }
+    envelope.trace.iter().for_each(|(name, value)| headers.add(name, value));
+    headers.add("kafka-position", &record.place().to_string());
+    if !record.omissions.has_null_key {
+        headers.add_encoded("kafka-key", &record.key);
+    }
+    // The prefix keeps a producer from setting an HTTP header, such as Authorization.
+    for (name, value) in record.header_pairs() {
+        headers.add_encoded(&format!("kafka-header-{}", percent_encode(name.as_bytes(), IN_NAME)), value);
+    }
+    if headers.omitted > 0 {
+        headers.map.insert("kafka-headers-omitted", headers.omitted.into());
+    }
+    headers.map
+}
+
+fn content_type(record: &Verbatim) -> &str {
+    // With the type of a structured CloudEvent, an SDK would take the id from the body instead of `ce-id`.
+    let is_usable = |given: &&str| {
+        (1..=MAX_ATTRIBUTE_BYTES).contains(&given.len())
+            && given.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+            && !given.to_lowercase().contains("cloudevents")
+    };
+    record.header(header::CONTENT_TYPE).filter(is_usable).unwrap_or_else(|| {
+        let is_json = serde_json::from_slice::<IgnoredAny>(&record.payload).is_ok();
+        if is_json { header::JSON } else { "application/octet-stream" }
+    })
+}
