@@ -39,7 +39,13 @@ const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
         texts: &["anyhow"],
         inside: &["crates/", "services/", "dev/testkit/"],
-        except: &["main.rs", "crates/cli/", "crates/cli-common/", "shop-service/src/program.rs"],
+        except: &[
+            "main.rs",
+            "crates/cli/",
+            "crates/cli-common/",
+            "inbox-receiver/",
+            "shop-service/src/program.rs",
+        ],
         why: "libraries have typed errors; only programs use anyhow",
     },
     Forbidden {

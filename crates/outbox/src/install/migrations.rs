@@ -47,5 +47,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0023_follow_the_schema"),
         migration!("0024_connector_mode"),
         migration!("0025_kafka_problem"),
+        migration!("0026_follow_up"),
     ]
 }

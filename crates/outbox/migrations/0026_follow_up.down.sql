@@ -1,0 +1,1 @@
+drop function outbox_follow_up, outbox_follow_up_in, outbox_lock_aggregate_in, outbox_check_event;
