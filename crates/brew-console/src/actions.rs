@@ -27,6 +27,9 @@ pub(crate) struct ActionRequest {
     pub(crate) action: Action,
     /// Up to 500 rows and dead letters.
     pub(crate) targets: Vec<Target>,
+    /// For a redrive of rows, a topic that replaces their own.
+    #[serde(default)]
+    pub(crate) topic: String,
     /// The reason for the audit trail. A dry run needs none.
     #[serde(default)]
     pub(crate) reason: String,
@@ -68,7 +71,8 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
         };
         match read {
             Ok(failures) if failures.is_empty() => {}
-            Ok(failures) => {
+            Ok(mut failures) => {
+                failures::add_limits(&mut failures, &console.options.kafka).await;
                 let total = if failures.len() < MAX_FAILURES { failures.len() } else { outbox.failed_rows() };
                 found.rows.push(FailureList { source: database.name, total, failures });
             }
@@ -97,11 +101,18 @@ pub(crate) async fn perform(
     visitor: &Visitor,
     request: &ActionRequest,
 ) -> Result<Vec<Outcome>> {
-    let (ActionRequest { action, targets, reason, dry_run }, options) = (request, &console.options);
+    let ActionRequest { action, targets, topic, reason, dry_run } = request;
+    let databases = &console.options.databases;
+    let kafka = &console.options.kafka;
     let decider = decider(visitor, if *dry_run { "dry run" } else { reason })?;
     let exclusive = console.action.lock().await;
-    let outcomes =
-        actions::perform(&options.databases, &options.kafka, *action, targets, decider, *dry_run).await?;
+    let outcomes = match action {
+        _ if topic.is_empty() => {
+            actions::perform(databases, kafka, *action, targets, decider, *dry_run).await?
+        }
+        Action::Redrive => actions::reroute(databases, kafka, topic, targets, decider, *dry_run).await?,
+        _ => return Err(Problem::invalid("topic: applies only to a redrive")),
+    };
     drop(exclusive);
     let may_have_changed = |kind| !dry_run && targets.iter().any(|target| target.kind == kind);
     if may_have_changed(Kind::Row) {

@@ -268,8 +268,10 @@ impl Producer {
             outcome.failure = self.check_phase(&targets, &outcome.acks, enqueued.and(waited).err());
             self.acks.throttle().adapt_window(phase.fills_window, phase_started.elapsed());
             if outcome.failure.is_some() {
-                self.attribute_failures(&targets, &mut faults);
-                outcome.failure = self.back_off_refusing().or(outcome.failure);
+                match self.back_off_refusing() {
+                    Some(refusal) => outcome.failure = Some(refusal),
+                    None => self.attribute_failures(&records, &targets, &mut faults),
+                }
             } else if phase.alone {
                 lone_phases += 1;
                 unresponsive =
@@ -304,7 +306,7 @@ impl Producer {
             self.poll_events();
             if let Some(failure) = self.acks.failure() {
                 self.drain_in_flight(deadline).await;
-                return Err(failure);
+                return Err(self.acks.failure().unwrap_or(failure));
             }
             let outstanding = self.acks.outstanding();
             if outstanding == 0 {

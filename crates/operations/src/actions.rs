@@ -20,6 +20,8 @@ use crate::{
 /// The maximum number of targets in one action.
 pub const MAX_TARGETS: usize = REDRIVE_BATCH;
 
+const NOT_FAILED: &str = "The row is neither parked nor retrying.";
+
 /// What to do with the targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -124,6 +126,44 @@ pub async fn perform(
     Ok(outcomes)
 }
 
+/// Redrives failed rows to `topic` instead of their own topics.
+#[doc(hidden)]
+pub async fn reroute(
+    databases: &Databases,
+    kafka: &KafkaOptions,
+    topic: &str,
+    targets: &[Target],
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Vec<Outcome>> {
+    if !events::topic::is_name(topic) || targets.iter().any(|target| target.kind != Kind::Row) {
+        return Err(Error::Invalid(
+            "topic: must be a valid name, and applies only to outbox rows".to_owned(),
+        ));
+    }
+    let mut outcomes = Vec::new();
+    for source in resolve(databases, kafka, Action::Redrive, targets).await? {
+        let Source::Outbox(database, ids) = source else { continue };
+        let mut client = database.open().await?;
+        let ids = Vec::from_iter(ids);
+        if let Some(why) = refusal(compaction::reroute_objection(&client, kafka, &ids, topic).await) {
+            return Err(Error::Invalid(why));
+        }
+        for id in ids {
+            let effect = match outbox::internal::reroute(&mut client, topic, id, decider, dry_run).await {
+                Ok(row) => Ok(format!(
+                    "{} of {} is sent to {topic} instead of {}.",
+                    row.event_type, row.aggregate_id, row.topic
+                )),
+                Err(outbox::Error::NotParked(_)) => Err(NOT_FAILED),
+                Err(error) => return Err(error.into()),
+            };
+            outcomes.push(outcome(Target::new(Kind::Row, &database.name, id), effect));
+        }
+    }
+    Ok(outcomes)
+}
+
 /// Checks the targets, and groups them by their source.
 async fn resolve(
     databases: &Databases,
@@ -209,7 +249,7 @@ async fn decide_rows(
                     if behind > 0 { format!(" {behind} waiting row(s) {others}.") } else { String::new() };
                 Ok(format!("{event_type} of {aggregate_id} {fate} to {topic}.{others}"))
             }
-            Err(outbox::Error::NotParked(_)) => Err("The row is neither parked nor retrying."),
+            Err(outbox::Error::NotParked(_)) => Err(NOT_FAILED),
             Err(error) => return Err(error.into()),
         };
         outcomes.push(outcome(Target::new(Kind::Row, &database.name, id), effect));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use messaging::KafkaOptions;
+use tokio_postgres::Client;
 
 use crate::{Result, error::Context};
 
@@ -21,4 +22,18 @@ pub async fn objection(kafka: &KafkaOptions, topics: &[String]) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// Returns why the failed rows `ids` must not be sent to `topic`. A row that blocks its aggregate is always its newest.
+pub async fn reroute_objection(
+    client: &Client,
+    kafka: &KafkaOptions,
+    ids: &[i64],
+    topic: &str,
+) -> Result<Option<String>> {
+    let all_block = "select $1::bigint[] <@ array(select outbox_id from outbox_blocked)";
+    if client.query_one(all_block, &[&ids]).await?.try_get(0)? {
+        return Ok(None);
+    }
+    objection(kafka, &[topic.to_owned()]).await
 }

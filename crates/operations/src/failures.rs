@@ -1,9 +1,12 @@
 //! Describes failed outbox rows and dead letters in one form, each with a typed cause.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
 
 use events::header;
-use messaging::DeadLetter;
+use messaging::{DeadLetter, KafkaOptions, internal::topic_settings};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -15,6 +18,7 @@ use crate::{
     timestamp,
 };
 
+const LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 const PREVIEW_CHARS: usize = 200;
 const REASON_CHARS: usize = 1000;
 
@@ -44,6 +48,8 @@ pub struct Failure {
     pub blocks: i64,
     /// For a dead letter, the start of its value as text, or a note that the value is binary or a tombstone.
     pub preview: Option<String>,
+    /// For a row that is too large, the limit and its setting.
+    pub limit: Option<String>,
 }
 
 /// The kind of a failure.
@@ -139,8 +145,28 @@ pub async fn of_outbox(pool: &mut Pool, database: &Database, limit: usize) -> Re
         attempts: usize::try_from(row.attempts).unwrap_or_default(),
         blocks: row.behind,
         preview: None,
+        limit: None,
     };
     Ok(rows.into_iter().map(failure).collect())
+}
+
+/// Fills in [`Failure::limit`].
+#[doc(hidden)]
+pub async fn add_limits(failures: &mut [Failure], kafka: &KafkaOptions) {
+    let mut by_topic = BTreeMap::new();
+    for failure in failures {
+        if failure.cause == Cause::TooLarge {
+            failure.limit = Some("The limit is the publisher's kafka.max_message_bytes.".to_owned());
+        } else if failure.cause == Cause::RefusedByBroker && failure.reason.contains("large") {
+            if !by_topic.contains_key(&failure.topic) {
+                let settings = topic_settings(kafka, &failure.topic, LIMIT_TIMEOUT).await;
+                let value =
+                    settings.map_or("unknown".to_owned(), |found| found.max_request_bytes.to_string());
+                by_topic.insert(failure.topic.clone(), format!("The topic's max.message.bytes is {value}."));
+            }
+            failure.limit = by_topic.get(&failure.topic).cloned();
+        }
+    }
 }
 
 /// Describes the dead letters of `queue`, in the order in which they should be redriven.
@@ -156,6 +182,7 @@ pub fn of_queue(queue: &Queue) -> impl Iterator<Item = Failure> {
         failed_at: timestamp::parse(&letter.at).map(timestamp::format).unwrap_or_default(),
         attempts: queue.attempts(letter),
         blocks: 0,
+        limit: None,
         preview: Some(
             match (letter.received.payload.as_slice(), std::str::from_utf8(&letter.received.payload)) {
                 ([], _) => "Tombstone or empty value".to_owned(),

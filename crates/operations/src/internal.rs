@@ -1,7 +1,7 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
 pub use crate::{
-    compaction::objection,
+    compaction::{objection, reroute_objection},
     dead_letters::{
         index::{Entry, batches},
         owner,

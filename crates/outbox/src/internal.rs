@@ -3,6 +3,7 @@
 pub use crate::{
     admin::compaction::{Newest, RowTopics, newest_of_keys, superseded_topics, topics_of},
     admin::kafka_problems::{WaitingTopic, recent_kafka_problem, store_kafka_problem, waiting_topics},
+    admin::parked::reroute,
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
     connection::{connect_as, own_schema},

@@ -47,6 +47,7 @@ fn parse(Form(fields): Selection, dry_run: bool) -> Result<ActionRequest> {
     Ok(ActionRequest {
         action,
         targets: fields.iter().filter_map(target).collect(),
+        topic: field("topic").trim().to_owned(),
         reason: field("reason").to_owned(),
         dry_run,
     })
@@ -136,8 +137,13 @@ async fn on_group(console: App, visitor: &Visitor, kind: Kind, form: GroupForm) 
         form.ids.split_whitespace().take(count).map(|id| Target::new(kind, &form.source, id)).collect();
     let mut outcomes = Vec::new();
     for targets in targets.chunks(MAX_TARGETS) {
-        let request =
-            ActionRequest { action, targets: targets.to_vec(), reason: form.reason.clone(), dry_run: false };
+        let request = ActionRequest {
+            action,
+            targets: targets.to_vec(),
+            topic: String::new(),
+            reason: form.reason.clone(),
+            dry_run: false,
+        };
         outcomes.extend(perform(&console, visitor, &request).await?);
     }
     Ok(show_result(action, &outcomes))

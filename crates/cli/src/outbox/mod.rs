@@ -58,6 +58,9 @@ pub(crate) enum Command {
         decision: parked::Decision,
         #[command(flatten)]
         force: Force,
+        /// Send the rows to this topic instead of their own, for example after a misspelling.
+        #[arg(long, value_name = "TOPIC", conflicts_with = "all")]
+        to_topic: Option<String>,
     },
     /// Leave rows parked, but publish the later events of their aggregates.
     SkipHead(parked::Decision),
@@ -264,7 +267,12 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::List(args) => list::run(args).await,
         Command::Tail(filter) => list::tail(filter).await,
         Command::Parked { selector, json } => parked::list(&selector, json).await,
-        Command::Redrive { decision, force } => parked::decide(Action::Redrive, decision, Some(force)).await,
+        Command::Redrive { decision, force, to_topic: Some(topic) } => {
+            parked::reroute(decision, &topic, force).await
+        }
+        Command::Redrive { decision, force, .. } => {
+            parked::decide(Action::Redrive, decision, Some(force)).await
+        }
         Command::SkipHead(decision) => parked::decide(Action::SkipHead, decision, None).await,
         Command::Discard(decision) => parked::decide(Action::Discard, decision, None).await,
         Command::Explain { selector, outbox_id, json } => explain::run(&selector, outbox_id, json).await,

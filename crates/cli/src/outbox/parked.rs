@@ -7,6 +7,7 @@ use anyhow::Context;
 use clap::Args;
 use cli_common::output::{line, note, printable, table};
 use comfy_table::ContentArrangement;
+use operations::internal::reroute_objection;
 use serde_json::json;
 use tokio_postgres::Client;
 
@@ -96,6 +97,20 @@ pub(super) async fn decide(
             Err(::outbox::Error::NotParked(_)) if decision.all => {}
             decided => decided.with_context(|| format!("failed to {} row {id}", action.as_str()))?,
         }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn reroute(decision: Decision, topic: &str, force: Force) -> anyhow::Result<ExitCode> {
+    let Decision { selector, attribution, outbox_id: ids, dry_run, .. } = decision;
+    let mut client = selector.open().await?;
+    force
+        .check(async { Ok(reroute_objection(&client, &selector.kafka().await?, &ids, topic).await?) })
+        .await?;
+    for id in ids {
+        let row = ::outbox::internal::reroute(&mut client, topic, id, attribution.decider(), dry_run).await?;
+        let would = if dry_run { "would " } else { "" };
+        line(printable(&format!("{would}redrive row {id} of {} to {topic}", row.aggregate_id)));
     }
     Ok(ExitCode::SUCCESS)
 }

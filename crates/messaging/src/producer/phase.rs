@@ -110,6 +110,7 @@ impl Producer {
     /// record is therefore blamed only if no other record failed in its partition.
     pub(super) fn attribute_failures(
         &self,
+        records: &[Record<'_>],
         targets: &[Option<TopicPartition>],
         faults: &mut BTreeMap<usize, RefusedReason>,
     ) {
@@ -122,7 +123,11 @@ impl Producer {
         for (target, failed) in failed {
             match failed.as_slice() {
                 [(position, ProducerFailure::BadRecord(reason))] => {
-                    faults.insert(*position, RefusedReason::Rejected(reason.clone()));
+                    let bytes = records[*position].key.len() + records[*position].payload.len();
+                    faults.insert(
+                        *position,
+                        RefusedReason::Rejected(format!("{reason}; its key and value have {bytes} bytes")),
+                    );
                 }
                 [(_, ProducerFailure::BadRecord(why)), ..] => {
                     let topic = self.topics.name(target);

@@ -105,10 +105,46 @@ pub async fn decide(
     decider: Decider<'_>,
     dry_run: bool,
 ) -> Result<Parked, Error> {
+    apply(client, action, None, outbox_id, decider, dry_run).await
+}
+
+/// Redrives the row `outbox_id` to another topic. The audit trail records both topics.
+pub async fn reroute(
+    client: &mut Client,
+    topic: &str,
+    outbox_id: i64,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Parked, Error> {
+    if !events::topic::is_name(topic) {
+        return Err(Error::Invalid { field: "topic", rule: "be a valid Kafka topic name" });
+    }
+    apply(client, Action::Redrive, Some(topic), outbox_id, decider, dry_run).await
+}
+
+async fn apply(
+    client: &mut Client,
+    action: Action,
+    new_topic: Option<&str>,
+    outbox_id: i64,
+    decider: Decider<'_>,
+    dry_run: bool,
+) -> Result<Parked, Error> {
     let tx = database::session::begin(client).await?;
     tx.batch_execute("set local lock_timeout = '10s'").await?;
     let RejectedRow { summary, key, blocks_aggregate } =
         lock_and_read(&tx, outbox_id).await?.ok_or(Error::NotParked(outbox_id))?;
+    let mut why = decider.why.to_owned();
+    if let Some(topic) = new_topic {
+        if summary.topic == "(unmapped)" {
+            return Err(Error::Invalid {
+                field: "a row that was not mapped",
+                rule: "be mapped again instead",
+            });
+        }
+        tx.execute(include_str!("../../sql/reroute.sql"), &[&key.id, &key.created_at, &topic]).await?;
+        why = format!("sent to {topic} instead of {}: {why}", summary.topic);
+    }
     match action {
         Action::Redrive => {
             let unpark = "update outbox set parked_at = null, held = $3 where id = $1 and created_at = $2";
@@ -138,7 +174,7 @@ pub async fn decide(
     let increment_epoch = "update outbox_shard set epoch = epoch + 1
                             where shard = (select shard from outbox where id = $1 and created_at = $2)";
     tx.execute(increment_epoch, &[&key.id, &key.created_at]).await?;
-    record_decision(&tx, action.as_str(), Some(&summary), decider).await?;
+    record_decision(&tx, action.as_str(), Some(&summary), Decider { why: &why, ..decider }).await?;
     if dry_run {
         tx.rollback().await?
     } else {
