@@ -6,4 +6,5 @@ pub use crate::{
         index::{Entry, batches},
         owner,
     },
+    verify::inbox::{Comparison, compare_inbox},
 };

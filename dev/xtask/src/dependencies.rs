@@ -13,7 +13,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "cli",
         "auth brew-console cli-common database events lab messaging operations outbox proto runtime settings telemetry",
     ),
-    ("cli-common", "events messaging operations settings"),
+    ("cli-common", "events messaging operations settings telemetry"),
     ("credentials", "telemetry"),
     ("database", "credentials telemetry"),
     ("inbox", "database events telemetry"),

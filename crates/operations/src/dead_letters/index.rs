@@ -84,7 +84,7 @@ pub fn batches(mut entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
     })
 }
 
-pub(super) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<RangeReader> {
+pub(crate) async fn whole_topic(kafka: &KafkaOptions, topic: &str) -> Result<RangeReader> {
     let ranges = admin::offsets(kafka, topic, TIMEOUT).await?;
     let from: Offsets =
         (0..).zip(&ranges).map(|(partition, range)| (topic, partition, range.start)).collect();

@@ -8,6 +8,7 @@
 //! the second, the test inserts a conflicting inbox row and does not commit it, so the program's own inbox insert
 //! waits.
 
+mod handler;
 mod program;
 mod records;
 
@@ -21,6 +22,7 @@ use uuid::Uuid;
 
 use super::{Check, show};
 use crate::{interrupt::Interrupt, output::note};
+use handler::Handler;
 use program::Program;
 use records::{Event, Topic};
 
@@ -38,7 +40,7 @@ const BLOCKED_SESSIONS: &str =
 
 const WRONG_KEY: &str = "deduplicate on the header event-id, not on outbox-id";
 const WRONG_TRANSACTION: &str =
-    "accept the id and apply the event in one transaction, and commit the offset after it";
+    "accept the id and apply the event in one transaction, and commit the offset or answer after it";
 
 /// The arguments of `brewctl inbox selftest`.
 #[derive(clap::Args)]
@@ -61,16 +63,28 @@ pub struct Args {
     /// The consumer's name, which the command gets in CONSUMER_NAME. The default is a new name.
     #[arg(long)]
     consumer: Option<String>,
+    /// Test a handler for inbox-receiver at this URL. This needs no Kafka, and no command if the handler is running.
+    #[arg(long, value_name = "URL", conflicts_with = "topic")]
+    handler: Option<String>,
     /// Print JSON, for scripts.
     #[arg(long)]
     json: bool,
     /// The consumer to test, after `--`. It must run until it is killed.
-    #[arg(last = true, required = true)]
+    #[arg(last = true, required_unless_present = "handler")]
     command: Vec<String>,
 }
 
 /// Runs the checks. The exit code is 0 if all pass, and 1 otherwise.
 pub async fn run(args: &Args, kafka: &KafkaOptions) -> anyhow::Result<ExitCode> {
+    run_with(args, || Ok(kafka.clone())).await
+}
+
+/// Calls `kafka` only if the consumer has its own Kafka client.
+#[doc(hidden)]
+pub async fn run_with(
+    args: &Args,
+    kafka: impl FnOnce() -> anyhow::Result<KafkaOptions>,
+) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(args.payload.contains("{id}"), "--payload must contain {{id}}");
     let interrupt = Interrupt::listen()?;
     let client = operations::connect(&args.url).await.context("failed to connect to --url")?;
@@ -78,21 +92,31 @@ pub async fn run(args: &Args, kafka: &KafkaOptions) -> anyhow::Result<ExitCode> 
     let table: String = table.context("--table")?.try_get(0)?;
     let new_name = format!("selftest-{}", Uuid::new_v4().simple());
     let consumer = args.consumer.as_deref().unwrap_or(&new_name);
-    let topic =
-        Topic::create(kafka, args.topic.as_deref().unwrap_or(&new_name), consumer, &args.payload).await?;
-    let variables = [
-        ("DATABASE_URL", args.url.as_str()),
-        ("KAFKA_BROKERS", &kafka.brokers),
-        ("KAFKA_TOPIC", &topic.name),
-        ("CONSUMER_NAME", consumer),
-    ];
-    let mut test = Test { args, client, topic: &topic, program: Program::new(&args.command, &variables) };
-    let checks = interrupt.run_until_signal(test.run(&table)).await;
-    drop(test);
-    if args.topic.is_none() {
-        topic.delete().await?;
-    }
-    let checks = checks?;
+    let run = async |channel: Channel<'_>, variables: &[(&str, &str)]| {
+        let variables =
+            [&[("DATABASE_URL", args.url.as_str()), ("CONSUMER_NAME", consumer)], variables].concat();
+        let mut test = Test { args, client, channel, program: Program::new(&args.command, &variables) };
+        interrupt.run_until_signal(test.run(&table)).await
+    };
+    let checks = if let Some(url) = &args.handler {
+        let handler = Handler::new(url, &args.payload)?;
+        tokio::select! {
+            checks = run(Channel::Http(&handler), &[]) => checks?,
+            never = handler.post_all() => match never {},
+        }
+    } else {
+        let kafka = kafka()?;
+        let topic =
+            Topic::create(&kafka, args.topic.as_deref().unwrap_or(&new_name), consumer, &args.payload)
+                .await?;
+        let checks =
+            run(Channel::Kafka(&topic), &[("KAFKA_BROKERS", &kafka.brokers), ("KAFKA_TOPIC", &topic.name)])
+                .await;
+        if args.topic.is_none() {
+            topic.delete().await?;
+        }
+        checks?
+    };
     show(&checks, args.json)?;
     Ok(if checks.iter().all(Check::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -100,8 +124,24 @@ pub async fn run(args: &Args, kafka: &KafkaOptions) -> anyhow::Result<ExitCode> 
 struct Test<'a> {
     args: &'a Args,
     client: Client,
-    topic: &'a Topic,
+    channel: Channel<'a>,
     program: Program,
+}
+
+/// How the events reach the consumer.
+enum Channel<'a> {
+    Kafka(&'a Topic),
+    Http(&'a Handler),
+}
+
+impl Channel<'_> {
+    async fn send(&self, events: &[&Event]) -> anyhow::Result<()> {
+        match self {
+            Self::Kafka(topic) => topic.send(events).await?,
+            Self::Http(handler) => handler.send(events),
+        }
+        Ok(())
+    }
 }
 
 /// The reason why the program did not complete a step.
@@ -115,7 +155,7 @@ impl Test<'_> {
             .map(|(source, id)| Event::new(source, id));
         self.effects(&repeated).await?;
         self.program.start()?;
-        self.topic.send(&[&repeated, &repeated, &first, &second, &third, &repeated]).await?;
+        self.channel.send(&[&repeated, &repeated, &first, &second, &third, &repeated]).await?;
         if let Err(why) = self.catch_up(3).await? {
             return Ok(vec![Check::new("an event takes effect", Err(why))]);
         }
@@ -123,11 +163,14 @@ impl Test<'_> {
             self.once("equal outbox ids are different events", &[&first, &second, &third], WRONG_KEY).await?,
         ];
 
-        self.topic.send(&[&Event::unreadable("shop", 4)]).await?;
+        self.channel.send(&[&Event::unreadable("shop", 4)]).await?;
         let passed = self.catch_up(5).await?;
         let is_stalled = passed.is_err();
-        let dead_letters = self.topic.describe_dead_letters().await?;
-        checks.push(Check::new("an unreadable record is passed", passed.map(|()| dead_letters)));
+        let fate = match self.channel {
+            Channel::Kafka(topic) => Ok(topic.describe_dead_letters().await?),
+            Channel::Http(handler) => handler.describe_unreadable(),
+        };
+        checks.push(Check::new("an unreadable record is passed", passed.and(fate)));
         if is_stalled {
             return Ok(checks);
         }
@@ -136,6 +179,12 @@ impl Test<'_> {
         // Locking the inbox table instead would need privileges that the consumer's role may lack.
         let (inbox, [before_effect, before_inbox]) =
             (self.inbox_table(&repeated).await?, [10, 12].map(|id| Event::new("shop", id)));
+        let is_handler = matches!(self.channel, Channel::Http(_));
+        if is_handler && inbox.is_none() {
+            let fix = "call inbox_accept with the header ce-id, or inbox-receiver waits for every event";
+            checks.push(Check::new("the id is in the inbox", Err(fix.to_owned())));
+            return Ok(checks);
+        }
         let take_id = inbox.map(|inbox| {
             format!(
                 "insert into {inbox} (outbox_id, source, event_id, consumer)
@@ -146,7 +195,12 @@ impl Test<'_> {
         });
         let lock_table = Some(format!("lock table {table} in exclusive mode"));
         for (name, event, lock, wait) in [
-            ("a crash before the effect", before_effect, lock_table, AUTO_COMMIT_WAIT),
+            (
+                "a crash before the effect",
+                before_effect,
+                lock_table,
+                if is_handler { Duration::ZERO } else { AUTO_COMMIT_WAIT },
+            ),
             ("a crash before the inbox insert", before_inbox, take_id, Duration::ZERO),
         ] {
             let Some(lock) = lock else {
@@ -156,7 +210,7 @@ impl Test<'_> {
             note(format_args!("testing {name} ..."));
             let mut recovered = self.crash_during(&event, &lock, wait).await?;
             if recovered.is_ok() {
-                self.topic.send(&[&repeated]).await?;
+                self.channel.send(&[&repeated]).await?;
                 recovered = self.catch_up(event.outbox_id + 1).await?;
             }
             match recovered {
@@ -196,7 +250,7 @@ impl Test<'_> {
     /// Sends a new event with the outbox id `id`, and waits until it has taken effect.
     async fn catch_up(&mut self, id: i64) -> anyhow::Result<Result<(), Stalled>> {
         let last = Event::new("shop", id);
-        self.topic.send(&[&last]).await?;
+        self.channel.send(&[&last]).await?;
         self.wait_for("apply the next event", async |test| Ok(test.effects(&last).await? > 0)).await
     }
 
@@ -230,7 +284,7 @@ impl Test<'_> {
             .batch_execute(&lock)
             .await
             .context("failed to take the lock; the role needs UPDATE or DELETE on --table")?;
-        self.topic.send(&[event]).await?;
+        self.channel.send(&[event]).await?;
 
         let blocked = format!("select {BLOCKED_SESSIONS}");
         let is_blocked = async |test: &Self| Ok(!test.client.query(&blocked, &[&pid]).await?.is_empty());

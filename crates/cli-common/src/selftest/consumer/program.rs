@@ -26,6 +26,10 @@ impl Program {
     }
 
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
+        // Without a command, the self-test uses a handler that is already running.
+        if self.command.as_std().get_program().is_empty() {
+            return Ok(());
+        }
         let child = self.command.spawn().context("failed to start the consumer")?;
         let group = Pid::from_raw(child.id().context("the consumer has no process id")?.try_into()?);
         self.running = Some((child, group));

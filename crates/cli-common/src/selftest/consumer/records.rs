@@ -10,17 +10,18 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const KEY: &str = "selftest";
+pub(super) const KEY: &str = "selftest";
 const UNREADABLE: &[u8] = b"\xff\xfe{ not JSON";
 
+#[derive(Clone)]
 pub(super) struct Event {
     pub(super) id: Uuid,
     /// A UUID in the payload. The `--count` query uses it to count how often the event has taken effect. The marker
     /// differs from the event id, so that the consumer has to read the event id from the headers.
     pub(super) marker: Uuid,
-    source: &'static str,
+    pub(super) source: &'static str,
     pub(super) outbox_id: i64,
-    is_readable: bool,
+    pub(super) is_readable: bool,
 }
 
 impl Event {
@@ -31,6 +32,18 @@ impl Event {
     pub(super) fn unreadable(source: &'static str, outbox_id: i64) -> Self {
         Self { is_readable: false, ..Self::new(source, outbox_id) }
     }
+
+    pub(super) fn payload(&self, template: &str) -> Vec<u8> {
+        match self.is_readable {
+            true => template.replace("{id}", &self.marker.to_string()).into_bytes(),
+            false => UNREADABLE.to_vec(),
+        }
+    }
+}
+
+pub(super) fn event_type(payload: &str) -> String {
+    let fields: serde_json::Value = serde_json::from_str(payload).unwrap_or_default();
+    fields["type"].as_str().unwrap_or("unknown").to_owned()
 }
 
 pub(super) struct Topic {
@@ -65,19 +78,14 @@ impl Topic {
     }
 
     pub(super) async fn send(&self, events: &[&Event]) -> anyhow::Result<()> {
-        let payload = |event: &&Event| match event.is_readable {
-            true => self.payload.replace("{id}", &event.marker.to_string()).into_bytes(),
-            false => UNREADABLE.to_vec(),
-        };
-        let payloads: Vec<Vec<u8>> = events.iter().map(payload).collect();
-        let fields: serde_json::Value = serde_json::from_str(&self.payload).unwrap_or_default();
+        let payloads: Vec<Vec<u8>> = events.iter().map(|event| event.payload(&self.payload)).collect();
         let records = events.iter().zip(&payloads).map(|(event, payload)| {
             let headers = Headers::default()
                 .with(header::OUTBOX_ID, event.outbox_id.to_string())
                 .with(header::AGGREGATE_ID, KEY)
                 .with(header::OUTBOX_SOURCE, event.source)
                 .with(header::EVENT_ID, event.id.to_string())
-                .with(header::EVENT_TYPE, fields["type"].as_str().unwrap_or("unknown"))
+                .with(header::EVENT_TYPE, event_type(&self.payload))
                 .with(header::CONTENT_TYPE, header::JSON)
                 // Also set Debezium's `id` header and the CloudEvents headers. Brew can set `id` too, when it copies
                 // events from an application's own outbox table.

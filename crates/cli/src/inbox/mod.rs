@@ -1,5 +1,7 @@
 //! `brewctl inbox`: the commands for the authors of consumers.
 
+mod verify;
+
 use std::process::ExitCode;
 
 use cli_common::selftest::consumer;
@@ -20,8 +22,15 @@ pub(crate) enum Command {
         #[command(flatten)]
         args: consumer::Args,
     },
+    /// Find the events that a consumer group has passed, but that its inbox lacks, as after a restore.
+    ///
+    /// Exits with 1 if any are missing. With --rewind, the group reads them again.
+    Verify(verify::Args),
 }
 
-pub(crate) async fn run(Command::Selftest { target, args }: Command) -> anyhow::Result<ExitCode> {
-    consumer::run(&args, &target.kafka(false)?).await
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Selftest { target, args } => consumer::run_with(&args, || target.kafka(false)).await,
+        Command::Verify(args) => verify::run(args).await,
+    }
 }

@@ -1,0 +1,91 @@
+//! Posts the self-test's events to an HTTP handler. Unlike inbox-receiver, it posts every duplicate.
+
+use std::{collections::VecDeque, convert::Infallible, time::Duration};
+
+use anyhow::Context;
+use reqwest::{Client, RequestBuilder, Url, redirect::Policy};
+use tokio::{sync::watch, time::sleep};
+
+use super::records::{Event, KEY, event_type};
+use crate::output::note;
+
+const RETRY_WAIT: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Handler {
+    client: Client,
+    url: Url,
+    payload: String,
+    queue: watch::Sender<VecDeque<Event>>,
+    /// The status with which the handler answered the unreadable event.
+    unreadable_status: watch::Sender<u16>,
+}
+
+impl Handler {
+    pub(super) fn new(url: &str, payload: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            client: telemetry::proxy::client_for(url).redirect(Policy::none()).timeout(TIMEOUT).build()?,
+            url: url.parse().context("--handler must be a URL")?,
+            payload: payload.to_owned(),
+            queue: watch::Sender::default(),
+            unreadable_status: watch::Sender::default(),
+        })
+    }
+
+    pub(super) fn send(&self, events: &[&Event]) {
+        self.queue.send_modify(|queue| queue.extend(events.iter().copied().cloned()));
+    }
+
+    pub(super) fn describe_unreadable(&self) -> Result<String, String> {
+        match *self.unreadable_status.borrow() {
+            status @ (400 | 413 | 415 | 422) => Ok(format!("the answer {status} makes it a dead letter")),
+            status => {
+                Err(format!("answer 400 or 422 to an event that can never be applied, and not {status}"))
+            }
+        }
+    }
+
+    /// Posts the events in order. A readable event is repeated until the handler succeeds.
+    pub(super) async fn post_all(&self) -> Infallible {
+        let mut queue = self.queue.subscribe();
+        let mut last_failure = String::new();
+        loop {
+            let next = queue.borrow_and_update().front().cloned();
+            let Some(event) = next else {
+                let _never_closed = queue.changed().await;
+                continue;
+            };
+            let failure = match self.request(&event).send().await.map(|response| response.status()) {
+                Ok(status) if status.is_success() || !event.is_readable => {
+                    if !event.is_readable {
+                        self.unreadable_status.send_replace(status.as_u16());
+                    }
+                    self.queue.send_modify(|queue| _ = queue.pop_front());
+                    continue;
+                }
+                Ok(status) => format!("the handler answered {status}"),
+                Err(_) => "the handler does not answer".to_owned(),
+            };
+            if failure != last_failure {
+                note(format_args!("{failure}; retrying ..."));
+                last_failure = failure;
+            }
+            sleep(RETRY_WAIT).await;
+        }
+    }
+
+    fn request(&self, event: &Event) -> RequestBuilder {
+        let request = self
+            .client
+            .post(self.url.clone())
+            .header("ce-specversion", "1.0")
+            .header("ce-id", event.id.to_string())
+            .header("ce-source", event.source)
+            .header("ce-type", event_type(&self.payload))
+            .header("ce-subject", KEY)
+            .header("content-type", events::header::JSON)
+            .header("kafka-header-outbox-id", event.outbox_id)
+            .body(event.payload(&self.payload));
+        std::env::var("BREW__HANDLER__TOKEN").into_iter().fold(request, RequestBuilder::bearer_auth)
+    }
+}

@@ -1,0 +1,91 @@
+//! `brewctl inbox verify`, which compares a consumer group's offsets with its inbox.
+
+use std::{
+    collections::BTreeMap,
+    process::ExitCode,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use anyhow::{Context, ensure};
+use cli_common::output::{line, printable};
+use messaging::{Group, admin};
+use operations::{
+    Database,
+    dead_letters::{Subscription, TIMEOUT, consumed_topics},
+    internal::compare_inbox,
+    timestamp,
+};
+
+use crate::target::Target;
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    target: Target,
+    /// The consumer's name in the inbox.
+    #[arg(long)]
+    of: String,
+    /// The Kafka consumer group, if it has another name.
+    #[arg(long)]
+    group: Option<String>,
+    /// URL of the consumer's database.
+    #[arg(long, env = "DATABASE_URL", hide_env_values = true)]
+    url: String,
+    /// Only records from this time on: 2026-03-01T12:00:00Z, or an age. The inbox must not have pruned their ids.
+    #[arg(long, value_parser = timestamp::parse, default_value = "14d")]
+    since: SystemTime,
+    /// An event type that the consumer skips without calling inbox_accept. Can be repeated.
+    #[arg(long, value_name = "TYPE")]
+    ignore_type: Vec<String>,
+    /// Move the group's offsets back to the first missing events. Stop the consumer first.
+    #[arg(long)]
+    rewind: bool,
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let kafka = args.target.kafka(false)?;
+    let database = Database::at(&args.url).context("--url")?;
+    let client = database.open().await?;
+    let name = args.group.as_ref().unwrap_or(&args.of);
+    let all_topics = Vec::from_iter(admin::topics(&kafka, TIMEOUT).await?.into_keys());
+    let topics = consumed_topics(&kafka, name, &all_topics).await?;
+    ensure!(!topics.is_empty(), "the group {name} has committed no offsets; check --of and --group");
+    let group = Group::new(&kafka, name)?;
+    let committed = group.committed(&topics).await?;
+    let from = group.at_time(&topics, args.since.duration_since(UNIX_EPOCH)?.as_millis() as i64).await?;
+
+    let mut missing = BTreeMap::new();
+    for topic in topics {
+        let subscription = Subscription { database: database.clone(), topic, consumer: args.of.clone() };
+        let mut found = compare_inbox(&client, &kafka, &subscription, &from, &committed.offsets).await?;
+        found.missing.retain(|_, event_type| !args.ignore_type.contains(event_type));
+        line(format_args!(
+            "{}: {} applied, {} missing",
+            subscription.topic,
+            found.applied,
+            found.missing.len()
+        ));
+        let mut counts = BTreeMap::<&str, usize>::new();
+        found.missing.values().for_each(|event_type| *counts.entry(event_type).or_default() += 1);
+        counts
+            .iter()
+            .for_each(|(event_type, count)| line(printable(&format!("  {count} of the type {event_type}"))));
+        missing.append(&mut found.missing);
+    }
+    if missing.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    if !args.rewind {
+        line("\nTo apply the missing events, stop the consumer, and run this command again with --rewind.");
+        line(
+            "An event whose id was pruned would be applied twice, so keep --since within the inbox's retention.",
+        );
+        return Ok(ExitCode::FAILURE);
+    }
+    // The last offset for a partition replaces the earlier ones.
+    let firsts = missing.keys().rev().map(|place| (place.topic.as_str(), place.partition, place.offset));
+    let rewound = group.commit(committed.offsets.iter().chain(firsts).collect(), committed.metadata).await;
+    rewound.context("stop every member of the group, and wait for its session timeout")?;
+    line(format_args!("rewound {name}; start the consumer"));
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,107 @@
+//! Finds the events that a consumer group has passed, but that are neither in its inbox nor dead letters. A restore of
+//! the consumer's database leaves such events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use events::{Place, header};
+use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, Received};
+use tokio_postgres::{Client, types::Type};
+use uuid::Uuid;
+
+use crate::{
+    Error, Result,
+    dead_letters::{Subscription, index::whole_topic},
+};
+
+/// A consumer may store an event under any of its ids, and with or without its outbox id.
+const STORED: &str = "
+    select array(select number from unnest($2, $3, $4) as id (number, outbox_id, event_id)
+                  where exists (select from processed_outbox_ids
+                                 where (outbox_id, source, event_id, consumer) = (0, '', id.event_id, $1) offset 0)
+                     or exists (select from processed_outbox_ids
+                                 where (outbox_id, event_id, consumer) = (nullif(id.outbox_id, 0), id.event_id, $1)
+                                offset 0))";
+
+/// The result of [`compare_inbox`].
+#[derive(Default)]
+pub struct Comparison {
+    /// The number of records whose events are in the inbox.
+    pub applied: u64,
+    /// The event types of those records.
+    pub applied_types: BTreeSet<String>,
+    /// The type of each missing event, by its position.
+    pub missing: BTreeMap<Place, String>,
+}
+
+/// Compares the records between two sets of offsets with the inbox. A record without an id is not checked.
+pub async fn compare_inbox(
+    client: &Client,
+    kafka: &KafkaOptions,
+    subscription: &Subscription,
+    from: &Offsets,
+    to: &Offsets,
+) -> Result<Comparison> {
+    let mut found = Comparison::default();
+    let mut reader = RangeReader::new(kafka, &subscription.topic, from, to);
+    while let Some(mut records) = reader.next_batch().await? {
+        records.retain(|record| ids(record).next().is_some());
+        let stored = stored(client, &subscription.consumer, &records).await?;
+        for (number, record) in (0..).zip(&records) {
+            let event_type = record.header(header::EVENT_TYPE).or(record.header(header::CLOUDEVENTS_TYPE));
+            let event_type = format!("{:.200}", event_type.unwrap_or("unknown"));
+            if stored.contains(&number) {
+                found.applied += 1;
+                found.applied_types.insert(event_type);
+            } else {
+                found.missing.insert(record.place(), event_type);
+            }
+        }
+    }
+    if found.missing.is_empty() {
+        return Ok(found);
+    }
+    let mut dead_letters = match whole_topic(kafka, &subscription.dead_letter_topic()).await {
+        Err(Error::Kafka(messaging::Error::NoTopic(_))) => return Ok(found),
+        reader => reader?,
+    };
+    while let Some(records) = dead_letters.next_batch().await? {
+        for letter in records.into_iter().filter_map(DeadLetter::read) {
+            found.missing.remove(&letter.origin);
+        }
+    }
+    Ok(found)
+}
+
+fn ids(record: &Received) -> impl Iterator<Item = Uuid> {
+    let by_header = |name| inbox::envelope_by_event_id(name, |name| record.header(name), None).ok();
+    [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID]
+        .into_iter()
+        .filter_map(by_header)
+        .map(|event| event.event_id.0)
+}
+
+/// Returns the positions in `records` of the events that are in the inbox.
+async fn stored(client: &Client, consumer: &str, records: &[Received]) -> Result<Vec<i32>> {
+    let mut numbers = Vec::new();
+    let mut outbox_ids = Vec::new();
+    let mut event_ids = Vec::new();
+    for (number, record) in (0_i32..).zip(records) {
+        for id in ids(record) {
+            numbers.push(number);
+            outbox_ids.push(record.outbox_id());
+            event_ids.push(id);
+        }
+    }
+    let found = client
+        .query_typed_one(
+            STORED,
+            &[
+                (&consumer, Type::TEXT),
+                (&numbers, Type::INT4_ARRAY),
+                (&outbox_ids, Type::INT8_ARRAY),
+                (&event_ids, Type::UUID_ARRAY),
+            ],
+        )
+        .await?;
+    Ok(found.try_get(0)?)
+}
