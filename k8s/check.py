@@ -272,9 +272,7 @@ def chart() -> Iterator[str]:
         yield "only the migration Job may mount migrationSecret"
     if "Job test-migration" in map(name_of, objects):
         yield "the hook would delete a parent chart's Job named RELEASE-migration"
-    rules = [rule for one in of_kind(objects, "PrometheusRule") for rule in one["spec"]["groups"][0]["rules"]]
-    if not rules or any('pod=~"test-publisher-.*"' not in rule["expr"] or "}{" in rule["expr"] for rule in rules):
-        yield "every alert must have one selector, for the release's pods"
+    yield from chart_alerts(objects)
     for mistake, named in [
         ("kafka.brokers=", "brokers"),
         ("replica=3", "replica"),
@@ -287,6 +285,31 @@ def chart() -> Iterator[str]:
             yield f"{mistake} is not refused with a message that names {named}"
     if subprocess.run([CHART.parent / "package_test.sh"], cwd=ROOT, check=False).returncode:
         yield "package_test.sh failed"
+
+
+def chart_alerts(objects: list[Yaml]) -> Iterator[str]:
+    found = of_kind(objects, "PrometheusRule")
+    if not found:
+        yield "there are no alerts"
+    for one in found:
+        rules = one["spec"]["groups"][0]["rules"]
+        selector = f'pod=~"{one["metadata"]["name"]}-.*"'
+        if not rules or any(selector not in rule["expr"] or "}{" in rule["expr"] for rule in rules):
+            yield "every alert must have one selector, for the release's pods"
+
+
+def chart_receiver() -> Iterator[str]:
+    """Checks that a receiver gets its own database, and none of the publisher's secrets and settings."""
+    values = [f"receivers.loyalty.{value}" for value in ("topics={a,b}", "url=http://loyalty/events", "secret=points")]
+    rendered = helm_template(*OPTIONAL_VALUES, *values, "env.BREW__RELAY__BATCH_SIZE=10")
+    if rendered.returncode:
+        yield rendered.stderr
+    objects = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    yield from (text for rule in (schema, restricted, services, chart_alerts) for text in rule(objects))
+    pod = str([spec for name, _, spec in pods(objects) if name == "Deployment test-rcv-loyalty"])
+    wanted = ("/inbox-receiver:", "--topic=a,b", "/etc/brew/points/url", "BREW__KAFKA__MAX_MESSAGE_BYTES")
+    yield from (f"the receiver lacks {text}" for text in wanted if text not in pod)
+    yield from (f"the receiver has {text}" for text in ("/etc/brew/database", "BREW__RELAY") if text in pod)
 
 
 def chart_overrides() -> Iterator[str]:
@@ -339,7 +362,7 @@ def main() -> int:
         print(f"{overlay}: {len(objects)} objects, {len(found)} problem(s)")
     complaints += [f"without Strimzi: {text}" for text in production_rules.external_kafka()]
     complaints += [*production_rules.marks(), *production_rules.checklist()]
-    complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides(), *chart_connector())]
+    complaints += [f"Helm chart: {text}" for text in (*chart(), *chart_overrides(), *chart_connector(), *chart_receiver())]
     for text in complaints:
         print(text, file=sys.stderr)
     return 1 if complaints else 0

@@ -399,3 +399,59 @@ tests:
             exp_annotations:
               summary: 'ratings cannot deliver the events of some keys: no_proof'
               runbook: docs/operations/runbook.md#keysarestuck
+  - name: the console sees new dead letters
+    interval: 1m
+    input_series:
+      - series: 'brew_group_dead_letters{group="ratings"}'
+        values: '0x4 100x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: DeadLetters, exp_alerts: []}
+      - eval_time: 10m
+        alertname: DeadLetters
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: ratings}
+            exp_annotations:
+              summary: 'ratings has dead-lettered records in the last 15 minutes'
+              runbook: docs/operations/runbook.md#deadletters
+  - name: the console sees a lag
+    interval: 1m
+    input_series:
+      - series: 'brew_group_lag_records{group="ratings", topic="orders"}'
+        values: '0x4 20000x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ConsumerIsBehind, exp_alerts: []}
+      - eval_time: 12m
+        alertname: ConsumerIsBehind
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: ratings, topic: orders}
+            exp_annotations:
+              summary: 'ratings is 20000 records behind in orders'
+              runbook: docs/operations/runbook.md#consumerisbehind
+  - name: consumer is stopped
+    interval: 1m
+    input_series:
+      - series: 'brew_group_stopped{group="ratings"}'
+        values: '0x4 100x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ConsumerIsStopped, exp_alerts: []}
+      - eval_time: 10m
+        alertname: ConsumerIsStopped
+        exp_alerts:
+          - exp_labels: {severity: page, group: ratings}
+            exp_annotations:
+              summary: 'ratings does not consume its waiting records'
+              runbook: docs/operations/runbook.md#consumerisstopped
+  - name: inbox lacks events
+    interval: 1m
+    input_series:
+      - series: 'brew_group_missing_events{group="ratings"}'
+        values: '0x4 100x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: InboxLacksEvents, exp_alerts: []}
+      - eval_time: 10m
+        alertname: InboxLacksEvents
+        exp_alerts:
+          - exp_labels: {severity: page, group: ratings}
+            exp_annotations:
+              summary: 'ratings has passed events that its inbox lacks'
+              runbook: docs/operations/runbook.md#inboxlacksevents

@@ -64,7 +64,7 @@ pub(crate) async fn list_failures(console: &Console, pool: &mut Pool, only: &str
         .filter(|outbox| outbox.name == only || outbox.backlog.is_err() || outbox.failed_rows() > 0)
         .collect();
     for outbox in failing.iter().take(MAX_OUTBOXES) {
-        let database = console.options.databases.select(Some(&outbox.name), "source")?;
+        let database = console.monitor.databases().select(Some(&outbox.name), "source")?;
         let read = match &outbox.backlog {
             Ok(_) => panel("Postgres", failures::of_outbox(pool, &database, MAX_FAILURES)).await,
             Err(problem) => Err(problem.clone()),
@@ -102,7 +102,7 @@ pub(crate) async fn perform(
     request: &ActionRequest,
 ) -> Result<Vec<Outcome>> {
     let ActionRequest { action, targets, topic, reason, dry_run } = request;
-    let databases = &console.options.databases;
+    let databases = &console.monitor.databases();
     let kafka = &console.options.kafka;
     let decider = decider(visitor, if *dry_run { "dry run" } else { reason })?;
     let exclusive = console.action.lock().await;

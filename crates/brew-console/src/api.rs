@@ -65,7 +65,7 @@ pub(crate) async fn list_outboxes(console: App) -> Json<Vec<Outbox>> {
     };
     Json(match console.monitor.outboxes.get().await {
         Ok(outboxes) => outboxes.iter().map(describe).collect(),
-        Err(problem) => console.options.databases.all().iter().map(|one| unread(one, &problem)).collect(),
+        Err(problem) => console.monitor.databases().all().iter().map(|one| unread(one, &problem)).collect(),
     })
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn list_events(
     console: App,
     Query(query): Query<list::Query>,
 ) -> problem::Result<Json<list::Page>> {
-    Ok(Json(list::list(&mut Pool::default(), &console.options.databases, &query).await?))
+    Ok(Json(list::list(&mut Pool::default(), &console.monitor.databases(), &query).await?))
 }
 
 /// List parked rows, retrying rows and dead letters. Only operators may call this endpoint.

@@ -5,8 +5,8 @@
 //!
 //! `monitor` samples the outboxes and consumers in the background, and `checks` runs the slower checks on request.
 //!
-//! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `shop`, `pages`, `crash_lab`,
-//! `actions`, `state`, `checks`, `monitor`, `options`, `access`, `problem`, `error`.
+//! A module imports only from modules later in this list: `routes`, `middleware`, `api`, `metrics`, `shop`, `pages`,
+//! `crash_lab`, `actions`, `state`, `checks`, `monitor`, `options`, `access`, `problem`, `error`.
 
 mod access;
 mod actions;
@@ -15,6 +15,7 @@ mod checks;
 #[cfg(feature = "lab")]
 mod crash_lab;
 mod error;
+mod metrics;
 mod middleware;
 mod monitor;
 mod options;
@@ -28,7 +29,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use auth::Quota;
 use axum_server::{Handle, tls_rustls::RustlsConfig};
-use tokio::{net::TcpListener, sync::Semaphore};
+use operations::Databases;
+use tokio::{
+    net::TcpListener,
+    sync::{Semaphore, watch},
+};
 use tokio_util::sync::CancellationToken;
 
 pub use access::Access;
@@ -59,10 +64,23 @@ pub async fn serve_with_config(
     listener: TcpListener,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
+    let databases = options.databases.clone();
+    serve_changing(options, watch::channel(Arc::new(databases)).1, publisher_config, listener, shutdown).await
+}
+
+/// `databases` replaces `options.databases`, so that the console follows tenants that come and go.
+#[doc(hidden)]
+pub async fn serve_changing(
+    options: Options,
+    databases: watch::Receiver<Arc<Databases>>,
+    publisher_config: Option<PathBuf>,
+    listener: TcpListener,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
     options.access.validate()?;
     let tls = options.access.guard.tls().map(RustlsConfig::from_config);
     let console = Arc::new(state::Console {
-        monitor: Default::default(),
+        monitor: monitor::Monitor::new(databases),
         checks: Default::default(),
         live_pool: Default::default(),
         options,

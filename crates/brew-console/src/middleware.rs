@@ -52,8 +52,10 @@ pub(crate) async fn admit(
     }
     let authority =
         request.uri().authority().cloned().or_else(|| access::header(headers, "host")?.parse().ok());
+    // Prometheus also sends a pod's address. A page on another host name has no token, so it still cannot read this.
+    let is_scrape = request.uri().path() == "/metrics" && access.needs_token();
     let authority = authority
-        .filter(|authority| access.allows(authority))
+        .filter(|authority| is_scrape || access.allows(authority))
         .ok_or_else(|| forbidden("this host name is not in --allowed-host"))?;
     if is_write && is_cross_site(headers, &authority) {
         return Err(forbidden("another site cannot send changes to the console"));

@@ -11,7 +11,7 @@ use axum::{
 };
 
 use crate::{
-    api,
+    api, metrics,
     middleware::{
         self,
         Audience::{self, Anyone, Customers, Operators},
@@ -49,6 +49,7 @@ fn routes() -> Vec<Route> {
         get("/lab", Operators, pages::lab::page),
         #[cfg(feature = "lab")]
         post("/lab/{step}", Operators, pages::lab::run),
+        get("/metrics", Operators, metrics::page),
         get("/api/v1/outboxes", Operators, api::list_outboxes),
         get("/api/v1/events", Operators, api::list_events),
         get("/api/v1/failures", Operators, api::list_failures),

@@ -1,13 +1,19 @@
 //! `brewctl console`, which serves the web console and the HTTP API.
 
-use std::{net::SocketAddr, process::ExitCode, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use brew_console::{Access, Options};
 use cli_common::{login::Login, output::note};
+use operations::Databases;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use crate::outbox::PipelineSelector;
 
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
@@ -91,9 +97,27 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         .await
         .with_context(|| format!("cannot listen on {} (--listen)", args.listen))?;
     note(format_args!("the console is at {scheme}://{}", listener.local_addr()?));
-    let (config, shutdown) =
-        (args.selector.outboxes.target.config, runtime::shutdown_within(true, SHUTDOWN_GRACE)?);
-    brew_console::serve_with_config(options, config, listener, shutdown).await?;
+    let config = args.selector.outboxes.target.config.clone();
+    let shutdown = runtime::shutdown_within(true, SHUTDOWN_GRACE)?;
+    let databases = watch::Sender::new(Arc::new(options.databases.clone()));
+    let is_shop = options.databases.is_shop();
+    tokio::select! {
+        served = brew_console::serve_changing(options, databases.subscribe(), config, listener, shutdown) => served?,
+        never = follow_tenants(&args.selector, &databases), if !is_shop => match never {},
+    }
     tokio::task::spawn_blocking(|| telemetry.finish()).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// After an error, the known databases stay, and the console reports them as unreachable.
+async fn follow_tenants(
+    selector: &PipelineSelector,
+    databases: &watch::Sender<Arc<Databases>>,
+) -> Infallible {
+    loop {
+        sleep(DISCOVERY_INTERVAL).await;
+        if let Ok(Ok(found @ Databases::Own(_))) = timeout(DISCOVERY_INTERVAL, selector.all()).await {
+            databases.send_replace(Arc::new(found));
+        }
+    }
 }

@@ -51,6 +51,7 @@ impl Database {
 }
 
 /// All databases of one application, which is either the coffee shop or the user's own.
+#[derive(Clone)]
 pub enum Databases {
     /// The coffee shop's databases, each named after its service.
     Shop(Vec<Database>),

@@ -246,6 +246,36 @@ pub const CONSUMER_STUCK: Metric = gauge(
     "Keys for which inbox-receiver cannot deliver the next event.",
     &["group", "reason"],
 );
+/// Records that a consumer group has not committed.
+pub const GROUP_LAG: Metric = gauge(
+    "brew_group_lag_records",
+    "Records that a consumer group has not committed. Exported by the console.",
+    &["group", "topic"],
+);
+/// Members of a consumer group, or 0 during a rebalance.
+pub const GROUP_MEMBERS: Metric = gauge(
+    "brew_group_members",
+    "Members of a consumer group, or 0 during a rebalance. Exported by the console.",
+    &["group"],
+);
+/// 1 while records wait and the group does not advance.
+pub const GROUP_STOPPED: Metric = gauge(
+    "brew_group_stopped",
+    "1 while records wait and the group does not advance. Exported by the console.",
+    &["group"],
+);
+/// Dead letters that have not been redriven or discarded.
+pub const GROUP_DEAD_LETTERS: Metric = gauge(
+    "brew_group_dead_letters",
+    "Dead letters that have not been redriven or discarded. Exported by the console.",
+    &["group"],
+);
+/// Recent events that a group has passed and its inbox lacks.
+pub const GROUP_MISSING: Metric = gauge(
+    "brew_group_missing_events",
+    "Recent events that a group has passed and its inbox lacks. Exported by the console.",
+    &["group"],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -262,6 +292,11 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         CERTIFICATE_EXPIRY,
         KAFKA_THROTTLED,
         CONSUMER_STUCK,
+        GROUP_LAG,
+        GROUP_MEMBERS,
+        GROUP_STOPPED,
+        GROUP_DEAD_LETTERS,
+        GROUP_MISSING,
     ])
 }
 

@@ -58,7 +58,7 @@ groups:
   - name: consumers
     rules:
       - alert: ConsumerIsBehind
-        expr: sum by (group, topic) (brew_consumer_lag_records) > 10000
+        expr: sum by (group, topic) (brew_consumer_lag_records) > 10000 or max by (group, topic) (brew_group_lag_records) > 10000
         for: 5m
         labels:
           severity: ticket
@@ -81,8 +81,27 @@ groups:
         annotations:
           summary: '{{ $labels.group }} cannot deliver the events of some keys: {{ $labels.reason }}'
           runbook: docs/operations/runbook.md#keysarestuck
+      - alert: ConsumerIsStopped
+        expr: max by (group) (brew_group_stopped) > 0
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: '{{ $labels.group }} does not consume its waiting records'
+          runbook: docs/operations/runbook.md#consumerisstopped
+      - alert: InboxLacksEvents
+        expr: max by (group) (brew_group_missing_events) > 0
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: '{{ $labels.group }} has passed events that its inbox lacks'
+          runbook: docs/operations/runbook.md#inboxlacksevents
       - alert: DeadLetters
-        expr: sum by (group) (increase(brew_consumer_dead_letters_total[15m])) > 0
+        expr: >-
+          sum by (group) (increase(brew_consumer_dead_letters_total[15m])) > 0
+          or max by (group) (brew_group_dead_letters) > 0
+          unless max by (group) (brew_group_dead_letters) <= max by (group) (brew_group_dead_letters offset 15m)
         labels:
           severity: ticket
         annotations:

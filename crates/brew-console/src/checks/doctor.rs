@@ -52,7 +52,7 @@ pub(super) async fn run(
         command.env("BREW__KAFKA__BROKERS", &options.kafka.brokers);
         // An outbox's name can be invalid as a source's name, so the sources are numbered.
         for outbox in monitor.outboxes.get().await?.iter() {
-            let url = options.databases.select(Some(&outbox.name), "outbox")?.url;
+            let url = monitor.databases().select(Some(&outbox.name), "outbox")?.url;
             command.env(format!("BREW__SOURCES__S{}__URL", names.len()), url);
             names.push(outbox.name.clone());
         }

@@ -2,18 +2,25 @@
 //! consumer's metrics endpoint.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures::future::join_all;
-use messaging::{Group, admin};
-use operations::dead_letters::{Discovery, Subscription, consumed_topics, discover, topics};
-use telemetry::catalogue::CONSUMER_EVENTS;
+use messaging::{Group, KafkaOptions, admin};
+use operations::{
+    Databases,
+    dead_letters::{Discovery, consumed_topics, discover, topics},
+    internal::owner,
+};
 use url::Url;
 
-use super::{FailureList, History, dead_letters};
+use super::{
+    FailureList, Outbox, dead_letters,
+    group::{Consumer, Watched, unix_ms_ago},
+    scrape::{events, scrape},
+};
 use crate::{
     options::Options,
     problem::{PANEL_TIMEOUT, Problem, Result, panel, panel_within},
@@ -21,12 +28,13 @@ use crate::{
 
 /// The list of consumers is refreshed after `DISCOVERY_PAUSE_FACTOR` times the duration of the last refresh, within
 /// these limits.
-const DISCOVERY_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(300));
+const DISCOVERY_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(40));
 const DISCOVERY_PAUSE_FACTOR: u32 = 100;
 /// Each database adds this much to the timeout, because its inbox is searched for consumers.
 const TIMEOUT_PER_DATABASE: Duration = Duration::from_millis(200);
-/// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// The dead letters of a consumer without a known inbox are reported for this long. Only its inbox shows whether they
+/// are resolved.
+const NEW_FOR: Duration = Duration::from_secs(3600);
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -34,60 +42,56 @@ pub(crate) struct Consumers {
     pub(crate) all: Vec<Consumer>,
     /// One list for each dead letter topic that could be read.
     pub(crate) dead_letters: Vec<Arc<FailureList>>,
+    /// The number of new dead letters of each consumer that has no known inbox, and reads a topic of the outboxes.
+    pub(crate) newcomers: BTreeMap<String, usize>,
     pub(crate) problems: Vec<Problem>,
-}
-
-#[derive(Clone, Default)]
-pub(crate) struct Consumer {
-    pub(crate) name: String,
-    pub(crate) topics: Vec<String>,
-    /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the Kafka
-    /// consumer group called `name` has committed no offset.
-    pub(crate) lag: Option<i64>,
-    pub(crate) lag_history: History,
-    /// Whether records are waiting, and the consumer is either stuck or not running.
-    pub(crate) is_stopped: bool,
-    /// `None` if the consumer has no dead letter topic, or if one could not be read.
-    pub(crate) dead_letters: Option<usize>,
-    pub(crate) applied: Option<i64>,
-    pub(crate) skipped: Option<i64>,
 }
 
 #[derive(Default)]
 pub(super) struct Reader {
     consumers: BTreeMap<String, Watched>,
+    newcomers: BTreeMap<String, usize>,
     next_discovery: Option<Instant>,
     dead_letters: dead_letters::Reader,
     admin_ports: Vec<(Url, reqwest::Client)>,
 }
 
-struct Watched {
-    consumer: Consumer,
-    subscriptions: Vec<Subscription>,
-    group: Group,
-    /// For each partition with unread records, the committed offset and when it was first seen.
-    waiting: BTreeMap<(String, i32), (i64, Instant)>,
-}
-
 impl Reader {
-    pub(super) async fn read(&mut self, options: &Options) -> Consumers {
-        let limit = PANEL_TIMEOUT + TIMEOUT_PER_DATABASE * options.databases.all().len() as u32;
-        let mut found =
-            match panel_within(limit, "the consumer groups in Kafka", self.read_lags(options)).await {
-                Ok(problems) => Consumers { problems, ..Consumers::default() },
-                Err(problem) => {
-                    self.consumers.values_mut().for_each(|watched| watched.consumer.lag_history.record(None));
-                    return Consumers { problems: vec![problem], ..Consumers::default() };
-                }
-            };
+    pub(super) async fn read(
+        &mut self,
+        options: &Options,
+        databases: &Databases,
+        outboxes: &[Outbox],
+    ) -> Consumers {
+        let limit = PANEL_TIMEOUT + TIMEOUT_PER_DATABASE * databases.all().len() as u32;
+        let mut found = match panel_within(
+            limit,
+            "the consumer groups in Kafka",
+            self.read_lags(options, databases, outboxes),
+        )
+        .await
+        {
+            Ok(problems) => Consumers { problems, newcomers: self.newcomers.clone(), ..Consumers::default() },
+            Err(problem) => {
+                self.consumers.values_mut().for_each(|watched| watched.consumer.lag_history.record(None));
+                return Consumers { problems: vec![problem], ..Consumers::default() };
+            }
+        };
         let mut metrics = String::new();
         for scraped in join_all(self.admin_ports.iter().map(scrape)).await {
             match scraped {
-                Ok(text) => metrics += &text,
+                Ok(text) => metrics += &(text + "\n"),
                 Err(problem) => found.problems.push(problem),
             }
         }
-        for Watched { consumer, subscriptions, group, .. } in self.consumers.values_mut() {
+        for Watched { consumer, subscriptions, inboxes, group, losses, .. } in self.consumers.values_mut() {
+            // With several inboxes, an event can be in any of them.
+            if let [inbox] = inboxes.as_slice() {
+                let subject = format!("the inbox of {}", consumer.name);
+                found.problems.extend(
+                    panel(&subject, losses.check(consumer, inbox, group, &options.kafka)).await.err(),
+                );
+            }
             consumer.lag_history.record(consumer.lag.map(|lag| lag as f64));
             consumer.applied = events(&metrics, &consumer.name, "inserted");
             consumer.skipped = events(&metrics, &consumer.name, "skipped").or(consumer.applied.map(|_| 0));
@@ -111,70 +115,58 @@ impl Reader {
     }
 
     /// Returns the reasons why the list of consumers is incomplete.
-    async fn read_lags(&mut self, options: &Options) -> Result<Vec<Problem>> {
+    async fn read_lags(
+        &mut self,
+        options: &Options,
+        databases: &Databases,
+        outboxes: &[Outbox],
+    ) -> Result<Vec<Problem>> {
         let (began, (shortest, longest), mut problems) = (Instant::now(), DISCOVERY_INTERVAL, Vec::new());
         if self.next_discovery.is_none_or(|due| due <= began) {
-            problems = self.discover(options).await?;
+            problems = self.discover(options, databases, outboxes).await?;
             let pause = (began.elapsed() * DISCOVERY_PAUSE_FACTOR).clamp(shortest, longest);
             // An incomplete discovery is repeated in the next sample, so its problems stay visible until they end.
             self.next_discovery = problems.is_empty().then_some(began + pause);
         }
-        for Watched { consumer, group, waiting, .. } in self.consumers.values_mut() {
-            let topics = &consumer.topics;
-            let (starts, committed, ends) =
-                tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
-            let lags = ends.zip(&starts.zip(&committed.offsets, i64::max), |end, next| (end - next).max(0));
-            let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
-            let is_known =
-                lag == 0 && !topics.is_empty() || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
-            consumer.lag = is_known.then_some(lag);
-            let before = std::mem::take(waiting);
-            // A lag of 1 is ignored, because a transaction marker at the end of a partition causes it too.
-            for (topic, partition, _) in lags.iter().filter(|(_, _, lag)| is_known && *lag > 1) {
-                let (key, offset) = ((topic.to_owned(), partition), committed.offsets.get(topic, partition));
-                let since =
-                    before.get(&key).filter(|(known, _)| *known == offset).map_or(began, |(_, since)| *since);
-                waiting.insert(key, (offset, since));
-            }
-            let longest_wait = waiting.values().map(|(_, since)| began - *since).max().unwrap_or_default();
-            consumer.is_stopped = longest_wait >= STUCK_AFTER
-                || !longest_wait.is_zero() && !group.is_stable(&consumer.name).await?;
+        for watched in self.consumers.values_mut() {
+            watched.read_lag(&options.kafka).await?;
         }
         Ok(problems)
     }
 
-    async fn discover(&mut self, options: &Options) -> Result<Vec<Problem>> {
-        let Discovery { subscriptions, inboxes: mut others, errors, .. } =
-            discover(&options.databases, &topics(&options.kafka).await?).await;
-        let mut by_name = BTreeMap::<_, (Vec<String>, Vec<Subscription>)>::new();
-        for one in subscriptions {
-            let (topics, subscriptions) = by_name.entry(one.consumer.clone()).or_default();
-            topics.push(one.topic.clone());
-            subscriptions.push(one);
-        }
-        // The loop above finds only consumers that have a dead letter topic. Find the other consumers in the inbox
-        // tables, and infer their topics from their committed offsets.
-        others.retain(|(_, name)| !by_name.contains_key(name));
-        if !others.is_empty() {
-            let topics: Vec<String> =
-                admin::topics(&options.kafka, TOPICS_TIMEOUT).await?.into_keys().collect();
-            for (_, name) in others {
-                let consumed = consumed_topics(&options.kafka, &name, &topics).await?;
-                by_name.insert(name, (consumed, Vec::new()));
-            }
-        }
-        let mut known = std::mem::take(&mut self.consumers);
-        for (name, (topics, subscriptions)) in by_name {
-            let (consumer, group, waiting) = match known.remove(&name) {
-                Some(Watched { consumer, group, waiting, .. }) => (consumer, group, waiting),
-                None => (Consumer::default(), Group::new(&options.kafka, &name)?, BTreeMap::new()),
-            };
-            let consumer = Consumer { name: name.clone(), topics, ..consumer };
-            self.consumers.insert(name, Watched { consumer, subscriptions, group, waiting });
-        }
+    async fn discover(
+        &mut self,
+        options: &Options,
+        databases: &Databases,
+        outboxes: &[Outbox],
+    ) -> Result<Vec<Problem>> {
+        let kafka = &options.kafka;
+        let mut unowned = topics(kafka).await?;
+        let Discovery { subscriptions, inboxes, errors, .. } = discover(databases, &unowned).await;
+        unowned.retain(|topic| subscriptions.iter().all(|one| one.dead_letter_topic() != *topic));
+        self.newcomers = newcomers(kafka, unowned, outboxes).await?;
+        let names: BTreeSet<&String> = subscriptions
+            .iter()
+            .map(|one| &one.consumer)
+            .chain(inboxes.iter().map(|(_, name)| name))
+            .collect();
         // A consumer that was not found again may be in a database that is down. Its lag is still known from Kafka.
-        if !errors.is_empty() {
-            self.consumers.append(&mut known);
+        self.consumers.retain(|name, _| !errors.is_empty() || names.contains(name));
+        for name in names {
+            let watched = match self.consumers.entry(name.clone()) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(Watched::new(name, kafka)?),
+            };
+            watched.subscriptions =
+                subscriptions.iter().filter(|one| one.consumer == *name).cloned().collect();
+            watched.inboxes =
+                inboxes.iter().filter(|(_, owner)| owner == name).map(|(inbox, _)| inbox.clone()).collect();
+            watched.consumer.topics = watched.subscriptions.iter().map(|one| one.topic.clone()).collect();
+            // Only its committed offsets show the topics of a consumer without a dead letter topic.
+            if watched.subscriptions.is_empty() {
+                let all = Vec::from_iter(admin::topics(kafka, TOPICS_TIMEOUT).await?.into_keys());
+                watched.consumer.topics = consumed_topics(kafka, name, &all).await?;
+            }
         }
         for url in &options.metrics[self.admin_ports.len()..] {
             let builder = telemetry::proxy::client_for(url.as_str());
@@ -191,18 +183,28 @@ impl Reader {
     }
 }
 
-async fn scrape((url, client): &(Url, reqwest::Client)) -> Result<String> {
-    let get = async { client.get(url.clone()).send().await?.error_for_status()?.text().await };
-    let source = format!("the metrics at {}", url.origin().ascii_serialization());
-    panel(&source, async { get.await.map_err(|error| Problem::unavailable(error.without_url())) }).await
-}
-
-/// Returns how many events consumer group `group` has handled with `outcome`, by summing the matching `CONSUMER_EVENTS`
-/// samples. `metrics` is in the Prometheus text format.
-fn events(metrics: &str, group: &str, outcome: &str) -> Option<i64> {
-    let labels = [format!("group=\"{group}\""), format!("outcome=\"{outcome}\"")];
-    let samples = metrics.lines().filter(|line| {
-        line.starts_with(CONSUMER_EVENTS.name) && labels.iter().all(|label| line.contains(label))
-    });
-    samples.filter_map(|line| line.rsplit(' ').next()?.parse::<i64>().ok()).reduce(|sum, value| sum + value)
+/// A consumer that has dead-lettered all its events so far has no row in any inbox.
+async fn newcomers(
+    kafka: &KafkaOptions,
+    mut unowned: Vec<String>,
+    outboxes: &[Outbox],
+) -> Result<BTreeMap<String, usize>> {
+    let published: BTreeSet<_> =
+        outboxes.iter().flat_map(|outbox| &outbox.backlog).flat_map(|one| &one.topics).collect();
+    unowned.retain(|name| published.iter().any(|topic| name.starts_with(*topic)));
+    let mut found = BTreeMap::new();
+    for name in &unowned {
+        let client = Group::new(kafka, "brew-reader")?;
+        let topics = std::slice::from_ref(name);
+        let first_new = client.at_time(topics, unix_ms_ago(NEW_FOR)).await?;
+        let new = client.ends(topics).await?.zip(&first_new, |end, first| (end - first).max(0));
+        let count: i64 = new.iter().map(|(_, _, count)| count).sum();
+        if count > 0
+            && let Some(consumer) = owner(kafka, name).await?
+            && published.iter().any(|topic| ::events::topic::dead_letter(topic, &consumer) == *name)
+        {
+            *found.entry(consumer).or_default() += count as usize;
+        }
+    }
+    Ok(found)
 }

@@ -4,13 +4,17 @@
 
 mod consumers;
 mod dead_letters;
+mod group;
 mod history;
+mod losses;
 mod outboxes;
 mod sampled;
+mod scrape;
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use operations::Databases;
+use tokio::{sync::watch, time::Instant};
 
 use crate::{options::Options, problem::Problem};
 pub(crate) use consumers::Consumers;
@@ -34,8 +38,8 @@ pub(crate) fn pause_after(began: Instant, longest: Duration) -> Duration {
     (began.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, longest)
 }
 
-#[derive(Default)]
 pub(crate) struct Monitor {
+    databases: watch::Receiver<Arc<Databases>>,
     pub(crate) outboxes: Sampled<Vec<Outbox>>,
     pub(crate) consumers: Sampled<Consumers>,
 }
@@ -56,19 +60,28 @@ pub(crate) struct Concern {
 }
 
 impl Monitor {
+    pub(crate) fn new(databases: watch::Receiver<Arc<Databases>>) -> Self {
+        Self { databases, outboxes: Sampled::default(), consumers: Sampled::default() }
+    }
+
+    pub(crate) fn databases(&self) -> Arc<Databases> {
+        Arc::clone(&self.databases.borrow())
+    }
+
     pub(crate) async fn run(&self, options: &Options) -> Infallible {
-        let databases = options.databases.all();
-        let longest = MAX_INTERVAL + INTERVAL_PER_OUTBOX * databases.len().min(500) as u32;
         let outboxes = async {
             let mut reader = outboxes::Reader::default();
             loop {
-                self.outboxes.sample(reader.read(databases), longest).await;
+                let databases = self.databases();
+                let longest = MAX_INTERVAL + INTERVAL_PER_OUTBOX * databases.all().len().min(500) as u32;
+                self.outboxes.sample(reader.read(databases.all()), longest).await;
             }
         };
         let consumers = async {
             let mut reader = consumers::Reader::default();
             loop {
-                self.consumers.sample(reader.read(options), MAX_INTERVAL).await;
+                let outboxes = self.outboxes.latest().unwrap_or_default();
+                self.consumers.sample(reader.read(options, &self.databases(), &outboxes), MAX_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -122,6 +135,12 @@ impl Monitor {
                 }
                 for consumer in consumers.all.iter().filter(|consumer| consumer.is_stopped) {
                     add("/", format!("{}: not consuming", consumer.name));
+                }
+                for consumer in consumers.all.iter().filter(|consumer| consumer.missing > 0) {
+                    add("/", format!("{}: events missing from its inbox", consumer.name));
+                }
+                for name in consumers.newcomers.keys() {
+                    add("/", format!("{name}: new dead letters"));
                 }
                 letters = consumers.dead_letters.iter().map(|list| list.total).sum();
             }

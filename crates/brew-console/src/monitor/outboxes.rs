@@ -1,6 +1,9 @@
 //! Reads each outbox's backlog, drift, bridges and publisher replicas, and judges its health.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use operations::{Database, Pool};
 use outbox::{
@@ -23,7 +26,10 @@ const CATCHING_UP_ROWS: i64 = 1000;
 /// session waiting for the lock.
 const FAIL_IF_LOCKED: &str =
     "set local lock_timeout = '1s'; select from outbox, outbox_control, outbox_blocked limit 0";
-const RETRYING_ROWS: &str = "select count(*) from outbox_blocked where retry_at is not null";
+const RETRIES_AND_TOPICS: &str = "
+    select (select count(*) from outbox_blocked where retry_at is not null) as retrying,
+           array(select distinct encode(convert_to(topic, 'SQL_ASCII'), 'escape')
+                   from (select topic from outbox order by id desc limit 1000) newest) as topics";
 
 #[derive(Clone)]
 pub(crate) struct Outbox {
@@ -53,6 +59,9 @@ pub(crate) struct Backlog {
     /// False if the console's database role cannot read the list of replicas.
     #[serde(skip)]
     pub(crate) sees_replicas: bool,
+    /// The topics of the newest rows.
+    #[serde(skip)]
+    pub(crate) topics: Vec<String>,
     #[serde(skip)]
     pub(crate) bridges: Vec<bridge::Status>,
     #[serde(skip)]
@@ -167,25 +176,27 @@ impl Backlog {
 #[derive(Default)]
 pub(super) struct Reader {
     pool: Pool,
-    /// The last sample of each database. It is `None` for a database that has only an inbox.
-    previous: Vec<Option<Outbox>>,
+    previous: Vec<Outbox>,
 }
 
 impl Reader {
     pub(super) async fn read(&mut self, databases: &[Database]) -> Vec<Outbox> {
-        self.previous.resize(databases.len(), None);
-        for (database, outbox) in databases.iter().zip(&mut self.previous) {
-            let (before, mut history) =
-                outbox.take().map(|old| (old.backlog.ok(), old.history)).unwrap_or_default();
+        let mut previous: HashMap<_, _> =
+            self.previous.drain(..).map(|old| (old.name.clone(), old)).collect();
+        for database in databases {
+            let (before, mut history) = previous
+                .remove(&database.name)
+                .map(|old| (old.backlog.ok(), old.history))
+                .unwrap_or_default();
             let read = read_backlog(&mut self.pool, database, before, drift_interval(databases.len()));
             let Some(backlog) = panel("Postgres", read).await.transpose() else { continue };
             let known = backlog.as_ref().ok();
             history.pending.record(known.map(|backlog| backlog.pending as f64));
             history.oldest_seconds.record(known.map(|backlog| backlog.oldest_pending_age_ms as f64 / 1000.0));
             history.rows_per_second.record(known.and_then(Backlog::rows_per_second));
-            *outbox = Some(Outbox { name: database.name.clone(), backlog, history });
+            self.previous.push(Outbox { name: database.name.clone(), backlog, history });
         }
-        self.previous.iter().flatten().cloned().collect()
+        self.previous.clone()
     }
 }
 
@@ -205,7 +216,7 @@ async fn read_backlog(
     let gauges = outbox::gauges(&mut client).await?;
     let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
     let stream = connector::status(&client).await?;
-    let retrying = client.query_typed_one(RETRYING_ROWS, &[]).await?.try_get(0)?;
+    let rows = client.query_typed_one(RETRIES_AND_TOPICS, &[]).await?;
     let drift = match before.as_ref().map(|before| before.drift) {
         Some(last) if Instant::now() < last.next_at => last,
         _ => DriftCheck {
@@ -244,7 +255,8 @@ async fn read_backlog(
         pending: gauges.pending,
         oldest_pending_age_ms: (gauges.oldest_pending_age_s * 1000.0) as u64,
         parked: gauges.parked,
-        retrying,
+        retrying: rows.try_get("retrying")?,
+        topics: rows.try_get("topics")?,
         paused: gauges.paused,
         replicas,
         sees_replicas: reports.is_some(),

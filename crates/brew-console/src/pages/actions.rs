@@ -162,7 +162,7 @@ pub(crate) async fn on_outbox(
     form: Form<Switch>,
 ) -> Result<Redirect> {
     let decider = decider(&visitor, &form.reason)?;
-    let mut client = console.options.databases.select(Some(&form.source), "source")?.open().await?;
+    let mut client = console.monitor.databases().select(Some(&form.source), "source")?.open().await?;
     outbox::pause(&mut client, form.paused, decider).await?;
     console.monitor.outboxes.refresh().await;
     Ok(Redirect::to("/failures#publishing"))

@@ -43,7 +43,8 @@ pub(crate) async fn tail(console: App, raw: RawQuery, Query(query): Query<list::
 }
 
 async fn render(console: App, RawQuery(raw): RawQuery, query: list::Query, is_live: bool) -> Rendered {
-    let (databases, raw) = (&console.options.databases, raw.unwrap_or_default());
+    let databases = &console.monitor.databases();
+    let raw = raw.unwrap_or_default();
     let page = list::list(&mut Pool::default(), databases, &query).await?;
     let filters =
         form_urlencoded::parse(raw.as_bytes()).filter(|(name, value)| name != "cursor" && !value.is_empty());
@@ -61,7 +62,7 @@ pub(crate) async fn events(console: App, Query(query): Query<list::Query>) -> Re
     polled(console, move |console, mut pool| {
         let query = query.clone();
         async move {
-            let page = list::list(&mut pool, &console.options.databases, &query).await;
+            let page = list::list(&mut pool, &console.monitor.databases(), &query).await;
             (page.map(|page| Rows { page, can_select: false }).map_err(Into::into), pool)
         }
     })

@@ -27,7 +27,9 @@ pub(crate) struct SearchForm {
 }
 
 pub(crate) async fn page(console: App, form: Query<SearchForm>) -> Rendered {
-    let (Options { databases, kafka, jaeger, .. }, query) = (&console.options, form.q.trim().to_owned());
+    let Options { kafka, jaeger, .. } = &console.options;
+    let databases = &console.monitor.databases();
+    let query = form.q.trim().to_owned();
     let search = match form.outbox.as_ref().zip(form.row) {
         Some((outbox, id)) => Some(find_row(databases, kafka, outbox, id).await?),
         None if query.is_empty() => None,

@@ -69,7 +69,7 @@ pub(crate) struct VerifyForm {
 }
 
 pub(crate) async fn verify(console: App, form: Form<VerifyForm>) -> Result<Redirect> {
-    match console.checks.verify.start(console.options.databases.select(Some(&form.source), "source")?) {
+    match console.checks.verify.start(console.monitor.databases().select(Some(&form.source), "source")?) {
         true => Ok(Redirect::to("/health#verify")),
         false => {
             Err(Problem::new(StatusCode::CONFLICT, "another outbox is being verified; wait for its result"))

@@ -56,10 +56,10 @@ impl Attention {
     fn of(console: &Console) -> Self {
         let mut concerns = console.monitor.concerns();
         if let Some(last) = console.checks.verify.progress().last
-            && last.result.as_ref().is_ok_and(|report| report.missing > 0)
+            && last.result.as_ref().is_ok_and(|report| report.missing + report.stale > 0)
         {
             concerns.push(Concern {
-                text: format!("{}: events missing from Kafka", last.input.name),
+                text: format!("{}: events missing from Kafka, or stale there", last.input.name),
                 path: "/health",
             });
         }

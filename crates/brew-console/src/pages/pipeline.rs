@@ -60,7 +60,7 @@ impl Figures {
 
 pub(crate) async fn page(console: App, Query(Only { outbox }): Query<Only>) -> Rendered {
     if !outbox.is_empty() {
-        console.options.databases.select(Some(&outbox), "outbox")?;
+        console.monitor.databases().select(Some(&outbox), "outbox")?;
     }
     let figures = Figures::read(console.clone(), outbox).await;
     html(Page { frame: Frame::new(&console, "Pipeline"), figures })

@@ -12,7 +12,13 @@ spec:
   selector:
     matchLabels: {{- include "brew.selector" $ | nindent 6 }}
   podMetricsEndpoints:
+    {{- if eq (last $) "console" }}
+    - port: console
+      interval: 15s
+      authorization: { credentials: { name: {{ quote $root.Values.console.tokenSecret }}, key: token } }
+    {{- else }}
     - { port: admin, interval: 15s }
+    {{- end }}
 {{- if $root.Values.monitoring.alerts }}
 ---
 # Those of Brew's alerts that use these metrics, limited to this release's pods.
@@ -28,7 +34,7 @@ spec:
         {{- range ($root.Files.Get "alerts.yml" | fromYaml).groups }}
         {{- range .rules }}
         {{- if regexMatch $metric .expr }}
-        - {{ set . "expr" (regexReplaceAll $metric .expr (printf "${0}{%s}" $pods)) | toJson }}
+        - {{ set . "expr" (regexReplaceAll "brew_[a-z_]*" .expr (printf "${0}{%s}" $pods)) | toJson }}
         {{- end }}
         {{- end }}
         {{- end }}

@@ -43,4 +43,8 @@ spec:
             - { name: console, containerPort: 8088 }
           readinessProbe:
             httpGet: { path: /readyz, port: console, scheme: {{ ternary "HTTPS" "HTTP" (hasKey .Values.console.env "BREW__TLS__CERT_FILE") }} }
+{{- if and .Values.monitoring.enabled .Values.console.tokenSecret (not .Values.console.env.BREW__TLS__CERT_FILE) }}
+---
+{{ include "brew.monitoring" (list . "brew_group_" "console") }}
+{{- end }}
 {{- end }}

@@ -1,0 +1,110 @@
+//! Follows one consumer group's lag and members.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use messaging::{Group, KafkaOptions, Offsets, internal::has_records};
+use operations::{Database, dead_letters::Subscription};
+
+use super::{History, losses::Losses};
+use crate::problem::Result;
+
+/// A consumer has stopped if records have waited in a partition for this long, and its offset there has not changed.
+const STUCK_AFTER: Duration = Duration::from_secs(45);
+
+#[derive(Clone, Default)]
+pub(crate) struct Consumer {
+    pub(crate) name: String,
+    pub(crate) topics: Vec<String>,
+    /// The number of unread records. It is `None` if the topics are unknown, or if they have records and the Kafka
+    /// consumer group called `name` has committed no offset.
+    pub(crate) lag: Option<i64>,
+    pub(crate) lag_by_topic: BTreeMap<String, i64>,
+    pub(crate) members: Vec<String>,
+    /// The number of recent events that the group has passed, and that the inbox lacks.
+    pub(crate) missing: usize,
+    pub(crate) lag_history: History,
+    /// Whether records are waiting, and the consumer is either stuck or not running.
+    pub(crate) is_stopped: bool,
+    /// `None` if the consumer has no dead letter topic, or if one could not be read.
+    pub(crate) dead_letters: Option<usize>,
+    pub(crate) applied: Option<i64>,
+    pub(crate) skipped: Option<i64>,
+}
+
+pub(super) struct Watched {
+    pub(super) consumer: Consumer,
+    pub(super) subscriptions: Vec<Subscription>,
+    pub(super) inboxes: Vec<Database>,
+    pub(super) group: Group,
+    pub(super) losses: Losses,
+    /// The partitions, by topic and number.
+    waiting: BTreeMap<(String, i32), Waiting>,
+}
+
+#[derive(Clone, Copy)]
+struct Waiting {
+    committed: i64,
+    /// When a sample first saw an offset beyond `empty_until`.
+    since: Option<Instant>,
+    /// The offsets up to here are only transaction markers and aborted records.
+    empty_until: i64,
+    has_record: bool,
+}
+
+impl Watched {
+    pub(super) fn new(name: &str, kafka: &KafkaOptions) -> Result<Self> {
+        Ok(Self {
+            consumer: Consumer { name: name.to_owned(), ..Consumer::default() },
+            subscriptions: Vec::new(),
+            inboxes: Vec::new(),
+            group: Group::new(kafka, name)?,
+            losses: Losses::default(),
+            waiting: BTreeMap::new(),
+        })
+    }
+
+    pub(super) async fn read_lag(&mut self, kafka: &KafkaOptions) -> Result<()> {
+        let Self { consumer, group, waiting, .. } = self;
+        let now = Instant::now();
+        let topics = &consumer.topics;
+        let (starts, committed, ends) =
+            tokio::try_join!(group.starts(topics), group.committed(topics), group.ends(topics))?;
+        let next = starts.zip(&committed.offsets, i64::max);
+        let lags = ends.zip(&next, |end, next| (end - next).max(0));
+        let lag: i64 = lags.iter().map(|(_, _, lag)| lag).sum();
+        let is_known =
+            lag == 0 && !topics.is_empty() || committed.offsets.iter().any(|(_, _, offset)| offset > 0);
+        consumer.lag = is_known.then_some(lag);
+        consumer.members = group.members(&consumer.name).await?;
+        consumer.lag_by_topic.clear();
+        consumer.is_stopped = false;
+
+        let patience = if consumer.members.is_empty() { Duration::ZERO } else { STUCK_AFTER };
+        for (topic, partition, lag) in lags.iter().filter(|_| is_known) {
+            *consumer.lag_by_topic.entry(topic.to_owned()).or_default() += lag;
+            let committed = next.get(topic, partition);
+            let end = ends.get(topic, partition);
+            let new = Waiting { committed, since: None, empty_until: committed, has_record: false };
+            let known = waiting.entry((topic.to_owned(), partition)).or_insert(new);
+            if known.committed != committed {
+                *known = new;
+            }
+            if end <= known.empty_until {
+                known.since = None;
+            } else if now - *known.since.get_or_insert(now) > patience && !consumer.is_stopped {
+                let to = Offsets::from_iter([(topic, partition, end)]);
+                known.has_record = known.has_record || has_records(kafka, topic, &next, &to).await?;
+                known.empty_until = if known.has_record { committed } else { end };
+                consumer.is_stopped = known.has_record;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn unix_ms_ago(age: Duration) -> i64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(age).as_millis() as i64
+}

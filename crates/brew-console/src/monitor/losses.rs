@@ -1,0 +1,68 @@
+//! Notices that a consumer's inbox has lost events which its group has passed, as after a restore.
+//!
+//! A restore takes the newest events, so only the records just before the previous check's offsets are compared. While
+//! some are missing, the comparison stays there. `brewctl inbox verify` compares all records.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use messaging::{Group, KafkaOptions, Offsets};
+use operations::{Database, dead_letters::Subscription, internal::compare_inbox};
+
+use super::group::Consumer;
+use crate::problem::Result;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
+const RECORDS_PER_PARTITION: i64 = 200;
+/// The inbox may have pruned the ids of older records.
+const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+#[derive(Default)]
+pub(super) struct Losses {
+    checked_at: Option<Instant>,
+    previous_offsets: Option<Offsets>,
+    /// Only these types can be missing, because a consumer may skip other types without storing their ids.
+    applied_types: BTreeSet<String>,
+}
+
+impl Losses {
+    pub(super) async fn check(
+        &mut self,
+        consumer: &mut Consumer,
+        inbox: &Database,
+        group: &Group,
+        kafka: &KafkaOptions,
+    ) -> Result<()> {
+        if self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL) {
+            return Ok(());
+        }
+        // A consumer that stores its offsets in its database replays lost events by itself.
+        if !group.is_tracked(&consumer.topics).await? {
+            let committed = group.committed(&consumer.topics).await?.offsets;
+            let to = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
+            let oldest = group.at_time(&consumer.topics, super::group::unix_ms_ago(MAX_AGE)).await?;
+            let from = to.zip(&oldest, |end, oldest| oldest.max(end - RECORDS_PER_PARTITION));
+            let client = inbox.open().await?;
+            client.batch_execute("begin; set local lock_timeout = '1s'").await?;
+            let mut missing = 0;
+            for topic in consumer.topics.clone() {
+                let subscription =
+                    Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
+                let found = compare_inbox(&client, kafka, &subscription, &from, &to).await?;
+                self.applied_types.extend(found.applied_types);
+                missing += found
+                    .missing
+                    .values()
+                    .filter(|event_type| self.applied_types.contains(*event_type))
+                    .count();
+            }
+            client.batch_execute("commit").await?;
+            consumer.missing = missing;
+            self.previous_offsets = Some(if missing > 0 { to } else { committed });
+        }
+        self.checked_at = Some(Instant::now());
+        Ok(())
+    }
+}
