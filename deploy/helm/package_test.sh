@@ -3,7 +3,7 @@
 set -euo pipefail
 
 ALERTS=(OutboxDoesNotFlow NobodyPublishes PublishingFails RowsAreParked SchemaHasDrifted SlotKeepsLog
-    ServiceIsNotReady RecordsFailForTopic NotifyQueueIsFilling CredentialRefreshFails)
+    ServiceIsNotReady RecordsFailForTopic NotifyQueueIsFilling CredentialRefreshFails TimersAreOverdue)
 
 fail() {
     echo "packaged chart: $1" >&2

@@ -455,3 +455,17 @@ tests:
             exp_annotations:
               summary: 'ratings has passed events that its inbox lacks'
               runbook: docs/operations/runbook.md#inboxlacksevents
+  - name: timers are overdue
+    interval: 1m
+    input_series:
+      - series: 'brew_outbox_timer_lateness_seconds{source="orders"}'
+        values: '0x4 100x10'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TimersAreOverdue, exp_alerts: []}
+      - eval_time: 10m
+        alertname: TimersAreOverdue
+        exp_alerts:
+          - exp_labels: {severity: page, source: orders}
+            exp_annotations:
+              summary: 'A timer of the orders outbox is overdue'
+              runbook: docs/operations/runbook.md#timersareoverdue

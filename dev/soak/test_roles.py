@@ -73,6 +73,7 @@ SHARED_TABLES = {
     "outbox_replicas": (NONE, ALL),
     "outbox_shard": (NONE, ALL),
     "outbox_stream": (NONE, ALL),
+    "outbox_timers": (NONE, ALL),
     "seaql_migrations": (READ, READ),
     "dead_letter_decisions": (APPEND, NONE),
     "dead_letter_waits": (DML, NONE),

@@ -15,7 +15,7 @@ pub struct Event {
     /// The content type of a binary payload. It is `None` for a JSON event, and empty for a tombstone.
     content_type: Option<String>,
     event_type: Option<String>,
-    headers: Map<String, Value>,
+    pub(crate) headers: Map<String, Value>,
     schema: Option<String>,
 }
 
@@ -95,16 +95,37 @@ impl Event {
 /// Returns the database driver's error. If a field of the event is invalid, the message names the field. After an
 /// error, the transaction can only be rolled back.
 pub async fn append<T: Transaction>(tx: T, event: Event) -> Result<i64, T::Error> {
-    let schema =
-        event.schema.map(|schema| format!("\"{}\".", schema.replace('"', "\"\""))).unwrap_or_default();
-    let call = match event.content_type {
-        None => "outbox_append($2, $3, convert_from($1, 'UTF8')::jsonb, $4, $5::jsonb)",
-        Some(_) => "outbox_append_bytes($2, $3, $1, $6, $4, $5::jsonb)",
-    };
-    let headers = Value::Object(event.headers).to_string();
-    let texts =
-        [Some(event.aggregate_id), Some(event.topic), event.event_type, Some(headers), event.content_type];
-    tx.query_id(format!("select {schema}{call}"), event.payload, texts).await
+    let sql = format!("select {}", event.call("outbox_append", "", "$5::jsonb"));
+    let headers = Value::Object(event.headers.clone());
+    event.run(tx, sql, &headers).await
+}
+
+impl Event {
+    /// Builds a call of `function`, or of its variant for bytes. `leading` is the SQL of the arguments before the
+    /// event.
+    pub(crate) fn call(&self, function: &str, leading: &str, headers: &str) -> String {
+        let function = qualified(self.schema.as_deref(), function);
+        match self.content_type {
+            None => format!("{function}({leading}$2, $3, convert_from($1, 'UTF8')::jsonb, $4, {headers})"),
+            Some(_) => format!("{function}_bytes({leading}$2, $3, $1, $6, $4, {headers})"),
+        }
+    }
+
+    /// Runs a query that contains a [`Self::call`], with `json` as `$5`.
+    pub(crate) async fn run<T: Transaction>(self, tx: T, sql: String, json: &Value) -> Result<i64, T::Error> {
+        let texts = [
+            Some(self.aggregate_id),
+            Some(self.topic),
+            self.event_type,
+            Some(json.to_string()),
+            self.content_type,
+        ];
+        tx.query_id(sql, self.payload, texts).await
+    }
+}
+
+pub(crate) fn qualified(schema: Option<&str>, function: &str) -> String {
+    schema.map(|schema| format!("\"{}\".", schema.replace('"', "\"\""))).unwrap_or_default() + function
 }
 
 /// An open transaction: `&sea_orm::DatabaseTransaction`, `&mut sqlx::PgTransaction` or `&tokio_postgres::Transaction`.

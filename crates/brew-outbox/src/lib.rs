@@ -2,7 +2,7 @@
 //!
 //! | Feature | Provides |
 //! | --- | --- |
-//! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`] and [`accept`] in that driver's transactions, without Kafka. |
+//! | `sea-orm`, `sqlx`, `tokio-postgres` | [`append`], [`schedule`] and [`accept`] in that driver's transactions. |
 //! | `batch` | `append_already_locked`, which appends many events in one statement but takes no locks. |
 //! | `relay` | `Relay`, which publishes in this process. `outbox-publisher` does the same as a separate program. |
 //! | `consumer` | `Consumer`, which applies each event once, in a SeaORM transaction. |
@@ -21,6 +21,7 @@ pub mod consumer;
 mod publish;
 #[cfg(feature = "setup")]
 mod setup;
+mod timers;
 
 pub use accept::accept;
 pub use append::{Event, Transaction, append};
@@ -30,6 +31,7 @@ pub use consumer::{Consumer, Failure, Message};
 pub use outbox::{NewEvent, append_already_locked};
 #[cfg(feature = "sea-orm")]
 pub use sea_orm;
+pub use timers::{Due, cancel, cancel_in_schema, schedule};
 #[cfg(feature = "setup")]
 pub use {
     messaging::KafkaOptions,

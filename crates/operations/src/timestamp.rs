@@ -14,7 +14,8 @@ pub fn parse(text: &str) -> Result<SystemTime, &'static str> {
 }
 
 /// Formats `time` in RFC 3339 and UTC, with milliseconds.
-pub(crate) fn format(time: SystemTime) -> String {
+#[doc(hidden)]
+pub fn format(time: SystemTime) -> String {
     // humantime panics outside the years 1970 to 9999.
     let last = SystemTime::UNIX_EPOCH + Duration::from_secs(253_402_300_799);
     humantime::format_rfc3339_millis(time.clamp(SystemTime::UNIX_EPOCH, last)).to_string()

@@ -70,7 +70,7 @@ begin
             drop constraint if exists outbox_decisions_action,
             add constraint outbox_decisions_action
                 check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
-                                  'enable-binary', 'prune-adopted', 'rename', 'accept-gap')) not valid;
+                                  'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer')) not valid;
         execute :schema;
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then

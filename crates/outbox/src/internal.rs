@@ -6,6 +6,7 @@ pub use crate::{
     admin::parked::reroute,
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
+    cdc::mode::stays_polling,
     connection::{connect_as, own_schema},
     install::{
         drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
@@ -17,4 +18,9 @@ pub use crate::{
 /// The Postgres side of connector mode.
 pub mod connector {
     pub use crate::connector::*;
+}
+
+/// Events that are scheduled for later.
+pub mod timers {
+    pub use crate::timers::*;
 }

@@ -28,6 +28,7 @@ mod session;
 #[doc(hidden)]
 pub mod shared;
 mod statements;
+mod timers;
 mod tls;
 mod wake;
 mod wal;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Config, Delivery, Error, Mode, Report, TurnError, cdc, connector, drift, exactly_once, gauges,
-    late_copies, maintenance, metrics, polling, presence::registered, seeded_bugs, tracker::Tracker,
+    late_copies, maintenance, metrics, polling, presence::registered, seeded_bugs, timers, tracker::Tracker,
 };
 
 /// How often the publish mode is read. A database with many outboxes uses a longer interval (see `shared/mod.rs`).
@@ -30,6 +30,9 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
         return Ok(Report::default());
     }
     let publish = async {
+        if !is_forever {
+            shutdown.run_until_cancelled(timers::run_once(&setup)).await;
+        }
         match &setup.connector {
             Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await,
             None => follow_mode(&setup, &shutdown).await,
@@ -42,6 +45,7 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
         report = publish => report,
         never = late_copies::repair(&setup), if repairs_keys => match never {},
         never = gauges::record_status(&setup), if is_forever => match never {},
+        never = timers::run(&setup), if is_forever => match never {},
         never = drift::watch(&setup), if is_forever => match never {},
         never = gauges::scan_for_late_rows(&setup), if is_forever => match never {},
         never = maintenance::in_slow_round(&setup), if is_forever && setup.upkeep.enabled => match never {},
@@ -182,6 +186,11 @@ async fn mode_changed(setup: &Config, mode: PublishMode, setting_applied: &mut b
         tokio::time::sleep(setup.round_wait(MODE_INTERVAL)).await;
         let changed = async {
             let borrowed = setup.database.checks.client(&session).await?;
+            // One query answers the usual case.
+            if mode == PublishMode::Polling && outbox::internal::stays_polling(&borrowed.client).await? {
+                borrowed.give_back();
+                return Ok(false);
+            }
             let orphaned = mode == PublishMode::Polling && outbox::is_streaming(&borrowed.client).await?;
             let changed = orphaned || outbox::effective_mode(&borrowed.client).await?.0 != mode;
             borrowed.give_back();

@@ -121,6 +121,7 @@ pub(crate) fn clear(setup: &Config) {
     health_parts(setup).iter().for_each(|part| setup.health.forget(part));
     record(setup, Default::default());
     crate::drift::record(setup, 0);
+    crate::timers::clear(setup);
 }
 
 fn health_parts(setup: &Config) -> [String; 2] {

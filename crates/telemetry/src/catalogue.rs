@@ -276,6 +276,12 @@ pub const GROUP_MISSING: Metric = gauge(
     "Recent events that a group has passed and its inbox lacks. Exported by the console.",
     &["group"],
 );
+/// The lateness of the earliest timer.
+pub const OUTBOX_TIMER_LATENESS: Metric = gauge(
+    "brew_outbox_timer_lateness_seconds",
+    "Time for which the earliest waiting timer has been due, or 0 if none is due.",
+    &["source"],
+);
 
 /// Returns every metric that Brew defines. The Prometheus client adds `process_*` and `target_info`.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
@@ -297,6 +303,7 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
         GROUP_STOPPED,
         GROUP_DEAD_LETTERS,
         GROUP_MISSING,
+        OUTBOX_TIMER_LATENESS,
     ])
 }
 

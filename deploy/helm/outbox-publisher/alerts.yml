@@ -39,6 +39,14 @@ groups:
         annotations:
           summary: 'The {{ $labels.source }} outbox has {{ $value }} parked row(s) that cannot be published'
           runbook: docs/operations/runbook.md#rowsareparked
+      - alert: TimersAreOverdue
+        expr: max by (source) (brew_outbox_timer_lateness_seconds) > 60
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: 'A timer of the {{ $labels.source }} outbox is overdue'
+          runbook: docs/operations/runbook.md#timersareoverdue
       - alert: SchemaHasDrifted
         expr: max by (source) (brew_outbox_drift_problems) > 0
         for: 1m

@@ -116,14 +116,12 @@ impl Monitor {
                     } else {
                         format!("{} outboxes", names.len())
                     };
-                    add(
-                        if matches!(state, State::BrokenBridge | State::StoppedStream | State::Drift) {
-                            "/health"
-                        } else {
-                            "/"
-                        },
-                        format!("{subject}: {}", state.label()),
-                    );
+                    let path = match state {
+                        State::BrokenBridge | State::StoppedStream | State::Drift => "/health",
+                        State::OverdueTimers => "/timers",
+                        _ => "/",
+                    };
+                    add(path, format!("{subject}: {}", state.label()));
                 }
             }
             Err(_) => add("/", "outboxes not checked".to_owned()),

@@ -8,7 +8,7 @@ use std::{
 use operations::{Database, Pool};
 use outbox::{
     bridge,
-    internal::{Part, connector, drift, drift_interval},
+    internal::{Part, connector, drift, drift_interval, timers},
     shared::observe_replicas,
 };
 use serde::Serialize;
@@ -29,7 +29,8 @@ const FAIL_IF_LOCKED: &str =
 const RETRIES_AND_TOPICS: &str = "
     select (select count(*) from outbox_blocked where retry_at is not null) as retrying,
            array(select distinct encode(convert_to(topic, 'SQL_ASCII'), 'escape')
-                   from (select topic from outbox order by id desc limit 1000) newest) as topics";
+                   from (select topic from outbox order by id desc limit 1000) newest) as topics,
+           has_table_privilege(to_regclass('outbox_timers'), 'select') is true as sees_timers";
 
 #[derive(Clone)]
 pub(crate) struct Outbox {
@@ -54,6 +55,8 @@ pub(crate) struct Backlog {
     /// The number of rows that failed to publish, and that a publisher will retry.
     pub(crate) retrying: i64,
     pub(crate) paused: bool,
+    /// Whether a timer has been due for over a minute. It is false if the console may not read the timers.
+    has_overdue_timer: bool,
     /// The running publisher replicas of this outbox.
     pub(crate) replicas: Vec<Replica>,
     /// False if the console's database role cannot read the list of replicas.
@@ -105,6 +108,7 @@ pub(crate) enum State {
     Paused,
     NoPublisher,
     Behind,
+    OverdueTimers,
     FailedRows,
     PublisherUnknown,
     CatchingUp,
@@ -121,6 +125,7 @@ impl State {
             Self::Paused => "paused",
             Self::NoPublisher => "no publisher",
             Self::Behind => "behind",
+            Self::OverdueTimers => "overdue timers",
             Self::FailedRows => "failed rows",
             Self::PublisherUnknown => "publisher unknown",
             Self::CatchingUp => "catching up",
@@ -145,6 +150,7 @@ impl Outbox {
             (backlog.oldest_pending_age_ms >= BEHIND_MS, State::Behind),
             (backlog.stream.as_ref().is_some_and(|stream| !stream.is_active), State::NoPublisher),
             (backlog.stream.as_ref().is_some_and(connector::Status::is_late), State::Behind),
+            (backlog.has_overdue_timer, State::OverdueTimers),
             (self.failed_rows() > 0, State::FailedRows),
             (!backlog.sees_replicas, State::PublisherUnknown),
             (
@@ -217,6 +223,8 @@ async fn read_backlog(
     let (reports, bridges) = (observe_replicas(&client).await?, bridge::bridges(&client).await?);
     let stream = connector::status(&client).await?;
     let rows = client.query_typed_one(RETRIES_AND_TOPICS, &[]).await?;
+    let has_overdue_timer = rows.try_get("sees_timers")?
+        && timers::list(&client, "", 1).await?.iter().any(|timer| timer.is_overdue);
     let drift = match before.as_ref().map(|before| before.drift) {
         Some(last) if Instant::now() < last.next_at => last,
         _ => DriftCheck {
@@ -257,6 +265,7 @@ async fn read_backlog(
         parked: gauges.parked,
         retrying: rows.try_get("retrying")?,
         topics: rows.try_get("topics")?,
+        has_overdue_timer,
         paused: gauges.paused,
         replicas,
         sees_replicas: reports.is_some(),

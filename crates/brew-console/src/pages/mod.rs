@@ -11,6 +11,7 @@ pub(crate) mod health;
 pub(crate) mod lab;
 pub(crate) mod login;
 pub(crate) mod pipeline;
+pub(crate) mod timers;
 
 use std::time::Duration;
 
@@ -82,6 +83,7 @@ impl Frame {
             ("/browse", "Events"),
             ("/find", "Find"),
             ("/failures", "Failures"),
+            ("/timers", "Timers"),
             ("/health", "Health"),
             ("/audit", "Audit"),
         ]);

@@ -3,6 +3,7 @@
 
 mod event_ids;
 mod restore;
+mod timers;
 
 use std::{
     collections::BTreeSet,

@@ -8,6 +8,7 @@ mod list;
 mod parked;
 mod republish;
 mod status;
+mod timers;
 mod verify;
 
 use std::process::ExitCode;
@@ -74,6 +75,10 @@ pub(crate) enum Command {
     /// Exit codes: 0 if all is well, 1 if an event is missing or a compacted key ends on an old event, 2 if the check
     /// failed or no row could be checked.
     Verify(verify::Args),
+    /// List the events that are scheduled for later, earliest first.
+    Timers(timers::List),
+    /// Cancel a scheduled event, so that it is never published. Needs --why.
+    CancelTimer(timers::Cancel),
     /// Follow an event from its row through Kafka to each consumer.
     Find(find::Args),
     /// Show a row's state, what blocks it, and what to do about it.
@@ -278,6 +283,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Explain { selector, outbox_id, json } => explain::run(&selector, outbox_id, json).await,
         Command::Republish(args) => republish::run(args).await,
         Command::Verify(args) => verify::run(args).await,
+        Command::Timers(args) => timers::list(args).await,
+        Command::CancelTimer(args) => timers::cancel(args).await,
         Command::Find(args) => find::run(args).await,
         Command::Pause(change) => control::pause(true, &change).await,
         Command::Resume(change) => control::pause(false, &change).await,

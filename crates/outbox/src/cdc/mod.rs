@@ -14,7 +14,7 @@ mod changes;
 mod decode;
 mod leader;
 pub(crate) mod marks;
-mod mode;
+pub(crate) mod mode;
 mod setup;
 pub(crate) mod slot;
 

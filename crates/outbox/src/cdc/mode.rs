@@ -107,3 +107,9 @@ pub async fn set_mode(client: &mut Client, mode: Mode, decider: Decider<'_>) -> 
     }
     Ok(changed)
 }
+
+/// Whether polling is the stored mode, and no shard is reserved for a CDC leader.
+pub async fn stays_polling(client: &Client) -> Result<bool, Error> {
+    let sql = "select mode = 'polling' and not exists (select from outbox_shard where streamed) from outbox_control";
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
+}

@@ -48,5 +48,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0024_connector_mode"),
         migration!("0025_kafka_problem"),
         migration!("0026_follow_up"),
+        migration!("0027_timers"),
     ]
 }

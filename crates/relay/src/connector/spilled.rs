@@ -44,43 +44,57 @@ pub(super) fn to_row(event: Event, source: &SourceRow<'_>) -> Result<SpillRow, s
 /// A batch of the spill.
 pub(crate) struct Spilled<'c> {
     rows: &'c [PendingRow<'c>],
-    /// `None` for a row that cannot be mapped, and for the later rows of its aggregate.
-    records: Vec<Option<RawRecord>>,
+    contents: Vec<Content>,
+}
+
+enum Content {
+    Record(RawRecord),
+    /// The row, or an earlier row of its aggregate, cannot be mapped.
+    Unmapped,
+    /// The row did not come from the stream. A timer's event is such a row.
+    Ordinary,
 }
 
 impl<'c> Spilled<'c> {
     /// A stored source row is mapped again, so a redrive applies a corrected connector file.
     pub(crate) fn read(rows: &'c [PendingRow<'c>], router: &dyn Router) -> Self {
-        let decode = |row: &PendingRow<'_>| match row.headers.get(SPILLED_HEADER)?.as_str() {
-            RECORD => serde_json::from_str(row.payload).ok(),
-            ROW => router.route(&serde_json::from_str(row.payload).ok()?).record.ok(),
+        let decode = |form: &str, payload| match form {
+            RECORD => serde_json::from_str(payload).ok(),
+            ROW => router.route(&serde_json::from_str(payload).ok()?).record.ok(),
             _ => None,
         };
         let mut unmapped = HashSet::new();
-        let mut records = Vec::with_capacity(rows.len());
+        let mut contents = Vec::with_capacity(rows.len());
         for row in rows {
-            let record = if unmapped.contains(row.aggregate_id) { None } else { decode(row) };
-            if record.is_none() {
+            let content = match row.headers.get(SPILLED_HEADER) {
+                _ if unmapped.contains(row.aggregate_id) => Content::Unmapped,
+                Some(form) => decode(form, row.payload).map_or(Content::Unmapped, Content::Record),
+                None => Content::Ordinary,
+            };
+            if matches!(content, Content::Unmapped) {
                 unmapped.insert(row.aggregate_id);
             }
-            records.push(record);
+            contents.push(content);
         }
-        Self { rows, records }
+        Self { rows, contents }
     }
 
-    pub(crate) fn records(&self) -> Vec<Record<'_>> {
-        let pairs = self.rows.iter().zip(&self.records);
-        pairs
-            .map(|(row, record)| match record {
-                Some(record) => record.for_producer(&row.event_id),
+    /// `records` has each row in Brew's own format.
+    pub(crate) fn replace_in<'r>(&'r self, records: &mut [Record<'r>]) {
+        for ((row, content), record) in self.rows.iter().zip(&self.contents).zip(records) {
+            match content {
+                Content::Record(raw) => *record = raw.for_producer(&row.event_id),
                 // The producer refuses the first such record of an aggregate, and holds back the others.
-                None => Record {
-                    topic: UNMAPPED_TOPIC,
-                    key: row.aggregate_id.as_bytes(),
-                    payload: &[],
-                    headers: Headers::default(),
-                },
-            })
-            .collect()
+                Content::Unmapped => {
+                    *record = Record {
+                        topic: UNMAPPED_TOPIC,
+                        key: record.key,
+                        payload: &[],
+                        headers: Headers::default(),
+                    }
+                }
+                Content::Ordinary => {}
+            }
+        }
     }
 }

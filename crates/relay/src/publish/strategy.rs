@@ -39,11 +39,13 @@ pub(crate) struct Batch<'a> {
 
 impl Batch<'_> {
     pub(crate) async fn send(self, producer: &mut Producer) -> SendOutcome {
-        if let Some(connector) = self.connector {
-            let spilled = Spilled::read(self.rows, &*connector.router);
-            return producer.send_except(self.skip, spilled.records(), self.deadline).await;
+        let decoded = Decoded::new(self.rows);
+        let spilled = self.connector.map(|connector| Spilled::read(self.rows, &*connector.router));
+        let mut records = decoded.records(self.format);
+        if let Some(spilled) = &spilled {
+            spilled.replace_in(&mut records);
         }
-        producer.send_except(self.skip, Decoded::new(self.rows).records(self.format), self.deadline).await
+        producer.send_except(self.skip, records, self.deadline).await
     }
 }
 

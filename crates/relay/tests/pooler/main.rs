@@ -105,11 +105,12 @@ async fn replicas_behind_pgbouncer_publish_in_order_without_duplicates() {
     database.client().await.batch_execute(&fill).await.unwrap();
     let pending = "select count(*) from outbox where published_at is null";
     until("all to be published", async || (database.number(pending).await == 0).then_some(())).await;
-    // Count the relays' server connections. Exclude the ones that run `LISTEN` or read the publish mode, because they
-    // bypass the pooler through the direct URL.
+    // Count the relays' server connections. Exclude the ones that run `LISTEN`, or read the publish mode or the
+    // timers, because they bypass the pooler through the direct URL.
     let connections = "select query from pg_stat_activity
                         where datname = current_database() and application_name = 'brew-relay'
-                          and query not in ('listen brew_outbox', 'select mode from outbox_control')";
+                          and query <> 'listen brew_outbox' and query not like 'select mode %from outbox_control'
+                          and query not like '%from outbox_timers%'";
     let rows = database.client().await.query(connections, &[]).await.unwrap();
     let queries: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
     assert!(queries.len() <= CONNECTIONS, "the replicas did not go through the pooler: {queries:#?}");

@@ -8,7 +8,11 @@ use messaging::internal::{NOT_AUTHORIZED, fix_for};
 use outbox::{
     Error,
     bridge::Status,
-    internal::{WaitingTopic, pending_source_rows, recent_kafka_problem, waiting_topics},
+    internal::{
+        WaitingTopic, pending_source_rows, recent_kafka_problem,
+        timers::{self, Timer},
+        waiting_topics,
+    },
 };
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Client;
@@ -41,6 +45,7 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
         check_bridge(client, bridge, report).await;
     }
     check_unsent_rows(client, report).await?;
+    check_timers(client, report).await?;
     if paused.is_none() {
         check_oldest_row(client, report).await?;
     }
@@ -75,6 +80,19 @@ async fn check_unsent_rows(client: &Client, report: &mut Report) -> Result<(), E
             ),
         };
         report.problem(format_args!("row {} cannot be sent: {}", row.outbox_id, row.reason), fix);
+    }
+    Ok(())
+}
+
+async fn check_timers(client: &Client, report: &mut Report) -> Result<(), Error> {
+    for Timer { key, last_error, is_overdue, .. } in timers::list(client, "", 1).await? {
+        if let Some(error) = last_error {
+            let fix = "remove the cause; the timer is tried again every ten seconds";
+            report.problem(format_args!("the outbox refuses the timer {key:?}: {error}"), fix);
+        } else if is_overdue {
+            let fix = "start a publisher of version 1.2.0 or later, or end the transaction that has locked its aggregate";
+            report.problem(format_args!("the timer {key:?} is over a minute late"), fix);
+        }
     }
     Ok(())
 }

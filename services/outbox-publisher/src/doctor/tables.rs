@@ -86,6 +86,8 @@ fn report_drift(drift: &[Drift], report: &mut Report) -> bool {
         let objects: Vec<&str> = group.iter().map(|drift| drift.object.as_str()).collect();
         let loss = if objects.contains(&"table outbox") {
             format!("; {POSSIBLE_LOSS}")
+        } else if objects.contains(&"table outbox_timers") {
+            "; waiting timers cannot be recovered".to_owned()
         } else if objects.contains(&"table processed_outbox_ids") {
             "; the ids of processed events cannot be recovered, so a redelivered event is applied again"
                 .to_owned()

@@ -88,6 +88,14 @@ pub(crate) const INSTALLATIONS: &[Installation] = &[
             create_connector"#,
         write: INSERT,
     },
+    // The operation meets waiting timers, because only a publisher fires them.
+    Installation {
+        name: "timers",
+        variables: &[SCHEMA, SCHEMA_IN_URL],
+        install: MIGRATE,
+        write: "select $SCHEMA.outbox_schedule(key, now(), ':key', '$TOPIC', ':n') from unnest('{:n, x}'::text[]) key;
+                select $SCHEMA.outbox_cancel('x')",
+    },
     // A consumer that appends a follow-up event. It gets each event twice, and the first event again and again.
     Installation {
         name: "SQL inbox",

@@ -65,7 +65,9 @@ grant_writer() {
     sql "grant usage on schema app, $SCHEMA to writer, outsider; grant insert on $TABLE to writer"
     [[ -z $IS_BRIDGED ]] || return 0
     sql "set search_path = $SCHEMA; grant insert, select (id) on outbox to writer;
-         grant usage on sequence outbox_id_seq to writer; grant execute on function outbox_append to writer"
+         grant usage on sequence outbox_id_seq to writer; grant execute on function outbox_append to writer;
+         grant select (key, aggregate_id), insert, delete on outbox_timers to writer;
+         grant execute on function outbox_schedule, outbox_cancel to writer"
     [[ -z $(sql "select to_regclass('$SCHEMA.processed_outbox_ids')") ]] ||
         sql "set search_path = $SCHEMA; grant select, insert on processed_outbox_ids to writer;
              grant execute on function inbox_accept, inbox_event_uuid to writer"

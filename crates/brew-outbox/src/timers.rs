@@ -1,0 +1,70 @@
+//! Schedules an event for later, and cancels it, in the caller's transaction.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::json;
+
+use crate::{Event, Transaction, append::qualified};
+
+/// When a scheduled event is due. The database's clock decides.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Due {
+    /// This long after the start of the transaction.
+    After(Duration),
+    /// At this time. A time in the past is due at once.
+    At(SystemTime),
+}
+
+/// Schedules `event` under `key`, or replaces the waiting event with that key. Like [`append`](crate::append), this
+/// locks the aggregate until `tx` ends.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use brew_outbox::{Due, Event, cancel, schedule};
+///
+/// async fn remind(tx: &tokio_postgres::Transaction<'_>) -> Result<(), Box<dyn std::error::Error>> {
+///     let event = Event::json("orders", "order-42", &())?.event_type("order.expired");
+///     schedule(tx, "expire:order-42", Due::After(Duration::from_secs(900)), event).await?;
+///     assert!(cancel(tx, "expire:order-42").await?);
+///     Ok(())
+/// }
+/// ```
+///
+/// # Errors
+/// Returns the database driver's error. If the key or a field of the event is invalid, the message names it.
+pub async fn schedule<T: Transaction>(tx: T, key: &str, due: Due, event: Event) -> Result<(), T::Error> {
+    let (base, offset) = match due {
+        Due::After(delay) => ("now()", delay),
+        Due::At(time) => ("to_timestamp(0)", time.duration_since(UNIX_EPOCH).unwrap_or_default()),
+    };
+    // The released trait has only five text parameters, so these values share one.
+    let values = json!({"key": key, "seconds": offset.as_secs_f64(), "headers": event.headers});
+    let leading =
+        format!("$5::jsonb ->> 'key', {base} + ($5::jsonb ->> 'seconds')::float8 * interval '1 second', ");
+    let sql =
+        format!("select count(*) from {}", event.call("outbox_schedule", &leading, "$5::jsonb -> 'headers'"));
+    event.run(tx, sql, &values).await.map(drop)
+}
+
+/// Cancels the waiting event with `key`. If this returns true and `tx` commits, the event is never published.
+///
+/// # Errors
+/// Returns the database driver's error.
+pub async fn cancel<T: Transaction>(tx: T, key: &str) -> Result<bool, T::Error> {
+    run_cancel(tx, None, key).await
+}
+
+/// Does the same as [`cancel`], for an outbox whose schema is not in the connection's `search_path`.
+///
+/// # Errors
+/// Returns the database driver's error.
+pub async fn cancel_in_schema<T: Transaction>(tx: T, schema: &str, key: &str) -> Result<bool, T::Error> {
+    run_cancel(tx, Some(schema), key).await
+}
+
+async fn run_cancel<T: Transaction>(tx: T, schema: Option<&str>, key: &str) -> Result<bool, T::Error> {
+    let sql = format!("select {}($2)::integer::bigint", qualified(schema, "outbox_cancel"));
+    Ok(tx.query_id(sql, None, [Some(key.to_owned()), None, None, None, None]).await? == 1)
+}

@@ -1,0 +1,113 @@
+//! Events that are scheduled for later (`docs/outbox/timers.md`). `schema.sql` has the functions for writers.
+
+use std::time::{Duration, SystemTime};
+
+use database::Decider;
+use tokio_postgres::{Client, Row, SimpleQueryMessage, error::SqlState, types::Type};
+
+use crate::{Error, shared::Sequence};
+
+/// A timer is overdue if it is still waiting this long after its time. The alert `TimersAreOverdue` has the same limit.
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
+
+const OUTLOOK: &str = "
+    select extract(epoch from now() - (select min(due_at) from outbox_timers))::float8 as lateness,
+           extract(epoch from (select min(due_at) from outbox_timers where due_at > now()) - now())::float8 as next_in,
+           'outbox_id_seq'::regclass::oid as sequence, pg_sequence_last_value('outbox_id_seq') as last_value";
+
+/// When an outbox's timers are due, by the database's clock.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Outlook {
+    /// For how long the earliest timer has been due, if it is.
+    pub lateness: Option<Duration>,
+    /// The time until the next timer that is not yet due.
+    pub next_in: Option<Duration>,
+    /// `outbox_schedule` advances this sequence.
+    pub sequence: Sequence,
+}
+
+/// An outbox of an earlier release has no timers.
+fn none_before_migration(result: Result<Vec<Row>, tokio_postgres::Error>) -> Result<Vec<Row>, Error> {
+    match result {
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(Vec::new()),
+        rows => Ok(rows?),
+    }
+}
+
+/// Reads two index entries.
+pub async fn outlook(client: &Client) -> Result<Outlook, Error> {
+    let Some(row) = none_before_migration(client.query_typed(OUTLOOK, &[]).await)?.pop() else {
+        return Ok(Outlook::default());
+    };
+    let duration = |seconds: Option<f64>| Duration::try_from_secs_f64(seconds?).ok();
+    Ok(Outlook {
+        lateness: duration(row.try_get("lateness")?),
+        next_in: duration(row.try_get("next_in")?),
+        sequence: Sequence { oid: row.try_get("sequence")?, last_value: row.try_get("last_value")? },
+    })
+}
+
+/// Moves some due timers into the outbox, and returns whether there were any. Drop `client` after an error.
+pub async fn fire(client: &Client) -> Result<bool, Error> {
+    let sql =
+        concat!("begin isolation level read committed;", include_str!("../sql/fire_timers.sql"), "; commit");
+    let replies = client.simple_query(sql).await?;
+    Ok(replies
+        .iter()
+        .any(|reply| matches!(reply, SimpleQueryMessage::Row(row) if row.get("fired") != Some("0"))))
+}
+
+/// A waiting timer.
+#[expect(missing_docs, reason = "the fields are columns of outbox_timers")]
+pub struct Timer {
+    pub key: String,
+    pub due_at: SystemTime,
+    pub aggregate_id: String,
+    pub topic: String,
+    pub event_type: String,
+    pub last_error: Option<String>,
+    pub is_overdue: bool,
+}
+
+/// Lists the earliest timers. If `only` is not empty, it must equal a timer's key or aggregate.
+pub async fn list(client: &Client, only: &str, limit: u16) -> Result<Vec<Timer>, Error> {
+    // RFC 3339 has no earlier or later times.
+    let sql = "
+        select key, least(greatest(due_at, '1970-01-02'), '9999-12-30') as shown_at, aggregate_id, topic, last_error,
+               coalesce(event_type, payload ->> 'type', 'unknown') as event_type,
+               due_at < now() - make_interval(secs => $3) as is_overdue
+          from outbox_timers where $1 in ('', key, aggregate_id) order by due_at limit $2";
+    let overdue_after = OVERDUE_AFTER.as_secs_f64();
+    let rows = client
+        .query_typed(
+            sql,
+            &[(&only, Type::TEXT), (&i64::from(limit), Type::INT8), (&overdue_after, Type::FLOAT8)],
+        )
+        .await;
+    let mut timers = Vec::new();
+    for row in none_before_migration(rows)? {
+        timers.push(Timer {
+            key: row.try_get("key")?,
+            due_at: row.try_get("shown_at")?,
+            aggregate_id: row.try_get("aggregate_id")?,
+            topic: row.try_get("topic")?,
+            event_type: row.try_get("event_type")?,
+            last_error: row.try_get("last_error")?,
+            is_overdue: row.try_get("is_overdue")?,
+        });
+    }
+    Ok(timers)
+}
+
+/// Cancels a timer, and records that. Returns false if no timer with this key is waiting.
+pub async fn cancel(client: &mut Client, key: &str, decider: Decider<'_>) -> Result<bool, Error> {
+    let sql = "
+        insert into outbox_decisions (action, aggregate_id, detail, by_whom, why)
+        select 'cancel-timer', (select aggregate_id from outbox_timers where key = $1), $1, $2, $3
+          from outbox_cancel_in(outbox_schema(), $1) is_cancelled where is_cancelled";
+    let tx = database::session::begin(client).await?;
+    tx.batch_execute("set local lock_timeout = '10s'; set local synchronous_commit = on").await?;
+    let is_cancelled = tx.execute(sql, &[&key, &decider.who, &decider.why]).await? > 0;
+    tx.commit().await?;
+    Ok(is_cancelled)
+}

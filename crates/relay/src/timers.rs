@@ -1,0 +1,114 @@
+//! Moves due timers into the outbox, from which the relay publishes them like any other row.
+//!
+//! The mover sleeps until the next timer is due. To notice new timers, it also checks once per slow round. While an
+//! outbox uses timers, the database's watcher wakes the mover sooner.
+
+use std::{convert::Infallible, time::Duration};
+
+use opentelemetry::KeyValue;
+use outbox::internal::timers::{self, Outlook};
+use telemetry::{catalogue, metrics};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::error::SqlState;
+
+use crate::Config;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Timers that are due within this time share a transaction.
+const MIN_WAIT: Duration = Duration::from_millis(20);
+/// An outbox counts as using timers for this long after it last had one.
+const IN_USE_FOR: Duration = Duration::from_secs(3600);
+
+pub(crate) async fn run(setup: &Config) -> Infallible {
+    let mut in_use_until = Instant::now();
+    let mut changed_at = Instant::now();
+    let mut last_error = String::new();
+    loop {
+        let mut has_fired = false;
+        let outlook = match Box::pin(fire_all(setup, &mut has_fired)).await {
+            Ok(outlook) => {
+                setup.health.forget(&health_part(setup));
+                last_error.clear();
+                outlook
+            }
+            Err(error) => {
+                report(setup, &error, &mut last_error);
+                sleep(CHECK_INTERVAL).await;
+                continue;
+            }
+        };
+        let now = Instant::now();
+        let round = setup.round_wait(CHECK_INTERVAL);
+        if has_fired || outlook.lateness.or(outlook.next_in).is_some() {
+            in_use_until = now + IN_USE_FOR;
+        } else if in_use_until <= now {
+            sleep(round).await;
+            continue;
+        }
+        // The sequence moves before its writer commits, and a due timer waits for its aggregate's lock. In both cases,
+        // the mover checks again at doubling intervals.
+        let waits = [outlook.next_in, outlook.lateness, Some(now - changed_at)];
+        let wait = waits.into_iter().flatten().fold(round, Duration::min).max(MIN_WAIT);
+        if timeout(wait, setup.database.watcher.until_moved(outlook.sequence)).await.is_ok() {
+            changed_at = Instant::now();
+            tokio::time::sleep_until(now + MIN_WAIT).await;
+        }
+    }
+}
+
+/// Fires the timers that are due now, for a relay that exits once the outbox is drained.
+pub(crate) async fn run_once(setup: &Config) {
+    if let Err(error) = Box::pin(fire_all(setup, &mut false)).await {
+        report(setup, &error, &mut String::new());
+    }
+}
+
+async fn fire_all(setup: &Config, has_fired: &mut bool) -> Result<Outlook, outbox::Error> {
+    let session = setup.options.direct_session(&setup.source);
+    let limit = setup.options.iteration_timeout();
+    loop {
+        // Each transaction borrows the connection again, so that the database's other outboxes get their turns.
+        let step = async {
+            let borrowed = setup.database.checks.client(&session).await?;
+            let outlook = timers::outlook(&borrowed.client).await?;
+            record_lateness(setup, outlook.lateness.unwrap_or_default());
+            let is_due = outlook.lateness.is_some_and(|late| !*has_fired || late > MIN_WAIT);
+            let fired = is_due && timers::fire(&borrowed.client).await?;
+            borrowed.give_back();
+            Ok((!fired).then_some(outlook))
+        };
+        if let Some(outlook) = timeout(limit, step).await.unwrap_or(Err(outbox::Error::Silent(limit)))? {
+            return Ok(outlook);
+        }
+        *has_fired = true;
+        setup.wake.wake();
+    }
+}
+
+/// Logs each new error once. The workers already report an outage or a locked outbox in the readiness check.
+fn report(setup: &Config, error: &outbox::Error, last_error: &mut String) {
+    let text = telemetry::chain(error);
+    if matches!(error, outbox::Error::Session(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
+    {
+        setup.health.not_ready(health_part(setup), &text);
+    }
+    if text != *last_error {
+        tracing::warn!(source = setup.source.name, error = text, "failed to fire timers");
+        *last_error = text;
+    }
+}
+
+/// Called when an outbox no longer exists.
+pub(crate) fn clear(setup: &Config) {
+    setup.health.forget(&health_part(setup));
+    record_lateness(setup, Duration::ZERO);
+}
+
+fn record_lateness(setup: &Config, lateness: Duration) {
+    let label = [KeyValue::new("source", setup.source.name.clone())];
+    metrics::gauge(&catalogue::OUTBOX_TIMER_LATENESS).record(lateness.as_secs_f64(), &label);
+}
+
+fn health_part(setup: &Config) -> String {
+    format!("timers of {}", setup.source.name)
+}
