@@ -112,7 +112,7 @@ impl Lane {
 
     /// Ends the Kafka transaction. If `sent` lists events, this writes their progress record, commits, and returns the
     /// offset after that record. If `sent` is `None`, it aborts. If the send has already failed (`outcome.failure`), it
-    /// neither commits nor aborts. When the send, the commit or the abort has failed, this stores the failure in
+    /// does not commit. When the send, the commit or the abort has failed, this stores the failure in
     /// `outcome` and clears its acks, so that no row is marked.
     pub(crate) async fn end_transaction(
         &self,
@@ -122,6 +122,11 @@ impl Lane {
         deadline: Instant,
     ) -> Option<i64> {
         let committed = match (&outcome.failure, sent) {
+            // The next producer would abort the transaction too, but it would wait half a second for that.
+            (Some(failure @ (ProducerFailure::BadRecord(_) | ProducerFailure::Unauthorized(_))), _) => {
+                let _left_to_the_next_producer = producer.abort(time_left(deadline)).await;
+                Err(failure.clone())
+            }
             (Some(failure), _) => Err(failure.clone()),
             (None, None) => producer.abort(time_left(deadline)).await.map(|()| None).map_err(transient),
             (None, Some(sent)) => self.commit(producer, &sent, deadline).await.map(Some),
