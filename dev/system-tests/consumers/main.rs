@@ -6,6 +6,7 @@
 
 mod cloudevents;
 
+use messaging::{Headers, KafkaOptions, Record, internal::Exact};
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -13,6 +14,23 @@ const PYTHON_EXAMPLE: &str = include_str!("../../../docs/outbox/consumers/consum
 
 fn variable(name: &str) -> String {
     std::env::var(name).expect("run this test with `make test-consumers`")
+}
+
+/// One record violates a constraint. The other two have nulls, and a header name that is not UTF-8.
+async fn topic_with_bad_records(compression: &str) -> String {
+    let mut kafka = KafkaOptions { partitions: 1, ..testkit::kafka() };
+    kafka.client.insert("compression_type".to_owned(), compression.into());
+    let topic = testkit::topic(&kafka, None).await;
+    let nulls = Headers::from(Exact { has_null_key: true, has_null_value: true, ..Exact::default() });
+    let headers = [
+        Headers::default().with("event-id", "1"),
+        nulls.with_nullable("event-id", None).with("__proto__", "").with("constructor", ""),
+        Headers::default().with_nullable(b"\xff", Some(b"\xff")),
+    ];
+    let record =
+        |headers| Record { topic: &topic, key: b"\xff", payload: br#"{"id": "forbidden"}"#, headers };
+    testkit::send(&kafka, headers.map(record).into()).await;
+    topic
 }
 
 /// Runs the self-test on the consumer `command`, in the subfolder `folder` of `CONSUMERS`. Returns each check's name
@@ -23,10 +41,18 @@ async fn selftest(
     compression: &str,
 ) -> Vec<(String, Result<String, String>)> {
     let database = testkit::database(inbox::migrations()).await;
-    database.execute("create table ratings_seen (id text)").await;
+    database.execute("create table ratings_seen (id text check (id <> 'forbidden'))").await;
+    let topic = topic_with_bad_records(compression).await;
     let output = Command::new(env!("CARGO_BIN_EXE_brew"))
         .args(["inbox", "selftest", "--json", "--url", &database.url, "--table", "ratings_seen", "--count"])
-        .args(["select count(*) from ratings_seen where id = $1", "--"])
+        .args([
+            "select count(*) from ratings_seen where id = $1",
+            "--topic",
+            &topic,
+            "--consumer",
+            &topic,
+            "--",
+        ])
         .args(command)
         .current_dir(format!("{}/{folder}", variable("CONSUMERS")))
         .envs([
@@ -38,6 +64,13 @@ async fn selftest(
         .unwrap();
     let checks: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     assert_eq!(output.status.success(), checks.iter().all(|check| check["holds"] == true));
+    if output.status.success() {
+        assert_eq!(
+            testkit::read(&format!("{topic}.{topic}.dlq")).await.len(),
+            4,
+            "each bad record is a dead letter"
+        );
+    }
     let result = |check: &Value| {
         let [name, found] = ["check", "found"].map(|field| check[field].as_str().unwrap().to_owned());
         (name, if check["holds"] == true { Ok(found) } else { Err(found) })

@@ -8,6 +8,7 @@ import psycopg
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
 
 BROKERS, TOPIC, NAME = os.environ["KAFKA_BROKERS"], os.environ["KAFKA_TOPIC"], os.environ["CONSUMER_NAME"]
+Headers = list[tuple[str, str | bytes | None]]
 
 database = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
 producer = Producer({"bootstrap.servers": BROKERS, "enable.idempotence": True})
@@ -22,9 +23,18 @@ consumer = Consumer({
 })
 
 
-def decode(record: Message) -> tuple[str, str]:
+def headers_of(record: Message) -> Headers:
+    """confluent-kafka can read no header of a record in which one name is not UTF-8."""
+    try:
+        headers = record.headers() or []
+    except (UnicodeDecodeError, SystemError):
+        return []
+    return list(headers.items() if isinstance(headers, dict) else headers)
+
+
+def decode(record: Message, headers: Headers) -> tuple[str, str]:
     """Returns the event id and the rating id. Raises ValueError if the record is unreadable."""
-    event_id = dict(record.headers() or []).get("event-id")
+    event_id = dict(headers).get("event-id")
     if not isinstance(event_id, bytes) or not event_id or b"\0" in event_id:
         raise ValueError("no valid event-id header")
     payload = json.loads((record.value() or b"").decode())
@@ -34,12 +44,11 @@ def decode(record: Message) -> tuple[str, str]:
     return event_id.decode(), rating_id
 
 
-def dead_letter(record: Message, reason: str) -> None:
+def dead_letter(record: Message, headers: Headers, reason: str) -> None:
     """Copies the record to the dead letter topic, and waits for Kafka's acknowledgement."""
-    headers = record.headers() or []
     results: list[KafkaError | None] = []
     producer.produce(f"{TOPIC}.{NAME}.dlq", key=record.key(), value=record.value(), headers=[
-        *(headers.items() if isinstance(headers, dict) else headers),
+        *headers,
         ("dead-letter-reason", reason),
         ("dead-letter-at", datetime.now(UTC).isoformat()),
         ("dead-letter-origin", f"{TOPIC}/{record.partition()}/{record.offset()}"),
@@ -57,14 +66,14 @@ while True:
         continue
     if record.error():
         raise KafkaException(record.error())
+    headers = headers_of(record)
     try:
-        event_id, rating_id = decode(record)
-    except (ValueError, RecursionError) as error:
-        dead_letter(record, str(error))
-    else:
-        # A database error ends the process. After a restart, Kafka delivers the record again.
+        event_id, rating_id = decode(record, headers)
         with database.transaction():
             if database.execute("select inbox_accept(%s, %s)", (NAME, event_id)).fetchone() == (True,):
                 database.execute("insert into ratings_seen (id) values (%s)", (rating_id,))
+    # Any other database error ends the process. After a restart, Kafka delivers the record again.
+    except (ValueError, RecursionError, psycopg.DataError, psycopg.IntegrityError) as error:
+        dead_letter(record, headers, str(error)[:1000])
     # Commit the offset last. If this commit fails, the inbox skips the redelivered record.
     consumer.commit(message=record)

@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -35,14 +36,20 @@ func main() {
 			if eventID, ratingID, err := decode(record); err != nil {
 				check(kafka.ProduceSync(ctx, deadLetter(record, name, err)).FirstErr())
 			} else {
-				check(pgx.BeginFunc(ctx, database, func(tx pgx.Tx) error {
+				err := pgx.BeginFunc(ctx, database, func(tx pgx.Tx) error {
 					var isNew bool
 					err := tx.QueryRow(ctx, "select inbox_accept($1, $2)", name, eventID).Scan(&isNew)
 					if err == nil && isNew {
 						_, err = tx.Exec(ctx, "insert into ratings_seen (id) values ($1)", ratingID)
 					}
 					return err
-				}))
+				})
+				// SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+				var refusal *pgconn.PgError
+				if errors.As(err, &refusal) && slices.Contains([]string{"22", "23"}, refusal.Code[:2]) {
+					err = kafka.ProduceSync(ctx, deadLetter(record, name, err)).FirstErr()
+				}
+				check(err)
 			}
 			// Commit the offset last. If this commit fails, the inbox skips the redelivered record.
 			if err := kafka.CommitRecords(ctx, record); err != nil {

@@ -47,6 +47,11 @@ public class Consume {
                         database.commit();
                     } catch (IOException unreadable) {
                         producer.send(deadLetter(record, unreadable.toString())).get();
+                    } catch (SQLException error) {
+                        // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+                        if (!String.valueOf(error.getSQLState()).matches("2[23]...")) throw error;
+                        database.rollback();
+                        producer.send(deadLetter(record, error.toString())).get();
                     }
                 }
                 // Commit the offsets last. If this commit fails, the inbox skips the redelivered records.

@@ -44,10 +44,17 @@ async function deadLetter({ topic, partition, message }: EachMessagePayload, rea
 async function handle(record: EachMessagePayload): Promise<void> {
   const event = decode(record.message);
   if (typeof event === "string") return deadLetter(record, event);
-  await database.query("begin");
-  const { rows } = await database.query("select inbox_accept($1, $2) as is_new", [name, event.eventId]);
-  if (rows[0].is_new) await database.query("insert into ratings_seen (id) values ($1)", [event.ratingId]);
-  await database.query("commit");
+  try {
+    await database.query("begin");
+    const { rows } = await database.query("select inbox_accept($1, $2) as is_new", [name, event.eventId]);
+    if (rows[0].is_new) await database.query("insert into ratings_seen (id) values ($1)", [event.ratingId]);
+    await database.query("commit");
+  } catch (error) {
+    // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+    if (!(error instanceof pg.DatabaseError && /^2[23]/.test(error.code ?? ""))) throw error;
+    await database.query("rollback");
+    await deadLetter(record, error.message);
+  }
 }
 
 // Exit on an error, because KafkaJS would retry inside the failed transaction. After a restart, Kafka delivers the record again.
