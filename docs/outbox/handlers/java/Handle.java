@@ -1,0 +1,39 @@
+// A handler for inbox-receiver. See ../../receiver.md.
+import com.fasterxml.jackson.databind.ObjectMapper;
+import io.javalin.Javalin;
+import java.io.IOException;
+import java.net.URI;
+import java.sql.*;
+
+public class Handle {
+    static final ObjectMapper JSON = new ObjectMapper();
+
+    public static void main(String[] args) {
+        Javalin.create().post("/events", request -> {
+            byte[] body = request.bodyAsBytes();
+            try (var database = connect(URI.create(System.getenv("DATABASE_URL")));
+                    var accept = database.prepareStatement("select where inbox_accept(?, ?)");
+                    var insert = database.prepareStatement("insert into ratings_seen (id) values (?)")) {
+                database.setAutoCommit(false);
+                accept.setString(1, System.getenv("CONSUMER_NAME"));
+                accept.setString(2, request.header("ce-id"));
+                insert.setString(1, JSON.readTree(body).required("id").asText());
+                if (accept.executeQuery().next()) insert.executeUpdate();
+                database.commit();
+            } catch (IOException | IllegalArgumentException unreadable) {
+                request.status(422).result("the payload has no id");
+            } catch (SQLException error) {
+                // SQLSTATE classes 22 and 23 are invalid data and violated constraints.
+                if (!String.valueOf(error.getSQLState()).matches("2[23]...")) throw error;
+                request.status(422).result(error.getMessage());
+            }
+        }).start("127.0.0.1", Integer.parseInt(System.getenv("PORT")));
+    }
+
+    // Use your application's connection pool instead. JDBC does not accept a login in front of the host.
+    static Connection connect(URI url) throws SQLException {
+        String[] login = url.getUserInfo().split(":", 2);
+        String address = url.toString().substring(url.toString().indexOf('@') + 1);
+        return DriverManager.getConnection("jdbc:postgresql://" + address, login[0], login.length > 1 ? login[1] : null);
+    }
+}
