@@ -125,6 +125,14 @@ bench: $(GO_POLLER) $(addsuffix /ready,$(BENCH_JARS)) ## Measure Brew and its pe
 	@$(RELEASE) && $(TARGET)/release/brew bench --out $(TARGET)/bench $(BENCH) \
 	    $(addprefix --go-poller=,$(GO_POLLER)) $(addprefix --debezium-jars=,$(BENCH_JARS))
 
+bench-receiver: $(TARGET)/handlers/ready $(TARGET)/http-load ## Compare inbox-receiver with direct HTTP load (release build)
+bench-timers: ## Measure the lateness and the cost of timers (release build)
+bench-receiver bench-timers: bench-%: $(VENV)/ready
+	@$(RELEASE) && BREW_BIN=$(TARGET)/release BREW_POSTGRES=system $(TARGET)/release/brew local run --profile $@ -- \
+	    $(VENV)/python -B dev/soak/bench_$*.py $(TARGET)/$@
+$(TARGET)/http-load: dev/bench/http_load.go
+	@go build -o $@ $<
+
 ##@ Docker Compose
 
 stack-up: ## Start the Docker Compose stack and wait until it is healthy
@@ -232,6 +240,21 @@ test-consumers: $(VENV)/ready ## Run the inbox self-test on the consumers from d
 	@PYTHON=$(abspath $(VENV))/python CONSUMERS=$(abspath $(CONSUMERS)) \
 	    $(BREW) local run --profile consumers --fast -- $(CARGO) test $(TESTED) --test consumers -- --test-threads 4
 
+HANDLERS := $(TARGET)/handlers
+$(HANDLERS)/ready: $(shell find docs/outbox/handlers -type f)
+	@mkdir -p $(@D) && cp -r docs/outbox/handlers/. $(@D)
+	@go build -C $(@D)/go -o handle .
+	@cd $(@D)/node && npm install --silent --no-package-lock && npm run --silent check
+	@mvn --quiet --batch-mode --file $(@D)/java/pom.xml dependency:copy-dependencies && touch $@
+
+# CASES is a regular expression that selects tests by name.
+test-receiver: $(HANDLERS)/ready ## Test inbox-receiver with the example handlers, under kills, outages and a restore
+test-timers: ## Test timers in every publish mode, under races and crashes
+test-receiver test-timers: test-%: $(VENV)/ready
+	@$(CARGO) build $(TESTED) --bins
+	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast --jaeger -- \
+	    $(VENV)/python -B dev/soak/test_$*.py $(TARGET)/$*-logs '$(CASES)'
+
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
 	@$(CARGO) build $(TESTED) --bins
 	@PYTHON=$(VENV)/python PUBLISHER=$(TARGET)/debug/outbox-publisher BREW_KAFKA=embedded \
@@ -272,12 +295,12 @@ $(KAFKA_3)/complete: dev/soak/kafka3.xml
 	@rm -rf $(@D) && mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DincludeScope=runtime \
 	    -DoutputDirectory=$(abspath $(@D)) && touch $@
 
-# KAFKA_CELLS is a regular expression that selects cells by name, such as 'deny|/cdc'.
+# CASES is a regular expression that selects cells by name, such as 'deny|/cdc'.
 KAFKA_VERSIONS ?= $(KAFKA_JARS) $(KAFKA_3)
 test-kafka: $(VENV)/ready $(addsuffix /complete,$(KAFKA_VERSIONS)) ## Test every publish mode under unusual topic settings, quotas and ACLs, on Kafka 4 and 3
 	@$(CARGO) build $(TESTED) --bins
 	@for jars in $(KAFKA_VERSIONS); do BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
-	    $(VENV)/python -B dev/soak/test_kafka.py $$jars $(TARGET)/kafka-logs '$(KAFKA_CELLS)' || exit; done
+	    $(VENV)/python -B dev/soak/test_kafka.py $$jars $(TARGET)/kafka-logs '$(CASES)' || exit; done
 
 # Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
 SOAK ?=
@@ -333,7 +356,7 @@ links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev deploy
 
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
-EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py
+EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py docs/outbox/handlers/handle.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh

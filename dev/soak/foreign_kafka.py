@@ -1,11 +1,11 @@
 """A Kafka cluster with ACLs and a stopped broker, and outboxes that publish to it under their own logins."""
 
 import json
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package lacks __all__.
     AclBinding,
     AclBindingFilter,
@@ -51,7 +51,7 @@ class Cluster(KafkaCluster):
         self.superuser = self.brokers[0].superuser_config()
         # Kafka creates its internal topics at their first use, which needs all brokers.
         Producer(self.superuser | {"transactional.id": "first"}).init_transactions(60)
-        with closing(Consumer(self.superuser | {"group.id": "first"})) as consumer:
+        with closing(Consumer(self.superuser | {"group.id": "first"})) as consumer, suppress(KafkaException):
             consumer.committed([TopicPartition("first", 0)], 60)
         self.brokers[2].process.stop()
         until("the broker to leave", lambda: self.has_dropped(self.brokers[2]))
@@ -61,7 +61,7 @@ class Cluster(KafkaCluster):
 class Outbox(Installation):
     """`topic` has one of its two replicas on the stopped broker. `healthy` keeps the default settings."""
 
-    def __init__(self, cluster: Cluster, mode: str, logs: Path, **topic_settings: str) -> None:
+    def __init__(self, cluster: Cluster, mode: str, logs: Path) -> None:
         super().__init__(logs, f"{HOST}:{cluster.brokers[0].proxy.port}")
         self.cluster = cluster
         self.mode = mode
@@ -70,7 +70,7 @@ class Outbox(Installation):
         self.written = {self.topic: 0, self.healthy: 0}
         self._create_login()
         self.create_topic(self.healthy)
-        self.create_topic(self.topic, **topic_settings)
+        self.create_topic(self.topic)
         self.publisher = "outbox-publisher"
         if mode == "connector":
             self._create_connector()
@@ -106,7 +106,9 @@ class Outbox(Installation):
         self.environment["DATABASE_URL"] += "?schema=brew"
 
     def _add_acl(self, kind: Any, name: str, operation: Any, permission: Any) -> None:
-        acl = AclBinding(kind, name, ResourcePatternType.LITERAL, f"User:{self.name}", "*", operation, permission)
+        acl = AclBinding(
+            kind, name, ResourcePatternType.LITERAL, f"User:{self.name}", "*", operation, permission
+        )
         self.cluster.admin.create_acls([acl])[acl].result()
 
     def deny(self, operation: str, resource: str = "TOPIC") -> None:
@@ -128,13 +130,21 @@ class Outbox(Installation):
 
     def set_quota(self, quota: str) -> None:
         """confluent-kafka has no call for quotas."""
-        tool = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{self.cluster.jars}/*", "kafka.admin.ConfigCommand"]
+        tool = [
+            "java",
+            "-XX:TieredStopAtLevel=1",
+            "-cp",
+            f"{self.cluster.jars}/*",
+            "kafka.admin.ConfigCommand",
+        ]
         server = self.cluster.superuser["bootstrap.servers"]
         change = f"--bootstrap-server {server} --alter --user {self.name} --add-config {quota}"
         self.supervisor.run("quota", Command([*tool, *change.split()]))
 
     def create_topic(self, name: str, partitions: int = PARTITIONS, **settings: str) -> None:
-        config = {"min.insync.replicas": "1"} | {key.replace("_", "."): value for key, value in settings.items()}
+        config = {"min.insync.replicas": "1"} | {
+            key.replace("_", "."): value for key, value in settings.items()
+        }
         replicas = [[1, 3] if name == self.topic else [1]] * partitions
         topic = NewTopic(name, partitions, replica_assignment=replicas, config=config)
         self.cluster.admin.create_topics([topic])[name].result()

@@ -26,10 +26,12 @@ def until(description: str, condition: Callable[[], object], seconds: float = 60
         sleep(min(0.05 + (monotonic() - started) / 10, 1))
 
 
-def page(address: str, path: str) -> str:
-    """Returns the status and the body, or nothing if the server is unreachable."""
+def page(address: str, path: str, form: str = "") -> str:
+    """Posts `form`, if there is one. Returns the status and the body, or nothing if the server is unreachable."""
     try:
-        response = build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=30)
+        response = build_opener(ProxyHandler({})).open(
+            f"http://{address}{path}", form.encode() or None, timeout=30
+        )
     except HTTPError as error:
         response = error
     except OSError:
@@ -38,17 +40,26 @@ def page(address: str, path: str) -> str:
         return f"{response.status} {response.read().decode()}"
 
 
-def admin_page(process: Process, path: str) -> str:
-    return page(process.command.environment["BREW__ADMIN__ADDRESS"], path)
+def admin_page(process: Process, path: str, form: str = "") -> str:
+    return page(process.command.environment["BREW__ADMIN__ADDRESS"], path, form)
+
+
+def peak_mb(process: Process) -> float:
+    return int(Path(f"/proc/{process.child.pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1000
 
 
 class Installation(ExitStack):
-    def __init__(self, logs: Path, brokers: str) -> None:
+    def __init__(self, logs: Path, brokers: str = "") -> None:
         super().__init__()
+        brokers = brokers or os.environ["BREW_TEST_KAFKA"]
         self.name = f"t{secrets.token_hex(5)}"
         self.server = os.environ["BREW_TEST_POSTGRES"]
         self.url = f"{self.server.rsplit('/', 1)[0]}/{self.name}"
-        self.environment = {"DATABASE_URL": self.url, "KAFKA_BROKERS": brokers, "BREW__ADMIN__ADDRESS": f"{HOST}:0"}
+        self.environment = {
+            "DATABASE_URL": self.url,
+            "KAFKA_BROKERS": brokers,
+            "BREW__ADMIN__ADDRESS": f"{HOST}:0",
+        }
         self.on_server(f"create database {self.name}")
         self.callback(self._drop_slots)
         self.reconnect()
@@ -99,3 +110,8 @@ class Installation(ExitStack):
         environment = self.environment | {"BREW__ADMIN__ADDRESS": f"{HOST}:{free_port()}"} | settings
         name = f"{self.name}-{Path(program).name}-{len(self.supervisor.processes)}"
         return self.supervisor.start(name, Command([PROGRAMS / program, *arguments], environment))
+
+    def start_console(self) -> Process:
+        """`admin_page` reads the console's pages."""
+        address = f"{HOST}:{free_port()}"
+        return self.start(f"brew console --development --listen {address}", BREW__ADMIN__ADDRESS=address)

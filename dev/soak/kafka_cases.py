@@ -3,14 +3,12 @@
 import json
 import re
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
 
 from foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
-from installation import admin_page, page, until
-from network import HOST, free_port
+from installation import admin_page, peak_mb, until
 
 PENDING = "select count(*) from outbox where published_at is null"
 
@@ -170,11 +168,30 @@ def console_lists_many_large_dead_letters(outbox: Outbox) -> None:
     for offset in range(12_000):
         letters.add(f"{outbox.topic}/0/{offset}", b"%d" % offset, b"x" * (100_000 if offset < 1500 else 1))
     letters.producer.flush()
-    address = f"{HOST}:{free_port()}"
-    console = outbox.start(f"brew console --development --listen {address}")
-    until("the count", lambda: "12000 dead letters" in page(address, "/"), 120)
-    peak_kb = int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{console.child.pid}/status").read_text())[0])
-    assert peak_kb < 150_000, f"the console took {peak_kb} kB, for 150,000 kB of dead letters"
+    console = outbox.start_console()
+    until("the count", lambda: "12000 dead letters" in admin_page(console, "/"), 120)
+    assert peak_mb(console) < 150, f"the console took {peak_mb(console)} MB, for 150 MB of dead letters"
+
+
+def timer_fires(outbox: Outbox) -> None:
+    publisher = outbox.start_publisher()
+    until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
+    outbox.sql(f"""set search_path = brew, public;
+                   select outbox_schedule('k', now() + interval '1 second', 'a', '{outbox.topic}', '7')""")
+    until("the event", lambda: [record.value() for record in outbox.records(outbox.topic)] == [b"7"])
+
+
+def oversized_row_shows_its_limit_and_can_change_topic(outbox: Outbox) -> None:
+    outbox.configure("max.message.bytes=500")
+    outbox.write(1, outbox.topic)
+    publisher = outbox.start_publisher()
+    until("the rejection", lambda: "row parked" in publisher.log_file.read_text())
+    console = outbox.start_console()
+    sizes = r"(?s)have 10\d\d bytes.*max.message.bytes is 500"
+    until("the size and the limit", lambda: re.search(sizes, admin_page(console, "/failures")))
+    admin_page(console, "/actions", f"action=redrive&reason=test&row=1+{outbox.name}&topic={outbox.healthy}")
+    until("the event", lambda: outbox.records(outbox.healthy))
+    assert f"sent to {outbox.healthy} instead of {outbox.topic}" in admin_page(console, "/audit")
 
 
 CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
@@ -187,4 +204,6 @@ CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
     redrive_returns_to_the_source_partition: ["polling"],
     old_dead_letter_needs_force: ["polling"],
     late_redrive_and_early_prune_warn: ["polling"],
+    timer_fires: MODES,
+    oversized_row_shows_its_limit_and_can_change_topic: ["polling", "connector"],
 }

@@ -7,25 +7,22 @@ Usage: test_kafka.py JARS LOGS [PATTERN]. PATTERN selects cells by name.
 """
 
 import re
-import shutil
 import sys
-import traceback
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from time import monotonic
 
+from cases import empty_folder, run_cases
 from foreign_kafka import MODES, Cluster, Outbox
 from installation import admin_page, until
 from kafka_cases import CASES
 from processes import Supervisor
 
 Step = Callable[[Outbox], None]
-CONCURRENT_CELLS = 5
+CONCURRENT_CELLS = 4
 
 
 @dataclass
@@ -114,32 +111,20 @@ def check_setting(setting: Setting, outbox: Outbox) -> None:
         assert all(len(outbox.records(name)) == count for name, count in outbox.written.items())
 
 
-def run_cell(cluster: Cluster, logs: Path, name: str, check: Step) -> bool:
-    started = monotonic()
-    try:
-        with Outbox(cluster, name.split("/")[1], logs / name) as outbox:
-            check(outbox)
-    except Exception:  # noqa: BLE001  # The other cells must still run.
-        print(f"FAILED {name}; see {logs / name}\n{traceback.format_exc(-2)}", flush=True)
-        return False
-    print(f"ok     {name} ({monotonic() - started:.0f} s)", flush=True)
-    return True
+def run_cell(cluster: Cluster, check: Step, logs: Path) -> None:
+    with Outbox(cluster, logs.name, logs) as outbox:
+        check(outbox)
 
 
 def main(jars: str, log_folder: str, pattern: str = "") -> bool:
     cells: dict[str, Step] = {f"{case.__name__}/{mode}": case for case, modes in CASES.items() for mode in modes}
     for name, setting in SETTINGS.items():
         cells |= {f"{name}/{mode}": partial(check_setting, setting) for mode in setting.modes}
-    cells = {name: check for name, check in cells.items() if re.search(pattern, name)}
-    logs = Path(log_folder).resolve()
-    shutil.rmtree(logs, ignore_errors=True)
-    logs.mkdir(parents=True)
+    logs = empty_folder(log_folder)
     with TemporaryDirectory() as folder, closing(Supervisor(logs)) as supervisor:
         cluster = Cluster(supervisor, Path(jars).resolve(), Path(folder))
-        with ThreadPoolExecutor(CONCURRENT_CELLS) as pool:
-            results = list(pool.map(partial(run_cell, cluster, logs), cells, cells.values()))
-    print(f"{sum(results)} of {len(results)} cells passed")
-    return bool(results) and all(results)
+        cases = {name: partial(run_cell, cluster, check) for name, check in cells.items()}
+        return run_cases(cases, pattern, logs, CONCURRENT_CELLS)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,337 @@
+"""Tests inbox-receiver, the example handlers, and the checks for consumers outside Rust.
+
+Usage: test_receiver.py LOGS [PATTERN]
+"""
+
+import json
+import os
+import secrets
+import ssl
+import subprocess
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from threading import Event, Timer
+from time import sleep
+from typing import Any
+
+from cloudevents.http import from_http
+
+from application import COMMANDS, HANDLERS, Application, Request
+from cases import empty_folder, run_cases
+from credentials import Credentials
+from installation import PROGRAMS, admin_page, page, until
+from processes import Process
+
+Test = Callable[[Application], None]
+TESTS: dict[str, Test] = {}
+KAFKA_CONSUMER = f"{sys.executable} {Path(__file__).resolve().parents[2]}/docs/outbox/consumers/consume.py"
+
+
+def test(function: Test) -> Test:
+    TESTS[function.__name__] = function
+    return function
+
+
+def await_text(process: Process, path: str, text: str) -> None:
+    until(f"{text} in {path}", lambda: text in admin_page(process, path))
+
+
+@test
+def slow_outage_of_five_minutes_makes_no_dead_letter(app: Application) -> None:
+    """The application refuses connections, and then its proxy answers 502."""
+    app.append(1, 300)
+    app.run("outbox-publisher --exit-when-drained")
+    receiver = app.start_receiver()
+    sleep(150)
+    is_back = Event()
+    app.serve(lambda request: app.apply(request) if is_back.is_set() else 502)
+    sleep(150)
+    assert "keeps failing" in admin_page(receiver, "/readyz")
+    is_back.set()
+    app.await_applied(300)
+    assert app.dead_letters() == []
+
+
+@test
+def slow_chain_applies_each_event_once_and_in_order(first: Application) -> None:
+    source = first.enter_context(Application(first.supervisor.logs))
+    second = first.enter_context(Application(first.supervisor.logs))
+    source.start("outbox-publisher")
+    first.start("outbox-publisher")
+    handlers = [first.start(COMMANDS["python"], FOLLOW_UP_TOPIC=second.name), second.start(COMMANDS["go"])]
+    receivers = [first.start_receiver(), second.start_receiver()]
+
+    def kill(processes: list[Process]) -> None:
+        for process in processes:
+            process.kill()
+            process.start()
+
+    def freeze(processes: list[Process]) -> None:
+        """The freeze outlasts the session timeout of the consumer group."""
+        for process in processes:
+            process.freeze()
+        sleep(15)
+        for process in processes:
+            process.thaw()
+
+    def database_outage() -> None:
+        second.disconnect()
+        sleep(10)
+        second.allow_connections()
+
+    faults: list[Callable[[], object]] = [
+        partial(kill, receivers),
+        partial(kill, handlers),
+        lambda: [first.start_receiver(), second.start_receiver()],
+        partial(freeze, receivers),
+        partial(freeze, handlers),
+        database_outage,
+        first.back_up,
+        partial(kill, handlers),
+        first.restore,
+        partial(kill, receivers),
+    ]
+    for number, fault in enumerate(faults):
+        source.append(number * 1000 + 1, number * 1000 + 1000, first.name)
+        second.await_applied(number * 1000 + 50, 120)
+        fault()
+    for app in (first, second):
+        app.await_applied(10_000, 120)
+    until("the outbox", lambda: not first.sql("select true from outbox where published_at is null"))
+    for app in (first, second):
+        until("doctor to pass", partial(lambda app: app.try_run(f"{app.receiver()} doctor").returncode == 0, app))
+        by_key = partial(sorted, key=lambda number: number % 100)
+        assert by_key(map(int, app.applied())) == by_key(range(1, 10_001))
+        assert app.dead_letters() == []
+    assert second.stored_offsets() > 10_000, "the restore must have replayed follow-up events"
+
+
+@test
+def one_trace_runs_through_both_services(first: Application) -> None:
+    if "BREW_TEST_JAEGER" not in os.environ:
+        assert "CI" not in os.environ, "Jaeger is missing"
+        return print("not run without Jaeger: the trace through two services")
+    second = first.enter_context(Application(first.supervisor.logs))
+    for app, language in ((first, "python"), (second, "go")):
+        app.environment["OTEL_EXPORTER_OTLP_ENDPOINT"] = os.environ["BREW_TEST_OTLP"]
+        app.start(COMMANDS[language], FOLLOW_UP_TOPIC=second.name)
+        app.start_receiver()
+    first.start("outbox-publisher")
+    trace = secrets.token_hex(16)
+    first.sql(f"""select outbox_append('c', '{first.name}', '{{"id": "1", "customer": "c"}}', 'rated',
+                                       '{{"traceparent": "00-{trace}-{trace[:16]}-01"}}')""")
+    jaeger = os.environ["BREW_TEST_JAEGER"].removeprefix("http://")
+    spans = [f"{step} {app.name}" for app in (first, second) for step in ("send", "process")]
+    return until("the trace", lambda: all(span in page(jaeger, f"/api/traces/{trace}") for span in spans))
+
+
+@test
+def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> None:
+    def answer(request: Request) -> int:
+        if request.body != b"a1":
+            Timer(0.1, app.apply, [request]).start()
+        return 200
+
+    app.serve(answer)
+    app.send("a1", "a2", "b1")
+    receiver = app.start_receiver()
+    await_text(receiver, "/readyz", "not in the inbox")
+    assert 'reason="no_proof"' in admin_page(receiver, "/metrics")
+    assert "does not advance" in app.run(f"{app.receiver()} doctor", status=1)
+    assert sorted(request.body for request in app.requests) == [b"a1", b"a1", b"b1"]
+    assert app.stored_offsets() == 0
+    app.apply(app.requests[-1])
+    app.await_applied(3)
+    await_text(receiver, "/readyz", "200")
+    until("the offset", lambda: app.stored_offsets() == 3)
+    assert receiver.stop() == 0
+
+
+@test
+def dead_letter_holds_its_key_until_it_is_redriven(app: Application) -> None:
+    statuses = {b"a1": 422, b"c1": 307}
+    app.serve(lambda request: statuses.get(request.body) or app.apply(request))
+    app.send("a1", "a2", "c1")
+    receiver = app.start_receiver(handler__retry_for_ms="500")
+    await_text(receiver, "/readyz", "keeps failing")
+    until("the dead letters", lambda: app.stored_offsets() == 2)
+    app.send("b1")
+    until("the third dead letter", lambda: app.stored_offsets() == 4)
+    reasons = app.dead_letters()
+    assert "422" in reasons[0] and "waits behind" in reasons[1] and "307" in reasons[2], reasons
+    assert "hold back 2 key(s)" in app.run(f"{app.receiver()} doctor", status=1)
+    statuses.clear()
+    app.run("brewctl dlq discard --key c --why test")
+    app.run("brewctl dlq redrive --all")
+    app.send("a3", "c2")
+    app.await_applied(5)
+    assert sorted(app.applied(), key=lambda event: event[0]) == ["a1", "a2", "a3", "b1", "c2"]
+
+
+@test
+def dead_letter_after_a_timeout_always_holds_its_key(app: Application) -> None:
+    statuses = {b"a1": 504, b"b1": 400}
+    app.serve(lambda request: statuses.get(request.body) or app.apply(request))
+    app.send("a1", "a2")
+    receiver = app.start_receiver(handler__retry_for_ms="500", dead_letters_hold_keys="false")
+    await_text(receiver, "/readyz", "keeps failing")
+    app.send("b1", "b2")
+    until("the offset", lambda: app.stored_offsets() == 4)
+    assert app.applied() == ["b2"]
+
+
+@test
+def twenty_rejections_pause_delivery(app: Application) -> None:
+    is_fixed = Event()
+    app.serve(lambda request: app.apply(request) if is_fixed.is_set() else 415)
+    app.append(1, 100)
+    app.run("outbox-publisher --exit-when-drained")
+    await_text(app.start_receiver(), "/readyz", "paused")
+    is_fixed.set()
+    until("the offsets", lambda: app.stored_offsets() == 100)
+    assert (len(app.dead_letters()), len(app.applied())) == (20, 80)
+
+
+@test
+def requests_are_cloudevents_over_https_with_a_rotating_token(app: Application) -> None:
+    credentials = Credentials(app.supervisor.logs / "credentials")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(credentials.cert_file, credentials.key_file)
+    app.serve(lambda request: app.apply(request) if request.headers["authorization"] == "Bearer new" else 401, tls)
+    app.handler_url = app.handler_url.replace("http:", "https:")
+    app.sql(f"""update outbox_control set binary_payloads = true;
+        select outbox_append('a', '{app.name}', '{{"type": "rated"}}', null, '{{"authorization": "a\\r\\nb: é"}}');
+        select outbox_append_bytes('a', '{app.name}', bytes) from unnest(array['\\xff01'::bytea, null]) bytes""")
+    app.run("outbox-publisher --exit-when-drained")
+    app.start_receiver(handler__ca_file=credentials.ca_file, handler__token_file=credentials.write("token", "old"))
+    until("a request", lambda: app.requests)
+    credentials.write("token", "new")
+    app.await_applied(3)
+
+    requests = app.requests[-3:]
+    ids = app.sql("select array(select event_id::text from outbox order by id)")
+    events = [from_http(request.headers, request.body) for request in requests]
+    assert [event["id"] for event in events] == ids
+    assert [event.data for event in events] == [{"type": "rated"}, b"\xff\x01", None]
+    assert [events[0][name] for name in ("source", "type", "subject")] == [app.name, "rated", "a"]
+    assert events[2]["tombstone"] == "true"
+    assert requests[0].headers["kafka-header-authorization"] == "a%0D%0Ab:%20%C3%A9"
+    read = """JSON.parse(process.argv[1]).map(message => require("cloudevents").HTTP.toEvent(message))
+                  .map(event => event.validate() && event.id).join()"""
+    messages = [{"headers": request.headers, "body": request.body.decode("latin-1")} for request in requests]
+    printed = subprocess.check_output(["node", "-p", read, json.dumps(messages)], cwd=HANDLERS / "node", text=True)
+    assert printed.strip().split(",") == ids
+
+
+@test
+def records_of_other_producers_are_delivered(app: Application) -> None:
+    app.serve(app.apply)
+    many: Any = [("id", "1"), ("content-type", "application/cloudevents+json"), *[("x y", "z" * 500)] * 200]
+    app.producer.produce(app.name, b"{}", b"\xff\0", headers=many)
+    app.producer.produce(app.name, None, None, headers=[("id", "2"), ("traceparent", "\n"), ("", None)])
+    app.producer.produce(app.name, b"no id", b"\xfe")
+    app.producer.flush()
+    app.start_receiver(id_header="id")
+    until("the offsets", lambda: app.stored_offsets() == 3)
+    assert (len(app.applied()), len(app.dead_letters())) == (2, 1)
+    assert app.sql(f"select inbox_accept('{app.name}', '1')") is False
+    assert all("cloudevents" not in request.headers.get("content-type", "") for request in app.requests)
+
+
+def selftest(app: Application, command: list[str]) -> list[str]:
+    """Returns the failed checks."""
+    options = f"inbox selftest --json --handler {app.handler_url} --table ratings_seen --count".split()
+    count = "select count(*) from ratings_seen where id = $1"
+    environment = app.environment | {"PATH": os.environ["PATH"]}
+    line = [str(PROGRAMS / "brew"), *options, count, "--", *command]
+    result = subprocess.run(line, env=environment, capture_output=True, text=True, check=False)
+    assert result.stdout, result.stderr
+    failed = [check["check"] for check in json.loads(result.stdout) if not check["holds"]]
+    assert bool(failed) == bool(result.returncode)
+    return failed
+
+
+@test
+def example_handlers_pass_the_selftest(app: Application) -> None:
+    failed = {language: selftest(app, command.split()) for language, command in COMMANDS.items()}
+    assert not any(failed.values()), failed
+    app.start(COMMANDS["typescript"])
+    assert selftest(app, []) == []
+
+
+@test
+def wrong_handlers_fail_the_selftest(app: Application) -> None:
+    for right, wrong, check in [
+        ("inbox_accept(%s, %s)", "%s::text <> %s", "the id is in the inbox"),
+        ("open=True", "open=True, kwargs={'autocommit': True}", "a crash before the effect"),
+        (" == (True,)", "", "duplicates are skipped"),
+    ]:
+        failed = selftest(app, [sys.executable, "-c", (HANDLERS / "handle.py").read_text().replace(right, wrong)])
+        assert failed == [check], failed
+
+
+@test
+def writer_is_tested_in_pglite(app: Application) -> None:
+    (HANDLERS / "node/outbox.sql").write_text(app.run("outbox-publisher migrate --sql"))
+    result = subprocess.run(["npm", "test"], cwd=HANDLERS / "node", capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout
+
+
+@test
+def console_reports_a_kafka_consumer_that_fails_stops_or_is_restored(app: Application) -> None:
+    app.run(f"brewctl topics --topic {app.name} --consumer {app.name}")
+    app.sql("alter table ratings_seen add check (id <> '0')")
+    console = app.start_console()
+    app.start("outbox-publisher")
+    consumer = app.start(KAFKA_CONSUMER, KAFKA_TOPIC=app.name)
+    app.append(0, 0)
+    await_text(console, "/", f"{app.name}: new dead letters")
+
+    app.append(1, 10)
+    app.await_applied(10)
+    await_text(console, "/", "1 member")
+    consumer.kill()
+    app.append(11, 11)
+    await_text(console, "/metrics", f'brew_group_stopped{{group="{app.name}"}} 1')
+
+    app.back_up()
+    app.append(12, 29)
+    consumer.start()
+    verify = f"brewctl inbox verify --of {app.name}"
+    until("the offsets", lambda: "29 applied, 0 missing" in app.run(verify))
+    consumer.kill()
+    app.restore()
+    assert "10 applied, 19 missing" in app.run(verify, status=1)
+    await_text(console, "/", "events missing from its inbox")
+    until("the group to be empty", lambda: app.try_run(f"{verify} --rewind").returncode == 0)
+    consumer.start()
+    app.await_applied(29)
+    assert sorted(map(int, app.applied())) == list(range(1, 30))
+
+
+@test
+def console_finds_a_tenant_that_is_added_later(app: Application) -> None:
+    app.environment["DATABASE_URL"] += "?schema=tenant_*"
+    app.sql("create schema tenant_a")
+    app.run("outbox-publisher migrate")
+    console = app.start_console()
+    await_text(console, "/", "tenant_a")
+    app.sql("create schema tenant_b")
+    app.run("outbox-publisher migrate")
+    app.start("outbox-publisher")
+    app.sql("select tenant_b.outbox_append('a', 'misspelt', '1')")
+    await_text(console, "/", "1 failed row")
+    app.run(f"brewctl outbox redrive 1 --of {app.name}/tenant_b --to-topic {app.name}")
+    until("the event", lambda: app.sql("select published_at from tenant_b.outbox"))
+
+
+def run(function: Test, logs: Path) -> None:
+    with Application(logs) as app:
+        function(app)
+
+
+if __name__ == "__main__":
+    cases = {name: partial(run, function) for name, function in TESTS.items()}
+    sys.exit(not run_cases(cases, "".join(sys.argv[2:]), empty_folder(sys.argv[1]), 5))
