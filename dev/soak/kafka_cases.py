@@ -37,7 +37,8 @@ def denied_transactions_are_named(outbox: Outbox) -> None:
     outbox.deny("WRITE", "TRANSACTIONAL_ID")
     outbox.write(KEYS, outbox.topic)
     outbox.start_publisher()
-    until("doctor's advice", lambda: "brew-relay-*" in outbox.try_run("outbox-publisher doctor").stdout)
+    problem = r"PROBLEM.*\n.*brew-relay-\*"
+    until("doctor's advice", lambda: re.search(problem, outbox.try_run("outbox-publisher doctor").stdout))
     outbox.allow()
     outbox.await_delivery(outbox.topic)
 

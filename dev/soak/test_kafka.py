@@ -41,8 +41,8 @@ def topic(settings: str) -> Step:
     return lambda outbox: outbox.configure(settings)
 
 
-def raise_size_limit(outbox: Outbox) -> None:
-    outbox.configure("max.message.bytes=1000000")
+def raise_limits_and_redrive(outbox: Outbox) -> None:
+    outbox.configure("max.message.bytes=1000000 message.timestamp.before.max.ms=3600000")
 
     def redrive() -> bool:
         outbox.run("brewctl outbox redrive --all")
@@ -59,11 +59,11 @@ SETTINGS = {
     "retention": Setting(topic("retention.bytes=100000000"), "retention.bytes"),
     "unclean": Setting(topic("unclean.leader.election.enable=true"), "unclean.leader.election.enable"),
     "small-requests": Setting(topic("max.message.bytes=5000"), "max.message.bytes"),
-    "small-records": Setting(topic("max.message.bytes=500"), "max.message.bytes", raise_size_limit),
+    "small-records": Setting(topic("max.message.bytes=500"), "max.message.bytes", raise_limits_and_redrive),
     "timestamps": Setting(
         topic("message.timestamp.before.max.ms=0"),
         "message.timestamp.before.max.ms",
-        topic("message.timestamp.before.max.ms=3600000"),
+        raise_limits_and_redrive,
         # This stand-in for a wrong clock makes Kafka refuse its own transaction markers.
         modes=("polling", "cdc", "connector"),
     ),

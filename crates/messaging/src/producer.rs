@@ -94,6 +94,15 @@ pub struct SendOutcome {
 }
 
 impl SendOutcome {
+    /// Lists each key's first unsent record as refused, so that the outcome does not look like a success.
+    fn refuse_unsent(&mut self, records: &[Record<'_>]) {
+        let mut keys: BTreeSet<&[u8]> =
+            self.refused.iter().map(|(position, _)| records[*position].key).collect();
+        let firsts = (0..records.len())
+            .filter(|position| self.acks[*position].is_none() && keys.insert(records[*position].key));
+        self.refused.extend(firsts.map(|position| (position, RefusedReason::QueueFull)));
+    }
+
     /// Describes the producer's failure. If the producer did not fail, describes why the first refused record was
     /// refused. Returns `None` if nothing failed or was refused.
     #[must_use]
@@ -224,7 +233,7 @@ impl Producer {
     /// Sends `records`. Waits until all their acks have arrived, an error occurs or `deadline` passes.
     ///
     /// While the broker throttles this client, the wait can outlast `deadline`. If the broker is slow, the end of a
-    /// large batch may stay unsent, without a failure.
+    /// large batch is refused with [`RefusedReason::QueueFull`].
     ///
     /// Records with the same key are written in the given order. If one fails, the later records with its key are not
     /// written. A partition that accepts no writes does not block the other partitions.
@@ -251,11 +260,19 @@ impl Producer {
         let mut unresponsive = None;
         let mut lone_phases = 0;
         let mut is_over = false;
+        let mut is_late = false;
+        let has_own_timestamps = records
+            .iter()
+            .filter_map(|record| record.headers.exact)
+            .any(|exact| exact.timestamp_ms.is_some());
         self.acks.begin(records.len());
         loop {
             let phase = self.next_phase(&records, &targets, &outcome.acks, &faults, started);
             outcome.refused = phase.refused;
-            if phase.positions.is_empty() || is_over {
+            if is_late {
+                outcome.refuse_unsent(&records);
+            }
+            if phase.positions.is_empty() || is_over || is_late {
                 break;
             }
             let known_faults = faults.len();
@@ -268,6 +285,9 @@ impl Producer {
             outcome.failure = self.check_phase(&targets, &outcome.acks, enqueued.and(waited).err());
             self.acks.throttle().adapt_window(phase.fills_window, phase_started.elapsed());
             if outcome.failure.is_some() {
+                if has_own_timestamps {
+                    self.acks.blame_records_for_timestamps();
+                }
                 match self.back_off_refusing() {
                     Some(refusal) => outcome.failure = Some(refusal),
                     None => self.attribute_failures(&records, &targets, &mut faults),
@@ -279,9 +299,8 @@ impl Producer {
             } else if !phase.fills_window && faults.len() == known_faults {
                 break;
             }
-            is_over = outcome.failure.is_some()
-                || lone_phases == MAX_LONE_PHASES
-                || (phase.fills_window || self.is_throttled()) && Instant::now() > half_time;
+            is_over = outcome.failure.is_some() || lone_phases == MAX_LONE_PHASES;
+            is_late = !is_over && (phase.fills_window || self.is_throttled()) && Instant::now() > half_time;
         }
         outcome.failure = outcome.failure.or(unresponsive);
         outcome
@@ -304,11 +323,12 @@ impl Producer {
         loop {
             tokio::time::sleep(ACK_POLL_INTERVAL).await;
             self.poll_events();
+            // Read this first, because another thread can handle a failed report between the two reads.
+            let outstanding = self.acks.outstanding();
             if let Some(failure) = self.acks.failure() {
                 self.drain_in_flight(deadline).await;
                 return Err(self.acks.failure().unwrap_or(failure));
             }
-            let outstanding = self.acks.outstanding();
             if outstanding == 0 {
                 return Ok(());
             }
@@ -342,7 +362,8 @@ impl Producer {
     async fn drain_in_flight(&self, deadline: Instant) {
         self.client.purge(PurgeConfig::default().queue().non_blocking());
         let now = Instant::now();
-        let until = deadline.clamp(now, now + DRAIN_TIMEOUT) + self.acks.throttle().extra_time();
+        // With the default settings, a whole send thus stays within a CDC leader's session timeout.
+        let until = deadline.clamp(now, now + DRAIN_TIMEOUT) + self.acks.throttle().extra_time() / 2;
         self.poll_events();
         while self.acks.outstanding() > 0 && Instant::now() < until {
             tokio::time::sleep(ACK_POLL_INTERVAL).await;

@@ -122,6 +122,20 @@ impl Acks {
         self.batch().refusals.clone()
     }
 
+    /// An invalid timestamp concerns the whole topic only if it comes from this machine's clock.
+    pub(super) fn blame_records_for_timestamps(&self) {
+        let Batch { refusals, failed, .. } = &mut *self.batch();
+        let Some(refusal) = refusals.extract_if(.., |refusal| refusal.reason.contains("timestamp")).last()
+        else {
+            return;
+        };
+        for (_, failure) in failed {
+            if let ProducerFailure::BadRecord(reason) = failure {
+                *reason += &format!("; {}: {}", refusal.topic, refusal.reason);
+            }
+        }
+    }
+
     pub(super) fn throttle(&self) -> MutexGuard<'_, Throttle> {
         self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
     }

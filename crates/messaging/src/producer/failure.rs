@@ -27,7 +27,7 @@ pub enum RefusedReason {
     /// The record is valid, but its partition currently accepts no writes. The string gives the reason.
     #[error("the partition is not accepting writes: {0}")]
     PartitionAway(&'static str),
-    /// The record is valid, but librdkafka's queue is full.
+    /// The record is valid, but librdkafka's queue is full, or the broker is too slow for the whole batch.
     #[error("the producer's queue is full")]
     QueueFull,
 }
@@ -69,6 +69,7 @@ pub(super) fn from_delivery_error(error: &KafkaError) -> ProducerFailure {
         Some(
             RDKafkaErrorCode::MessageSizeTooLarge
             | RDKafkaErrorCode::MessageBatchTooLarge
+            | RDKafkaErrorCode::InvalidTimestamp
             | RDKafkaErrorCode::InvalidRecord
             | RDKafkaErrorCode::InvalidDifferentRecord,
         ) => ProducerFailure::BadRecord(text),

@@ -118,11 +118,17 @@ impl Queue {
         self.loaded.get(&letter.received.place()).map_or(1, |loaded| loaded.attempts as usize)
     }
 
-    /// Returns why `entries` must not be redriven: their topic is compacted, and has a newer record of one of their keys.
+    /// Returns why `entries` must not be redriven: their topic is compacted, and has a newer record of one of their
+    /// keys.
     #[doc(hidden)]
     pub async fn objection(&self, entries: &[Entry]) -> Result<Option<String>> {
         let topics = std::slice::from_ref(&self.event_topic);
         let Some(objection) = compaction::objection(&self.kafka, topics).await? else { return Ok(None) };
+        // If the topic cannot be read, assume that it has newer records.
+        Ok(self.has_newer_record(entries).await.unwrap_or(true).then_some(objection))
+    }
+
+    async fn has_newer_record(&self, entries: &[Entry]) -> Result<bool> {
         let newest: HashMap<u64, i64> =
             entries.iter().map(|entry| (entry.identity.key, entry.identity.offset)).collect();
         let mut reader = whole_topic(&self.kafka, &self.event_topic).await?;
@@ -130,11 +136,11 @@ impl Queue {
             for record in records {
                 if newest.get(&hash(&record.key)).is_some_and(|offset| *offset < record.first_place().offset)
                 {
-                    return Ok(Some(objection));
+                    return Ok(true);
                 }
             }
         }
-        Ok(None)
+        Ok(false)
     }
 
     /// Returns a warning if one of `letters` is so old that another consumer may have pruned its id.

@@ -150,8 +150,8 @@ impl<S: Strategy> Worker<S> {
         let settled = claim.settle(settlement).await;
         self.kafka.finish_batch(producer, &outcome, found_invalid_row).await;
         let (marked, acknowledged) = (settled?, acknowledged.len());
-        // After a missed deadline, a request can still be on its way to the broker.
-        if outcome.failure != Some(ProducerFailure::Deadline) {
+        // A request that got no response can still be on its way to the broker.
+        if !matches!(outcome.failure, Some(ProducerFailure::Deadline | ProducerFailure::Silent)) {
             unconfirmed.confirm();
         }
         fail::fail_point!("relay-committed", |_| std::process::abort());

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use messaging::internal::{NOT_AUTHORIZED, fix_for};
+use messaging::internal::{NOT_AUTHORIZED, THROTTLED, fix_for};
 use outbox::{
     Error,
     bridge::Status,
@@ -52,12 +52,14 @@ pub(super) async fn check(client: &mut Client, report: &mut Report) -> Result<()
     Ok(())
 }
 
-async fn check_unsent_rows(client: &Client, report: &mut Report) -> Result<(), Error> {
+async fn check_unsent_rows(client: &mut Client, report: &mut Report) -> Result<(), Error> {
     if let Some(problem) = recent_kafka_problem(client).await? {
-        report.warning(
-            format_args!("a publisher reported within the last minute: {problem}"),
-            fix_for(&problem),
-        );
+        let found = format!("a publisher reported within the last minute: {problem}");
+        let is_waiting = outbox::gauges(client).await?.oldest_pending_age_s > PROGRESS_WAIT.as_secs_f64();
+        match is_waiting && problem != THROTTLED {
+            true => report.problem(found, fix_for(&problem)),
+            false => report.warning(found, fix_for(&problem)),
+        }
     }
     for WaitingTopic { topic, reason } in waiting_topics(client).await? {
         let fix = format!("{}; the rows are then sent by themselves", fix_for(&reason));
@@ -66,7 +68,8 @@ async fn check_unsent_rows(client: &Client, report: &mut Report) -> Result<(), E
             false => report.problem(format_args!("rows for {topic} cannot be sent: {reason}"), fix),
         }
     }
-    let first_parked = "select min(id) - 1 from outbox where parked_at is not null";
+    let first_parked = "select least((select min(id) from outbox where parked_at is not null),
+                                     (select min(outbox_id) from outbox_blocked where retry_at is null)) - 1";
     let Some(before) = client.query_typed_one(first_parked, &[]).await?.try_get(0)? else { return Ok(()) };
     for row in outbox::parked(client, before, 1).await? {
         let fix = match row.topic.as_str() {
@@ -90,7 +93,7 @@ async fn check_timers(client: &Client, report: &mut Report) -> Result<(), Error>
             let fix = "remove the cause; the timer is tried again every ten seconds";
             report.problem(format_args!("the outbox refuses the timer {key:?}: {error}"), fix);
         } else if is_overdue {
-            let fix = "start a publisher of version 1.2.0 or later, or end the transaction that has locked its aggregate";
+            let fix = "start a publisher of version 1.2.0 or later, or end the transaction that locks its aggregate";
             report.problem(format_args!("the timer {key:?} is over a minute late"), fix);
         }
     }

@@ -34,7 +34,9 @@ pub(super) async fn check(all: &AllSettings, topics: &BTreeSet<String>, report: 
             (Some(_), _) => match admin::offsets(kafka, name, timeout).await {
                 Ok(_) => {
                     report.ok(format_args!("topic {name} exists"));
-                    check_settings(all, name, timeout, report).await;
+                    if outbox.is_none() {
+                        check_settings(all, name, timeout, report).await;
+                    }
                 }
                 Err(error) => report.problem(
                     format_args!("topic {name}: {}", telemetry::chain(&error)),
@@ -70,7 +72,7 @@ async fn check_settings(all: &AllSettings, name: &str, timeout: Duration, report
         return report.warning(format_args!("the settings of topic {name} were not checked"), fix);
     };
     let may_repeat = all.base.sources.values().any(|source| source.delivery == Delivery::AtLeastOnce);
-    if found.is_compacted && may_repeat && !name.starts_with(&topic::progress("")) {
+    if found.is_compacted && may_repeat {
         report.warning(
             format_args!("topic {name} is compacted, and a frozen publisher can leave a key on an old event"),
             match all.connectors.is_empty() {
