@@ -106,11 +106,11 @@ spec:
     type: simple
     acls:
       - resource: {type: topic, name: brew.orders.v1, patternType: literal}
-        operations: [Write]
+        operations: [Write, DescribeConfigs]
       - resource: {type: topic, name: brew.inventory.v1, patternType: literal}
-        operations: [Write]
+        operations: [Write, DescribeConfigs]
       - resource: {type: topic, name: brew.payments.v1, patternType: literal}
-        operations: [Write]
+        operations: [Write, DescribeConfigs]
       # Only exactly-once delivery needs the remaining rules.
       - resource: {type: topic, name: brew.progress., patternType: prefix}
         operations: [Read, Write]
