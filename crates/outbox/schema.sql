@@ -494,7 +494,8 @@ create table if not exists outbox_timers (
 );
 create index if not exists outbox_timers_due on outbox_timers (due_at);
 create index if not exists outbox_timers_order on outbox_timers (aggregate_id, due_at, id);
-create index if not exists outbox_timers_failed on outbox_timers (retry_at) where retry_at is not null;
+create index if not exists outbox_timers_failed on outbox_timers (aggregate_id) where retry_at is not null;
+create index if not exists outbox_timers_retry on outbox_timers (retry_at) where retry_at is not null;
 
 create or replace function outbox_cancel_in(home text, timer_key text) returns boolean language plpgsql
 set search_path = pg_catalog, pg_temp set enable_seqscan = off as $$

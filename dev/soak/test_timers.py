@@ -24,7 +24,9 @@ from installation import admin_page, until
 
 RACES = 10_000
 WRITERS = 8
-IS_DRAINED = "select not exists (table outbox_timers) and not exists (select from outbox where published_at is null)"
+IS_DRAINED = (
+    "select not exists (table outbox_timers) and not exists (select from outbox where published_at is null)"
+)
 
 
 def published(app: Application) -> list[Any]:
@@ -51,7 +53,10 @@ def race(app: Application, writer: int) -> None:
     steps.reverse()
     while steps:
         options = "-c synchronous_commit=on"
-        with suppress(psycopg.OperationalError), psycopg.connect(app.url, autocommit=True, options=options) as database:
+        with (
+            suppress(psycopg.OperationalError),
+            psycopg.connect(app.url, autocommit=True, options=options) as database,
+        ):
             while steps:
                 database.execute(steps[-1].encode())
                 steps.pop()
@@ -68,7 +73,9 @@ def reconnects(app: Application) -> bool:
 
 def slow_cancels_race_against_firing(logs: Path) -> None:
     with Application(logs) as app, ThreadPoolExecutor(WRITERS) as pool:
-        app.sql("set synchronous_commit = on; create table races (n integer primary key, is_cancelled boolean)")
+        app.sql(
+            "set synchronous_commit = on; create table races (n integer primary key, is_cancelled boolean)"
+        )
         publishers = [app.start("outbox-publisher") for _ in range(2)]
         writers = [pool.submit(race, app, writer) for writer in range(WRITERS)]
         faults = 0
@@ -87,7 +94,9 @@ def slow_cancels_race_against_firing(logs: Path) -> None:
         until("the outbox", lambda: app.sql(IS_DRAINED))
         fired = app.sql("select array(select n from races where not is_cancelled order by n)")
         cancelled = app.sql("select count(*) from races where is_cancelled")
-        print(f"{len(fired)} fired and {cancelled} cancelled, through {faults // 3} crashes and {faults} faults in all")
+        print(
+            f"{len(fired)} fired and {cancelled} cancelled, through {faults // 3} crashes and {faults} faults in all"
+        )
         assert len(fired) + cancelled == RACES and min(len(fired), cancelled) > RACES / 20 and faults >= 6
         assert app.sql("select array(select payload::integer from outbox order by 1)") == fired
         rows = {(int(record.value()), dict(record.headers())["outbox-id"]) for record in published(app)}
@@ -115,8 +124,12 @@ def timer_wakes_a_sleeping_tenant(logs: Path) -> None:
     with Application(logs) as app:
         app.environment["DATABASE_URL"] += "?schema=tenant_*"
         app.sql("create schema tenant_a; create schema tenant_b")
-        app.run("outbox-publisher migrate")
-        publisher = app.start("outbox-publisher")
+        # This publisher owns no table.
+        app.environment["BREW__UPKEEP__ENABLED"] = "false"
+        app.sql(f"create role {app.name} login password 'test'")
+        app.run(f"outbox-publisher migrate --publisher-role {app.name}")
+        url = f"postgres://{app.name}:test@{app.environment['DATABASE_URL'].split('@')[1]}"
+        publisher = app.start("outbox-publisher", DATABASE_URL=url)
         until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
         due = app.sql("select now() + interval '3 seconds'")
         app.sql(f"select tenant_b.outbox_schedule('k', '{due}', 'a', '{app.name}', '1')")
@@ -132,15 +145,22 @@ def overdue_timer_is_reported_and_can_be_cancelled(logs: Path) -> None:
         publisher = app.start("outbox-publisher")
         console = app.start_console()
         until("the banner", lambda: "overdue timers" in admin_page(console, "/"))
-        until("the metric", lambda: 'lateness_seconds{source="default"} 1' in admin_page(publisher, "/metrics"))
+        until(
+            "the metric", lambda: 'lateness_seconds{source="default"} 1' in admin_page(publisher, "/metrics")
+        )
         assert "over a minute late" in app.run("outbox-publisher doctor", status=1)
-        assert [timer["overdue"] for timer in json.loads(app.run("brewctl outbox timers a --json"))] == [True, True]
+        assert [timer["overdue"] for timer in json.loads(app.run("brewctl outbox timers a --json"))] == [
+            True,
+            True,
+        ]
         assert "two" in admin_page(console, "/timers") and "<two>" not in admin_page(console, "/timers")
         publisher.stop()
         writer.commit()
         app.run("brewctl outbox cancel-timer one --why test")
         app.run("brewctl outbox cancel-timer one --why test", status=1)
-        assert "No timers" in admin_page(console, "/timers/cancel", f"source={app.name}&key=<two>&reason=test")
+        assert "No timers" in admin_page(
+            console, "/timers/cancel", f"source={app.name}&key=<two>&reason=test"
+        )
         assert admin_page(console, "/audit").count("cancel-timer") == 2
         app.run("outbox-publisher doctor")
 

@@ -21,7 +21,8 @@ create table outbox_timers (
 );
 create index outbox_timers_due on outbox_timers (due_at);
 create index outbox_timers_order on outbox_timers (aggregate_id, due_at, id);
-create index outbox_timers_failed on outbox_timers (retry_at) where retry_at is not null;
+create index outbox_timers_failed on outbox_timers (aggregate_id) where retry_at is not null;
+create index outbox_timers_retry on outbox_timers (retry_at) where retry_at is not null;
 
 create or replace function outbox_cancel_in(home text, timer_key text) returns boolean language plpgsql
 set search_path = pg_catalog, pg_temp set enable_seqscan = off as $$
@@ -135,28 +136,5 @@ alter table outbox_decisions
     add constraint outbox_decisions_action
         check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
                           'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer')) not valid;
-
-do $$
-declare
-    role text;
-begin
-    -- A timer becomes an event, so default privileges must not open this table to a role that may not write events.
-    for role in
-        select distinct coalesce(nullif(grantee, 0)::regrole::text, 'public') from pg_class, aclexplode(relacl)
-         where oid = 'outbox_timers'::regclass and grantee <> relowner
-           and not has_any_column_privilege(grantee, 'outbox', 'insert')
-    loop
-        execute format('revoke insert, update, delete, truncate, trigger on outbox_timers from %s', role);
-    end loop;
-    -- Every role that may lock shards is a publisher.
-    for role in
-        select grantee::regrole from pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
-         where oid = 'outbox_shard'::regclass and privilege_type = 'UPDATE' and grantee <> 0
-           and grantee <> (select relowner from pg_class where oid = 'outbox_timers'::regclass)
-    loop
-        execute format('grant select, insert, update, delete on outbox_timers to %s', role);
-    end loop;
-end
-$$;
 
 select set_config('search_path', current_setting('brew.callers_path'), true);

@@ -15,6 +15,7 @@ declare
     owns_database boolean := (select pg_has_role(datdba, 'usage') from pg_database where datname = current_database());
     outbox_names constant text := '^outbox($|_(?!migrations$))';
     writers oid[];
+    schedulers oid[];
     item record;
 begin
     -- Take the same advisory lock as the migrations, because concurrent GRANTs on one object would fail.
@@ -71,6 +72,10 @@ begin
           from pg_attribute, aclexplode(attacl) acl
          where attrelid = 'outbox'::regclass and attname = 'id' and acl.privilege_type = 'SELECT' and acl.grantee <> 0
            and has_any_column_privilege(acl.grantee, attrelid, 'insert'));
+    schedulers := array(
+        select acl.grantee from pg_attribute, aclexplode(attacl) acl
+         where attrelid = to_regclass('outbox_timers') and attname = 'key' and acl.grantee = any (writers)
+           and has_table_privilege(acl.grantee, attrelid, 'insert'));
     for item in
         select distinct c.oid::regclass as name, coalesce(nullif(acl.grantee, 0)::regrole::text, 'public') as grantee
           from pg_class c, aclexplode(c.relacl) acl
@@ -88,6 +93,11 @@ begin
             or not has_sequence_privilege(writer, 'outbox_id_seq', 'usage')
     loop
         execute format('grant insert, select (id) on outbox to %s', item.writer);
+        execute format('grant usage on sequence outbox_id_seq to %s', item.writer);
+    end loop;
+    for item in select writer::regrole from unnest(schedulers) writer loop
+        continue when has_table_privilege(item.writer, 'outbox_timers', 'insert');
+        execute format('grant select (key, aggregate_id), insert, delete on outbox_timers to %s', item.writer);
         execute format('grant usage on sequence outbox_id_seq to %s', item.writer);
     end loop;
     -- Revoke the default privileges that apply when the outbox role creates a table. These privileges would give other

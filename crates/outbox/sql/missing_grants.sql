@@ -22,6 +22,11 @@ select format('grant %s on %s to %I;', privilege,
  where not has_table_privilege(:role, relation, privilege)
  group by privilege
  union all
+-- A timer's event takes its id when a publisher fires it.
+select format('grant usage on sequence %s.outbox_id_seq to %I;', home, :role) from home
+ where to_regclass(home || '.outbox_timers') is not null
+   and not has_sequence_privilege(:role, to_regclass(home || '.outbox_id_seq'), 'usage, update')
+ union all
 select format('grant execute on function %s.%I to %I;', home, name, :role)
   from home, unnest('{outbox_source_name, outbox_schema, outbox_check_size}'::text[]) name
  where not has_function_privilege(:role, to_regproc(format('%s.%I', home, name)), 'execute')

@@ -12,6 +12,7 @@ declare
     had_table boolean := to_regclass('outbox') is not null and not (:is_foreign_table);
     is_damaged boolean := version = 0 and (had_table or to_regproc('outbox_set_source') is not null);
     fixed record;
+    had_timers boolean;
     is_short boolean;
     is_behind boolean;
     lacks_column boolean := false;
@@ -71,7 +72,11 @@ begin
             add constraint outbox_decisions_action
                 check (action in ('redrive', 'skip-head', 'discard', 'pause', 'resume', 'mode', 'republish', 'reconcile',
                                   'enable-binary', 'prune-adopted', 'rename', 'accept-gap', 'cancel-timer')) not valid;
+        had_timers := to_regclass('outbox_timers') is not null;
         execute :schema;
+        if not had_timers then
+            execute :timer_grants;
+        end if;
         perform outbox_alter('drop constraint if exists outbox_payload_size');
         if not had_table then
             execute :set_source;

@@ -47,14 +47,14 @@ pub async fn outlook(client: &Client) -> Result<Outlook, Error> {
     })
 }
 
-/// Moves some due timers into the outbox, and returns whether there were any. Drop `client` after an error.
+/// Moves some due timers into the outbox, and returns whether it got further. Drop `client` after an error.
 pub async fn fire(client: &Client) -> Result<bool, Error> {
     let sql =
         concat!("begin isolation level read committed;", include_str!("../sql/fire_timers.sql"), "; commit");
     let replies = client.simple_query(sql).await?;
     Ok(replies
         .iter()
-        .any(|reply| matches!(reply, SimpleQueryMessage::Row(row) if row.get("fired") != Some("0"))))
+        .any(|reply| matches!(reply, SimpleQueryMessage::Row(row) if row.get("fired") == Some("true"))))
 }
 
 /// A waiting timer.

@@ -97,3 +97,30 @@ async fn replayed_follow_ups_get_the_same_ids_and_different_ones_do_not() {
         assert_eq!(database.number("select count(distinct event_id) from outbox").await, 4);
     }
 }
+
+#[tokio::test]
+async fn many_refused_timers_do_not_starve_a_later_one() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let timers = "alter table outbox add constraint refuse check (payload <> '0');
+                  insert into outbox_timers (key, due_at, aggregate_id, topic, payload, retry_at)
+                  select n, '2020-01-01', n, 't', '0', case when n > 100 then now() end from generate_series(1, 300) n;
+                  select outbox_schedule('good', now(), 'good', 't', '1')";
+    database.execute(timers).await;
+    assert_eq!(fired(&database).await, "1");
+}
+
+#[tokio::test]
+async fn timers_that_a_trigger_denies_do_not_block_the_retry_of_another() {
+    let database = testkit::database(outbox::migrations("shop")).await;
+    let timers = "
+        create function deny() returns trigger language plpgsql as 'begin raise insufficient_privilege; end';
+        create trigger deny after insert on outbox for each row when (new.payload = '0') execute function deny();
+        insert into outbox_timers (key, due_at, aggregate_id, topic, payload, retry_at)
+        select n, '2020-01-01', n % 10, 't', '0', case when n > 10 then date '2020-01-01' end
+          from generate_series(1, 20) n;
+        select outbox_schedule('good', now(), 'good', 't', '1');
+        update outbox_timers set retry_at = now() where key = 'good'";
+    database.execute(timers).await;
+    assert_eq!(fired(&database).await, "");
+    assert_eq!(fired(&database).await, "1");
+}

@@ -2,6 +2,8 @@
 
 use database::Migration;
 
+pub(super) const TIMER_GRANTS: &str = include_str!("../../migrations/0027_timers.grants.sql");
+
 /// Builds the migration `outbox_NAME` from the files `NAME.up.sql` and `NAME.down.sql` in `migrations/`.
 macro_rules! migration {
     ($name:literal) => {
@@ -21,6 +23,8 @@ macro_rules! migration {
 pub fn migrations(source: &str) -> Vec<Migration> {
     let mut create_outbox = migration!("0001_create_outbox");
     create_outbox.up += &format!("\nselect outbox_set_source('{}');", source.replace('\'', "''"));
+    let mut timers = migration!("0027_timers");
+    timers.up += TIMER_GRANTS;
     vec![
         create_outbox,
         migration!("0002_block_aggregates"),
@@ -48,6 +52,6 @@ pub fn migrations(source: &str) -> Vec<Migration> {
         migration!("0024_connector_mode"),
         migration!("0025_kafka_problem"),
         migration!("0026_follow_up"),
-        migration!("0027_timers"),
+        timers,
     ]
 }

@@ -9,6 +9,7 @@ use tokio_postgres::{Client, error::SqlState};
 
 use super::{
     drift::{INBOX, OUTBOX, SEQUENCE_IS_BEHIND},
+    migrations::TIMER_GRANTS,
     quoted,
 };
 use crate::{Error, LANES, SHARDS, migrations};
@@ -81,6 +82,7 @@ fn outbox_repair_sql(migrations: Vec<&Migration>) -> String {
         .replace(":is_foreign_table", IS_FOREIGN_TABLE)
         .replace(":fixed_rows", &fixed_rows.join(", "))
         .replace(":sequence_is_behind", &quoted(SEQUENCE_IS_BEHIND))
+        .replace(":timer_grants", &quoted(TIMER_GRANTS))
         .replace(":expected", &OUTBOX.literal())
         .replace(":schema", &quoted(include_str!("../../schema.sql")))
         .replace(":set_source", &quoted(set_source))
