@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [compat, consumers, failover, faults, fuzz, install, operations, orms, postgres, rotation, soak]
+        suite: [compat, consumers, failover, faults, fuzz, install, kafka, operations, orms, postgres, receiver, rotation, soak, timers]
     runs-on: ubuntu-24.04
     env:
       BREW_POSTGRES: system
