@@ -128,6 +128,10 @@ impl Accepted {
 /// looks for it in the headers of existing dead letters.
 const BLOCKED_REASON: &str = "waits behind";
 
+/// inbox-receiver ends a dead letter's reason with this text and the event's id in the inbox.
+#[doc(hidden)]
+pub const ID_IN_REASON: &str = "; inbox id ";
+
 /// Whether a dead letter's reason comes from [`Accepted::blocked_reason`]. Such a record was dead-lettered only because
 /// an earlier dead letter blocked it.
 #[must_use]

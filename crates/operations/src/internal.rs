@@ -6,5 +6,5 @@ pub use crate::{
         index::{Entry, batches},
         owner,
     },
-    verify::inbox::{Comparison, compare_inbox},
+    verify::inbox::{Comparison, ID_HEADERS, compare_inbox},
 };

@@ -34,6 +34,7 @@ sources: {}
 # One Deployment of inbox-receiver for each entry (docs/outbox/receiver.md). The inbox must already be installed.
 #   loyalty:
 #     topics: [ratings]
+#     # If the URL contains a secret, set BREW__HANDLER__URL__FILE in `env` instead.
 #     url: http://loyalty:8000/events
 #     # A Secret whose key `url` has the URL of the application's database.
 #     secret: loyalty-database

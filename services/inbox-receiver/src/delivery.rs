@@ -116,10 +116,12 @@ impl KeyedHandler for Receiver {
         self.ledger.store(steps, proofs.into_iter().flatten().collect()).await
     }
 
-    fn report_denial(&self, is_denied: bool) {
-        match is_denied {
-            true => self.health.not_ready("acls", "grant the Kafka login Read on the topics and the group"),
-            false => self.health.ready("acls"),
+    fn report(&self, error: Option<String>) {
+        match error {
+            Some(error) => self
+                .health
+                .not_ready("group", format!("{error}; check the ACLs and the group's other members")),
+            None => self.health.ready("group"),
         }
     }
 }
@@ -305,7 +307,9 @@ impl Delivery<'_> {
     /// The dead letter comes first. In the other order, a crash could leave a held key with nothing to redrive.
     async fn dead_letter(&mut self, reason: String, holds_key: bool) -> Result<Option<Uuid>, Restart> {
         let receiver = self.receiver;
-        let mut letters = vec![(self.record, reason)];
+        // A discard stores the event's id, and `brewctl` does not know `id_header`.
+        let id = self.event.id.map(|id| format!("{}{id}", inbox::ID_IN_REASON));
+        let mut letters = vec![(self.record, reason + &id.unwrap_or_default())];
         for delay in backoff() {
             let written =
                 self.unless_stopped(receiver.dead_letters.lock()).await?.write_verbatim(&mut letters).await;

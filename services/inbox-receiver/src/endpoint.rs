@@ -142,9 +142,13 @@ async fn classify(mut response: Response, token: Option<&SecretString>) -> Answe
     match response.status().as_u16() {
         200..300 => Answer::Success,
         400 | 413 | 415 | 422 => {
-            // An error page can quote the request's headers.
+            // An error page can quote the request.
             let text = String::from_utf8_lossy(&body).into_owned();
-            let text = token.iter().fold(text, |text, token| text.replace(token.expose_secret(), "..."));
+            let secrets =
+                [token.map(ExposeSecret::expose_secret), response.url().query()].into_iter().flatten();
+            let text = secrets
+                .filter(|secret| !secret.is_empty())
+                .fold(text, |text, secret| text.replace(secret, "..."));
             Answer::Rejected(format!("{why}: {:.REASON_CHARS$}", text.trim()))
         }
         429 | 503 => {

@@ -25,7 +25,11 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
     let group = Arc::new(Group::new(kafka, name)?);
     let reach_kafka = move || {
         let group = Arc::clone(&group);
-        async move { group.ends(topics).await.map(drop) }
+        async move {
+            let ends = group.ends(topics).await?;
+            let deleted = topics.iter().find(|topic| ends.iter().all(|(found, ..)| found != *topic));
+            deleted.map_or(Ok(()), |topic| Err(messaging::Error::NoTopic(topic.clone())))
+        }
     };
     tasks.spawn("kafka check", poll_readiness("kafka", health.clone(), shutdown.clone(), reach_kafka));
     let ping = database::pinger(db.clone(), &settings.database);

@@ -1,7 +1,7 @@
 //! Notices that a consumer's inbox has lost events which its group has passed, as after a restore.
 //!
-//! A restore takes the newest events, so only the records just before the previous check's offsets are compared. While
-//! some are missing, the comparison stays there. `brewctl inbox verify` compares all records.
+//! A restore takes the newest events, so the records around the previous check's offsets are compared. While some are
+//! missing, the comparison stays there. `brewctl inbox verify` compares all records.
 
 use std::{
     collections::BTreeSet,
@@ -9,13 +9,19 @@ use std::{
 };
 
 use messaging::{Group, KafkaOptions, Offsets};
-use operations::{Database, dead_letters::Subscription, internal::compare_inbox};
+use operations::{
+    Database,
+    dead_letters::Subscription,
+    internal::{ID_HEADERS, compare_inbox},
+};
 
 use super::group::Consumer;
 use crate::problem::Result;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
-const RECORDS_PER_PARTITION: i64 = 200;
+/// The numbers of records to compare in each partition, before and after the previous check's offset.
+const RECORDS_BEFORE: i64 = 200;
+const RECORDS_AFTER: i64 = 2000;
 /// The inbox may have pruned the ids of older records.
 const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -41,17 +47,25 @@ impl Losses {
         // A consumer that stores its offsets in its database replays lost events by itself.
         if !group.is_tracked(&consumer.topics).await? {
             let committed = group.committed(&consumer.topics).await?.offsets;
-            let to = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
+            let previous = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
+            let to = committed.zip(&previous, |end, previous| end.min(previous + RECORDS_AFTER));
             let oldest = group.at_time(&consumer.topics, super::group::unix_ms_ago(MAX_AGE)).await?;
-            let from = to.zip(&oldest, |end, oldest| oldest.max(end - RECORDS_PER_PARTITION));
+            let from = previous.zip(&oldest, |previous, oldest| oldest.max(previous - RECORDS_BEFORE));
             let client = inbox.open().await?;
             client.batch_execute("begin; set local lock_timeout = '1s'").await?;
             let mut missing = 0;
             for topic in consumer.topics.clone() {
                 let subscription =
                     Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
-                let found = compare_inbox(&client, kafka, &subscription, &from, &to).await?;
+                let found = compare_inbox(&client, kafka, &subscription, ID_HEADERS, &from, &to).await?;
                 self.applied_types.extend(found.applied_types);
+                // After a large loss, only older records show which types the consumer applies.
+                if found.applied == 0 && !found.missing.is_empty() {
+                    let to = from.zip(&oldest, |end, oldest| end.min(oldest.saturating_add(RECORDS_BEFORE)));
+                    let older =
+                        compare_inbox(&client, kafka, &subscription, ID_HEADERS, &oldest, &to).await?;
+                    self.applied_types.extend(older.applied_types);
+                }
                 missing += found
                     .missing
                     .values()
@@ -60,7 +74,7 @@ impl Losses {
             }
             client.batch_execute("commit").await?;
             consumer.missing = missing;
-            self.previous_offsets = Some(if missing > 0 { to } else { committed });
+            self.previous_offsets = Some(if missing > 0 { previous } else { committed });
         }
         self.checked_at = Some(Instant::now());
         Ok(())

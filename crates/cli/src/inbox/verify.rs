@@ -12,7 +12,7 @@ use messaging::{Group, admin};
 use operations::{
     Database,
     dead_letters::{Subscription, TIMEOUT, consumed_topics},
-    internal::compare_inbox,
+    internal::{ID_HEADERS, compare_inbox},
     timestamp,
 };
 
@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// Only records from this time on: 2026-03-01T12:00:00Z, or an age. The inbox must not have pruned their ids.
     #[arg(long, value_parser = timestamp::parse, default_value = "14d")]
     since: SystemTime,
+    /// The header with the event's id, if it is not event-id, ce_id or id.
+    #[arg(long, value_name = "NAME")]
+    id_header: Option<String>,
     /// An event type that the consumer skips without calling inbox_accept. Can be repeated.
     #[arg(long, value_name = "TYPE")]
     ignore_type: Vec<String>,
@@ -54,10 +57,17 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let committed = group.committed(&topics).await?;
     let from = group.at_time(&topics, args.since.duration_since(UNIX_EPOCH)?.as_millis() as i64).await?;
 
+    let id_headers = args.id_header.map_or(ID_HEADERS.to_vec(), |name| vec![&*name.leak()]);
     let mut missing = BTreeMap::new();
     for topic in topics {
         let subscription = Subscription { database: database.clone(), topic, consumer: args.of.clone() };
-        let mut found = compare_inbox(&client, &kafka, &subscription, &from, &committed.offsets).await?;
+        let mut found =
+            compare_inbox(&client, &kafka, &subscription, &id_headers, &from, &committed.offsets).await?;
+        ensure!(
+            found.without_id == 0 || found.applied > 0 || !found.missing.is_empty(),
+            "the records of {} have no known id; pass --id-header",
+            subscription.topic
+        );
         found.missing.retain(|_, event_type| !args.ignore_type.contains(event_type));
         line(format_args!(
             "{}: {} applied, {} missing",

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         LazyLock, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
 };
 
@@ -14,7 +14,7 @@ use rdkafka::{
     ClientContext, Statistics,
     config::RDKafkaLogLevel,
     consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance},
-    error::KafkaError,
+    error::{KafkaError, RDKafkaErrorCode},
 };
 use telemetry::{catalogue, metrics};
 
@@ -35,7 +35,7 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 pub(super) struct MemberContext {
     pub(super) group: String,
     pub(super) rebalances: AtomicUsize,
-    pub(super) is_denied: AtomicBool,
+    lasting_error: Mutex<Option<RDKafkaErrorCode>>,
     member: usize,
     unfetched: Mutex<Unfetched>,
     expected: Mutex<ExpectedOffsets>,
@@ -57,11 +57,15 @@ impl MemberContext {
         Self {
             group: group.to_owned(),
             rebalances: AtomicUsize::new(0),
-            is_denied: AtomicBool::new(false),
+            lasting_error: Mutex::default(),
             member,
             unfetched: Mutex::default(),
             expected: Mutex::default(),
         }
+    }
+
+    pub(super) fn lasting_error(&self) -> MutexGuard<'_, Option<RDKafkaErrorCode>> {
+        self.lasting_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn expected(&self) -> MutexGuard<'_, ExpectedOffsets> {
@@ -121,10 +125,10 @@ impl ClientContext for MemberContext {
 
 impl ConsumerContext for MemberContext {
     fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        *self.lasting_error() = None;
         if matches!(rebalance, Rebalance::Assign(changed) | Rebalance::Revoke(changed) if changed.count() > 0)
         {
             self.rebalances.fetch_add(1, Ordering::Relaxed);
-            self.is_denied.store(false, Ordering::Relaxed);
         }
         match rebalance {
             Rebalance::Assign(partitions) => self.expected().assign(partitions),

@@ -1,8 +1,8 @@
 //! A tracked consumer that handles different keys concurrently, and each key's records one at a time.
 //!
 //! It works in **rounds**. A round compares the offsets in the database with Kafka's, and then handles records until a
-//! rebalance or a failure of the database. It then forgets its [`Window`], and the next round reads those records again.
-//! No state therefore survives a restore or a change of owner.
+//! rebalance or a failure of the database. It then forgets its [`Window`], and the next round reads those records
+//! again. No state therefore survives a restore or a change of owner.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
@@ -49,8 +49,8 @@ pub trait KeyedHandler: Sync {
         proofs: Vec<Self::Proof>,
     ) -> impl Future<Output = Result<(), Restart>> + Send;
 
-    /// Reports regularly whether the ACLs deny reading the topics or joining the group.
-    fn report_denial(&self, is_denied: bool);
+    /// Reports regularly why the member cannot join its group or read its topics, if it cannot.
+    fn report(&self, error: Option<String>);
 }
 
 /// Consumes until `shutdown`, or until a fatal error of librdkafka.
@@ -145,7 +145,7 @@ async fn run_round<H: KeyedHandler>(
                 if source.rebalances() != rebalances || source.has_stalled_partitions() {
                     break None;
                 }
-                handler.report_denial(source.is_denied());
+                handler.report(source.lasting_error());
                 if is_paused != (window.is_full() && had_room_at.elapsed() > PAUSE_AFTER) {
                     is_paused = !is_paused;
                     source.set_paused(is_paused);

@@ -10,10 +10,7 @@ use futures::FutureExt;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _, StreamConsumer},
-    error::{
-        KafkaError, KafkaResult,
-        RDKafkaErrorCode::{GroupAuthorizationFailed, TopicAuthorizationFailed},
-    },
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -38,6 +35,17 @@ pub(super) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// of a transaction over more records.
 const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
 const QUIET_BATCH: f32 = 2.0;
+
+const LASTING_ERRORS: [RDKafkaErrorCode; 8] = [
+    RDKafkaErrorCode::TopicAuthorizationFailed,
+    RDKafkaErrorCode::GroupAuthorizationFailed,
+    RDKafkaErrorCode::InconsistentGroupProtocol,
+    RDKafkaErrorCode::InvalidSessionTimeout,
+    RDKafkaErrorCode::GroupMaxSizeReached,
+    RDKafkaErrorCode::BadCompression,
+    RDKafkaErrorCode::BadMessage,
+    RDKafkaErrorCode::NotImplemented,
+];
 
 pub(super) enum Collected {
     Records(Vec<Verbatim>),
@@ -385,9 +393,9 @@ impl Source {
         self.inner.context().rebalances.load(Relaxed)
     }
 
-    /// Whether the broker has reported a missing ACL since the last record or rebalance.
-    pub(super) fn is_denied(&self) -> bool {
-        self.inner.context().is_denied.load(Relaxed)
+    /// The latest error since the last record or rebalance, of those that last until an operator acts.
+    pub(super) fn lasting_error(&self) -> Option<String> {
+        self.inner.context().lasting_error().map(|code| code.to_string())
     }
 
     /// Returns true only once for each stall. See [`Self::reassign_stalled_partitions`].
@@ -396,18 +404,16 @@ impl Source {
     }
 
     pub(super) async fn receive(&self) -> Result<Option<Verbatim>, Error> {
-        let is_denied = &self.inner.context().is_denied;
+        let context = self.inner.context();
         match self.inner.recv().await {
             Ok(message) => {
-                is_denied.store(false, Relaxed);
+                *context.lasting_error() = None;
                 Ok(Some(Verbatim::from_message(&message)))
             }
             Err(error) => {
-                let code = error.rdkafka_error_code();
-                is_denied.fetch_or(
-                    matches!(code, Some(TopicAuthorizationFailed | GroupAuthorizationFailed)),
-                    Relaxed,
-                );
+                if let Some(code) = error.rdkafka_error_code().filter(|code| LASTING_ERRORS.contains(code)) {
+                    *context.lasting_error() = Some(code);
+                }
                 if let Some((_, reason)) = self.inner.client().fatal_error() {
                     tracing::error!(reason, "fatal Kafka consumer error");
                     return Err(Error::Kafka { context: "failed to consume", source: error });

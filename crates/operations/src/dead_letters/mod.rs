@@ -218,8 +218,8 @@ async fn consumer_names(client: &mut Client) -> Result<Vec<String>> {
     Ok(names.into_iter().collect())
 }
 
-/// Returns the consumer to which the dead letter topic `topic` belongs, if one of its first records proves that. The name
-/// alone is ambiguous, because the names of topics and of consumers can contain dots.
+/// Returns the consumer to which the dead letter topic `topic` belongs, if one of its first records proves that. The
+/// name alone is ambiguous, because the names of topics and of consumers can contain dots.
 pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> {
     let records = index::whole_topic(kafka, topic).await?.next_batch().await?.unwrap_or_default();
     let mut letters = records.into_iter().filter_map(DeadLetter::read);
@@ -228,10 +228,20 @@ pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> 
 
 /// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the
 /// event id is read from the `event-id` header, the CloudEvents id header or Debezium's `id` header.
-pub(crate) fn envelope(DeadLetter { received, .. }: &DeadLetter) -> Option<Envelope> {
+pub(crate) fn envelope(DeadLetter { received, reason, .. }: &DeadLetter) -> Option<Envelope> {
     let by_header = |name| inbox::envelope_by_event_id(name, |name| received.header(name), None).ok();
     let foreign = || [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID].into_iter().find_map(by_header);
-    Envelope::from_headers(received.header_pairs()).ok().or_else(foreign)
+    // A reason can quote the payload, so its id counts only if a header confirms it.
+    let named = reason.rsplit_once(inbox::ID_IN_REASON).and_then(|(_, id)| {
+        let candidates = received.headers.iter().filter_map(|(id_header, _)| {
+            let value = |name: &str| received.header(id_header).filter(|_| name == header::ID);
+            inbox::envelope_by_event_id(header::ID, value, None).ok()
+        });
+        candidates
+            .chain(by_header(header::CLOUDEVENTS_ID))
+            .find(|candidate| candidate.event_id.0.to_string() == id)
+    });
+    named.or_else(|| Envelope::from_headers(received.header_pairs()).ok()).or_else(foreign)
 }
 
 /// Formats a position as `partition:offset`, the form that the commands accept.

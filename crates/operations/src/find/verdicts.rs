@@ -119,7 +119,7 @@ async fn add_verdicts(
             queue = Some(Queue::open(subscription, kafka).await?);
         }
         let failure = match queue.as_mut().filter(|_| stored.is_empty()) {
-            Some(queue) => failure(queue, event).await?,
+            Some(queue) => failure(queue, [Some(event.event_id), bridged_id]).await?,
             None => None,
         };
         let (outcome, reason) = match (stored.first(), failure) {
@@ -135,8 +135,8 @@ async fn add_verdicts(
     Ok(())
 }
 
-async fn failure(queue: &mut Queue, event: &Event) -> Result<Option<String>> {
+async fn failure(queue: &mut Queue, ids: [Option<uuid::Uuid>; 2]) -> Result<Option<String>> {
     let found =
-        queue.unread.iter().find(|entry| entry.event.is_some_and(|id| id.0 == event.event_id)).copied();
+        queue.unread.iter().find(|entry| entry.event.is_some_and(|id| ids.contains(&Some(id.0)))).copied();
     Ok(queue.load(found.as_slice()).await?.pop().map(|letter| letter.reason))
 }

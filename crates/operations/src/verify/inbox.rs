@@ -22,6 +22,9 @@ const STORED: &str = "
                                  where (outbox_id, event_id, consumer) = (nullif(id.outbox_id, 0), id.event_id, $1)
                                 offset 0))";
 
+/// The headers in which producers usually put an event's id.
+pub const ID_HEADERS: &[&str] = &[header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID];
+
 /// The result of [`compare_inbox`].
 #[derive(Default)]
 pub struct Comparison {
@@ -29,6 +32,8 @@ pub struct Comparison {
     pub applied: u64,
     /// The event types of those records.
     pub applied_types: BTreeSet<String>,
+    /// The number of records that were not checked.
+    pub without_id: usize,
     /// The type of each missing event, by its position.
     pub missing: BTreeMap<Place, String>,
 }
@@ -38,14 +43,15 @@ pub async fn compare_inbox(
     client: &Client,
     kafka: &KafkaOptions,
     subscription: &Subscription,
+    id_headers: &[&'static str],
     from: &Offsets,
     to: &Offsets,
 ) -> Result<Comparison> {
     let mut found = Comparison::default();
     let mut reader = RangeReader::new(kafka, &subscription.topic, from, to);
     while let Some(mut records) = reader.next_batch().await? {
-        records.retain(|record| ids(record).next().is_some());
-        let stored = stored(client, &subscription.consumer, &records).await?;
+        found.without_id += records.extract_if(.., |record| ids(record, id_headers).next().is_none()).count();
+        let stored = stored(client, &subscription.consumer, &records, id_headers).await?;
         for (number, record) in (0..).zip(&records) {
             let event_type = record.header(header::EVENT_TYPE).or(record.header(header::CLOUDEVENTS_TYPE));
             let event_type = format!("{:.200}", event_type.unwrap_or("unknown"));
@@ -72,21 +78,23 @@ pub async fn compare_inbox(
     Ok(found)
 }
 
-fn ids(record: &Received) -> impl Iterator<Item = Uuid> {
+fn ids(record: &Received, id_headers: &[&'static str]) -> impl Iterator<Item = Uuid> {
     let by_header = |name| inbox::envelope_by_event_id(name, |name| record.header(name), None).ok();
-    [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID]
-        .into_iter()
-        .filter_map(by_header)
-        .map(|event| event.event_id.0)
+    id_headers.iter().copied().filter_map(by_header).map(|event| event.event_id.0)
 }
 
 /// Returns the positions in `records` of the events that are in the inbox.
-async fn stored(client: &Client, consumer: &str, records: &[Received]) -> Result<Vec<i32>> {
+async fn stored(
+    client: &Client,
+    consumer: &str,
+    records: &[Received],
+    id_headers: &[&'static str],
+) -> Result<Vec<i32>> {
     let mut numbers = Vec::new();
     let mut outbox_ids = Vec::new();
     let mut event_ids = Vec::new();
     for (number, record) in (0_i32..).zip(records) {
-        for id in ids(record) {
+        for id in ids(record, id_headers) {
             numbers.push(number);
             outbox_ids.push(record.outbox_id());
             event_ids.push(id);

@@ -35,6 +35,9 @@ spec:
         {{- range .rules }}
         {{- if regexMatch $metric .expr }}
         - {{ set . "expr" (regexReplaceAll "brew_[a-z_]*" .expr (printf "${0}{%s}" $pods)) | toJson }}
+        {{- else if and (eq .alert "ServiceIsAway") (ne (last $) "publisher") }}
+        {{- $_ := set .annotations "summary" (printf "No pod of %s can be scraped" (include "brew.name" $)) }}
+        - {{ set . "expr" (printf "absent(up{%s} == 1)" $pods) | toJson }}
         {{- end }}
         {{- end }}
         {{- end }}

@@ -3,7 +3,7 @@
 {{- if and .Values.monitoring.enabled .Values.sources }}
 {{ include "brew.monitoring" (list . "brew_(outbox|relay|notify|credential|ready)[a-z_]*" "publisher") }}
 {{- end }}
-{{- if .Values.autoscaling.enabled }}
+{{- if and .Values.autoscaling.enabled .Values.sources }}
 ---
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject

@@ -13,7 +13,9 @@ spec:
           args:
             - {{ printf "--consumer=%s" ($values.consumer | default $name) | quote }}
             - {{ printf "--topic=%s" (join "," $values.topics) | quote }}
-            - {{ printf "--url=%s" $values.url | quote }}
+            {{- with $values.url }}
+            - {{ printf "--url=%s" . | quote }}
+            {{- end }}
           ports:
             - { name: admin, containerPort: 9100 }
           livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5 }
