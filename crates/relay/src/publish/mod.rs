@@ -36,7 +36,7 @@ use crate::{
 };
 use link::KafkaLink;
 pub(crate) use link::refresh_unknown_topics;
-use rejections::{DeferredRejections, Rejections};
+use rejections::{DeferredRejections, Rejections, YieldingTopic};
 pub(crate) use strategy::{Batch, Choice, Strategy};
 use waiting::{Iteration, Wait};
 
@@ -58,6 +58,7 @@ pub(crate) struct Worker<S> {
     scan_state: Option<Box<ScanState>>,
     kafka: KafkaLink,
     deferred: DeferredRejections,
+    yielding: YieldingTopic,
     metrics: BatchMetrics,
     /// The first shard that the next claim tries to lock.
     next_shard: i16,
@@ -76,6 +77,7 @@ impl<S: Strategy> Worker<S> {
             scan_state: None,
             kafka: KafkaLink::new(&setup.options),
             deferred: DeferredRejections::default(),
+            yielding: YieldingTopic::default(),
             metrics: BatchMetrics::new(&setup),
             next_shard: 0,
             truncated: false,
@@ -121,7 +123,7 @@ impl<S: Strategy> Worker<S> {
         let mut unconfirmed = Unconfirmed::new(&self.setup, &rows);
         let batch = Batch {
             rows: &rows,
-            skip: self.deferred.among(&rows),
+            skip: self.deferred.among(&rows).into_iter().chain(self.yielding.among(&rows)).collect(),
             deadline: self.kafka.deadline(),
             format: self.setup.format,
             connector: self.setup.connector.as_deref(),
@@ -130,6 +132,7 @@ impl<S: Strategy> Worker<S> {
         if producer.is_throttled() {
             self.setup.kafka_problem.send_replace(THROTTLED.to_owned());
         }
+        self.yielding = YieldingTopic::after(&rows, &outcome);
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
         let acknowledged = report_acks(&self.setup, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);

@@ -76,6 +76,27 @@ impl DeferredRejections {
     }
 }
 
+/// Each rejected record costs a new producer and, in exactly-once delivery, the whole batch. After a rejection, the
+/// next batch therefore leaves out that topic, so that a topic with many bad records does not hold up the others.
+#[derive(Default)]
+pub(crate) struct YieldingTopic(Option<String>);
+
+impl YieldingTopic {
+    pub(crate) fn after(rows: &[PendingRow<'_>], outcome: &SendOutcome) -> Self {
+        let rejected = outcome.refused.iter().find(|(_, why)| matches!(why, RefusedReason::Rejected(_)));
+        Self(rejected.map(|(position, _)| rows[*position].topic.to_owned()))
+    }
+
+    /// The rows to leave pending, by their positions.
+    pub(crate) fn among(&self, rows: &[PendingRow<'_>]) -> BTreeMap<usize, RefusedReason> {
+        let Some(topic) = self.0.as_ref().filter(|topic| rows.iter().any(|row| row.topic != *topic)) else {
+            return BTreeMap::new();
+        };
+        let positions = (0..rows.len()).filter(|position| rows[*position].topic == topic);
+        positions.map(|position| (position, RefusedReason::QueueFull)).collect()
+    }
+}
+
 fn key(row: &PendingRow<'_>) -> (i64, OffsetDateTime) {
     (row.id, row.created_at)
 }
