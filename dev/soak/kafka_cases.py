@@ -33,6 +33,24 @@ def byte_quota_causes_no_duplicates(outbox: Outbox) -> None:
     assert re.search(r"(?m)^brew_kafka_throttled_responses_total\S* [1-9]", admin_page(publisher, "/metrics"))
 
 
+def request_quota_is_named(outbox: Outbox) -> None:
+    """This quota delays every request of the login by up to a second, so no topic keeps its speed."""
+    publisher = outbox.start_publisher()
+    outbox.write(KEYS, outbox.topic)
+    outbox.await_delivery(outbox.topic)
+    outbox.set_quota("request_percentage=0.01")
+
+    def is_logged() -> bool:
+        outbox.write(KEYS, outbox.topic)
+        return "request_percentage" in publisher.log_file.read_text()
+
+    until("the log", is_logged)
+    outbox.set_quota("request_percentage=100")
+    outbox.await_delivery(outbox.topic)
+    assert len(outbox.records(outbox.topic)) == outbox.written[outbox.topic]
+    until("doctor", lambda: "request_percentage" in outbox.run(f"{outbox.publisher} doctor"))
+
+
 def denied_transactions_are_named(outbox: Outbox) -> None:
     outbox.deny("WRITE", "TRANSACTIONAL_ID")
     outbox.write(KEYS, outbox.topic)
@@ -58,12 +76,16 @@ def frozen_publisher_brings_no_key_back(outbox: Outbox) -> None:
     if not is_cdc:
         outbox.write(KEYS, outbox.topic)
     # The fail point stops the publisher's only thread, just before the send.
-    frozen = outbox.start_publisher(FAILPOINTS=f"relay-{'streamed' if is_cdc else 'claimed'}=1*sleep(6000)->off")
+    frozen = outbox.start_publisher(
+        FAILPOINTS=f"relay-{'streamed' if is_cdc else 'claimed'}=1*sleep(6000)->off"
+    )
     sessions = "from pg_stat_activity where datname = current_database() and application_name ~ '^brew'"
     if is_cdc:
         until("the stream", lambda: "now streaming" in frozen.log_file.read_text())
         outbox.write(KEYS, outbox.topic)
-    until("the fail point", lambda: outbox.sql(f"select max(state_change) < now() - interval '2 s' {sessions}"))
+    until(
+        "the fail point", lambda: outbox.sql(f"select max(state_change) < now() - interval '2 s' {sessions}")
+    )
     frozen.freeze()
     outbox.sql(f"select pg_terminate_backend(pid) {sessions}")
     delete_keys(outbox)
@@ -115,7 +137,9 @@ class DeadLetters:
         outbox.create_topic(self.topic)
         self.producer = Producer(outbox.cluster.superuser)
 
-    def add(self, origin: str, key: bytes | None, value: bytes | None, at: str = "2100-01-01T00:00:00Z") -> None:
+    def add(
+        self, origin: str, key: bytes | None, value: bytes | None, at: str = "2100-01-01T00:00:00Z"
+    ) -> None:
         added = {"reason": "test", "at": at, "origin": origin, "consumer": self.consumer}
         headers: Any = [("nothing", None), *((f"dead-letter-{name}", text) for name, text in added.items())]
         self.producer.produce(self.topic, value, key, headers=headers)
@@ -197,6 +221,7 @@ def oversized_row_shows_its_limit_and_can_change_topic(outbox: Outbox) -> None:
 
 CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
     byte_quota_causes_no_duplicates: MODES,
+    request_quota_is_named: MODES,
     console_lists_many_large_dead_letters: ["polling"],
     denied_transactions_are_named: ["exactly-once"],
     frozen_publisher_brings_no_key_back: ["polling", "cdc"],

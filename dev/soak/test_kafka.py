@@ -76,7 +76,6 @@ SETTINGS = {
     "deny-write": Setting(lambda outbox: outbox.deny("WRITE"), "Write on the topic", Outbox.allow),
     "deny-all": Setting(lambda outbox: outbox.deny("ALL"), "Write on the topic", Outbox.allow),
     "deny-configs": Setting(lambda outbox: outbox.deny("DESCRIBE_CONFIGS"), "DescribeConfigs"),
-    "request-quota": Setting(lambda outbox: outbox.set_quota("request_percentage=0.5")),
 }
 
 
@@ -117,7 +116,9 @@ def run_cell(cluster: Cluster, check: Step, logs: Path) -> None:
 
 
 def main(jars: str, log_folder: str, pattern: str = "") -> bool:
-    cells: dict[str, Step] = {f"{case.__name__}/{mode}": case for case, modes in CASES.items() for mode in modes}
+    cells: dict[str, Step] = {
+        f"{case.__name__}/{mode}": case for case, modes in CASES.items() for mode in modes
+    }
     for name, setting in SETTINGS.items():
         cells |= {f"{name}/{mode}": partial(check_setting, setting) for mode in setting.modes}
     logs = empty_folder(log_folder)

@@ -364,7 +364,7 @@ impl Stream<'_> {
         };
         refresh_unknown_topics(producer, &outcome, &mut state.topics_refreshed_at, options.connect_timeout())
             .await;
-        let positions = publish::report_acks(self.setup, &rows, &outcome);
+        let positions = publish::report_acks(self.setup, producer, &rows, &outcome);
         let marks: Vec<Mark> = positions.into_iter().map(|position| Mark::from(&changes[position])).collect();
         state.metrics.sent(&rows, &outcome, started);
         state.metrics.published(marks.len());

@@ -65,7 +65,7 @@ impl<'a> Sender<'a> {
         let outcome =
             producer.send(records, Instant::now() + Duration::from_millis(options.send_deadline_ms)).await;
         let rows: Vec<_> = positions.iter().map(|position| events[*position].as_row()).collect();
-        let acked = report_acks(self.setup, &rows, &outcome);
+        let acked = report_acks(self.setup, &producer, &rows, &outcome);
         acked.iter().for_each(|sent| is_acked[positions[*sent]] = true);
         self.metrics.sent(&rows, &outcome, started);
         self.metrics.published(acked.len());

@@ -129,12 +129,9 @@ impl<S: Strategy> Worker<S> {
             connector: self.setup.connector.as_deref(),
         };
         let mut outcome = claim.keep_alive(self.strategy.produce(&mut producer, &claim, batch)).await?;
-        if producer.is_throttled() {
-            self.setup.kafka_problem.send_replace(THROTTLED.to_owned());
-        }
         self.yielding = YieldingTopic::after(&rows, &outcome);
         let found_invalid_row = self.deferred.defer(&rows, &mut outcome);
-        let acknowledged = report_acks(&self.setup, &rows, &outcome);
+        let acknowledged = report_acks(&self.setup, &producer, &rows, &outcome);
         self.metrics.sent(&rows, &outcome, started);
         claim.keep_alive(self.kafka.create_unknown_topics(&self.setup.target, &rows, &outcome)).await;
         let denied = claim.keep_alive(self.kafka.denied_topics(&self.setup.target, &rows, &outcome)).await;
@@ -345,13 +342,17 @@ impl<S: Strategy> Worker<S> {
     }
 }
 
-/// Reports the acknowledged rows to the observer and returns their positions in `rows`. Fault injection can crash the
+/// Reports throttling, and the acknowledged rows. Returns their positions in `rows`. Fault injection can crash the
 /// process here, after the acks and before the rows are marked.
 pub(crate) fn report_acks(
     setup: &Config,
+    producer: &Producer,
     rows: &[outbox::PendingRow<'_>],
     outcome: &messaging::SendOutcome,
 ) -> Vec<usize> {
+    if producer.is_throttled() {
+        setup.kafka_problem.send_replace(THROTTLED.to_owned());
+    }
     let mut positions = Vec::with_capacity(rows.len());
     for (position, (row, ack)) in rows.iter().zip(&outcome.acks).enumerate() {
         let Some(ack) = *ack else { continue };
