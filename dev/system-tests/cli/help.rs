@@ -58,6 +58,7 @@ fn command_reference_matches_the_help_of_the_programs() {
                     detail, and [Commands](commands.md) has examples.\n"
             .to_owned();
     describe(&Path::new(BREW).with_file_name("outbox-publisher"), &["outbox-publisher"], &mut page);
+    describe(&Path::new(BREW).with_file_name("inbox-receiver"), &["inbox-receiver"], &mut page);
     describe(Path::new(BREW), &["brewctl"], &mut page);
     assert!(page.contains("### brewctl outbox status") && !page.contains("### brewctl order"));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/reference.md");
