@@ -15,6 +15,7 @@ from pathlib import Path
 from threading import Event, Timer
 from time import sleep
 from typing import Any
+from unittest import TestCase
 
 from cloudevents.http import from_http
 
@@ -303,6 +304,9 @@ def example_handlers_pass_the_selftest(app: Application) -> None:
     assert not any(failed.values()), failed
     app.start(COMMANDS["typescript"])
     assert selftest(app, []) == []
+    app.handler_url += "/misspelled"
+    with TestCase().assertRaisesRegex(AssertionError, "keeps answering 404"):
+        selftest(app, [])
 
 
 @test

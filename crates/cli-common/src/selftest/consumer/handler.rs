@@ -1,8 +1,8 @@
 //! Posts the self-test's events to an HTTP handler. Unlike inbox-receiver, it posts every duplicate.
 
-use std::{collections::VecDeque, convert::Infallible, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use reqwest::{Client, RequestBuilder, Url, redirect::Policy};
 use tokio::{sync::watch, time::sleep};
 
@@ -10,6 +10,8 @@ use super::records::{Event, KEY, event_type};
 use crate::output::note;
 
 const RETRY_WAIT: Duration = Duration::from_millis(200);
+/// A framework can refuse a few requests while it starts.
+const MAX_REFUSALS: u32 = 25;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Handler {
@@ -46,7 +48,9 @@ impl Handler {
     }
 
     /// Posts the events in order. A readable event is repeated until the handler succeeds.
-    pub(super) async fn post_all(&self) -> Infallible {
+    /// Returns only if the requests do not reach the handler's code.
+    pub(super) async fn post_all(&self) -> anyhow::Error {
+        let mut refusals = 0;
         let mut queue = self.queue.subscribe();
         let mut last_failure = String::new();
         loop {
@@ -61,7 +65,18 @@ impl Handler {
                         self.unreadable_status.send_replace(status.as_u16());
                     }
                     self.queue.send_modify(|queue| _ = queue.pop_front());
+                    refusals = 0;
                     continue;
+                }
+                Ok(status) if matches!(status.as_u16(), 300..=399 | 401 | 403..=405) => {
+                    refusals += 1;
+                    if refusals == MAX_REFUSALS {
+                        return anyhow!(
+                            "the handler keeps answering {status}: check the path in --handler and \
+                             BREW__HANDLER__TOKEN, and exempt the route from CSRF checks"
+                        );
+                    }
+                    format!("the handler answered {status}")
                 }
                 Ok(status) => format!("the handler answered {status}"),
                 Err(_) => "the handler does not answer".to_owned(),

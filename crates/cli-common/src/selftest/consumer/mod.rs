@@ -102,7 +102,7 @@ pub async fn run_with(
         let handler = Handler::new(url, &args.payload)?;
         tokio::select! {
             checks = run(Channel::Http(&handler), &[]) => checks?,
-            never = handler.post_all() => match never {},
+            error = handler.post_all() => return Err(error),
         }
     } else {
         let kafka = kafka()?;
