@@ -119,8 +119,8 @@ impl Accepted {
     #[must_use]
     pub fn blocked_reason(&self) -> Option<String> {
         let Self::Waits(blocker) = self else { return None };
-        let outbox_id = blocker.outbox_id.map_or("unknown".to_owned(), |id| id.to_string());
-        Some(format!("{BLOCKED_REASON} outbox-id {outbox_id}, {}", blocker.place))
+        let outbox_id = blocker.outbox_id.map(|id| format!("outbox-id {id}, ")).unwrap_or_default();
+        Some(format!("{BLOCKED_REASON} {outbox_id}{}", blocker.place))
     }
 }
 
