@@ -3,12 +3,14 @@
 import json
 import re
 from collections.abc import Callable, Sequence
+from time import sleep
 from typing import Any
 
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
 
 from foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
 from installation import admin_page, peak_mb, until
+from network import HOST, free_port
 
 PENDING = "select count(*) from outbox where published_at is null"
 
@@ -198,6 +200,24 @@ def console_lists_many_large_dead_letters(outbox: Outbox) -> None:
     assert peak_mb(console) < 150, f"the console took {peak_mb(console)} MB, for 150 MB of dead letters"
 
 
+def receiver_is_not_ready_while_one_topic_is_denied(outbox: Outbox) -> None:
+    topics = f"--topic {outbox.topic} --topic {outbox.healthy}"
+    outbox.deny("READ")
+    receiver = outbox.start(f"inbox-receiver --consumer billing {topics} --url http://{HOST}:{free_port()}")
+    until("the denial", lambda: "Topic authorization failed" in admin_page(receiver, "/readyz"))
+    outbox.sql("select inbox_accept('billing', 'known')")
+    producer = Producer(outbox.cluster.superuser)
+    producer.produce(outbox.healthy, b"", b"a", headers=[("event-id", "known")])
+    producer.flush()
+    until("the other topic's record", lambda: 'outcome="skipped"' in admin_page(receiver, "/metrics"))
+    # This spans a replacement of the group member.
+    for _ in range(25):
+        assert "Topic authorization failed" in admin_page(receiver, "/readyz")
+        sleep(1)
+    outbox.allow()
+    until("the recovery", lambda: admin_page(receiver, "/readyz").startswith("200"))
+
+
 def timer_fires(outbox: Outbox) -> None:
     publisher = outbox.start_publisher()
     until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
@@ -230,6 +250,7 @@ CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
     redrive_returns_to_the_source_partition: ["polling"],
     old_dead_letter_needs_force: ["polling"],
     late_redrive_and_early_prune_warn: ["polling"],
+    receiver_is_not_ready_while_one_topic_is_denied: ["polling"],
     timer_fires: MODES,
     oversized_row_shows_its_limit_and_can_change_topic: ["polling", "connector"],
 }

@@ -63,7 +63,7 @@ pub async fn consume_keyed(
     let mut source = Source::new(kafka, options, &options.group)?;
     source.is_tracked = true;
     loop {
-        // A member whose certificates have changed stops as it would at shutdown, and is then replaced.
+        // A member with old certificates or a denied topic stops as it would at shutdown, and is then replaced.
         let stop = shutdown.child_token();
         let outdated = source.until_outdated().map(|()| stop.cancel());
         tokio::select! {
@@ -146,6 +146,9 @@ async fn run_round<H: KeyedHandler>(
                     break None;
                 }
                 handler.report(source.lasting_error());
+                if source.is_denial_check_due() {
+                    stop.cancel();
+                }
                 if is_paused != (window.is_full() && had_room_at.elapsed() > PAUSE_AFTER) {
                     is_paused = !is_paused;
                     source.set_paused(is_paused);

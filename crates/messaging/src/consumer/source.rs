@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, MutexGuard, atomic::Ordering::Relaxed},
+    sync::{Arc, MutexGuard, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -36,8 +36,11 @@ pub(super) const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_PER_RECORD: Duration = Duration::from_millis(3);
 const QUIET_BATCH: f32 = 2.0;
 
-const LASTING_ERRORS: [RDKafkaErrorCode; 8] = [
-    RDKafkaErrorCode::TopicAuthorizationFailed,
+/// librdkafka reports only once that the ACLs deny a topic, and never that they allow it again. A keyed member is
+/// therefore replaced after this time. Its successor reports the denial until it has had as long to meet it itself.
+const DENIAL_CHECK: Duration = Duration::from_secs(15);
+
+const LASTING_ERRORS: [RDKafkaErrorCode; 7] = [
     RDKafkaErrorCode::GroupAuthorizationFailed,
     RDKafkaErrorCode::InconsistentGroupProtocol,
     RDKafkaErrorCode::InvalidSessionTimeout,
@@ -66,6 +69,8 @@ pub(super) struct Source {
     next_offset_check: Instant,
     /// The partitions that were rewound, and whose new offsets are not committed yet.
     rewound: Partitions,
+    denied_at: OnceLock<Instant>,
+    presumed_denied_until: Option<Instant>,
 }
 
 impl Source {
@@ -115,6 +120,8 @@ impl Source {
             is_tracked: false,
             next_offset_check: Instant::now(),
             rewound: Partitions::new(),
+            denied_at: OnceLock::new(),
+            presumed_denied_until: None,
         })
     }
 
@@ -135,10 +142,11 @@ impl Source {
     pub(super) async fn replace(self, shutdown: &CancellationToken) -> Option<Self> {
         let (kafka, options, is_tracked) = (self.kafka.clone(), self.options.clone(), self.is_tracked);
         let name = self.inner.context().group.clone();
+        let presumed_denied_until = self.denied_at.get().map(|_| Instant::now() + DENIAL_CHECK);
         self.leave().await;
         for delay in backoff().take_while(|_| !shutdown.is_cancelled()) {
             match Self::new(&kafka, &options, &name) {
-                Ok(source) => return Some(Self { is_tracked, ..source }),
+                Ok(source) => return Some(Self { is_tracked, presumed_denied_until, ..source }),
                 Err(error) => tracing::warn!(error = telemetry::chain(&error), "failed to rejoin; retrying"),
             }
             shutdown.run_until_cancelled(tokio::time::sleep(delay)).await;
@@ -393,9 +401,16 @@ impl Source {
         self.inner.context().rebalances.load(Relaxed)
     }
 
-    /// The latest error since the last record or rebalance, of those that last until an operator acts.
+    /// The current error, of those that last until an operator acts.
     pub(super) fn lasting_error(&self) -> Option<String> {
+        if self.denied_at.get().is_some() || self.presumed_denied_until > Some(Instant::now()) {
+            return Some(RDKafkaErrorCode::TopicAuthorizationFailed.to_string());
+        }
         self.inner.context().lasting_error().map(|code| code.to_string())
+    }
+
+    pub(super) fn is_denial_check_due(&self) -> bool {
+        self.denied_at.get().is_some_and(|denied_at| denied_at.elapsed() > DENIAL_CHECK)
     }
 
     /// Returns true only once for each stall. See [`Self::reassign_stalled_partitions`].
@@ -411,6 +426,9 @@ impl Source {
                 Ok(Some(Verbatim::from_message(&message)))
             }
             Err(error) => {
+                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::TopicAuthorizationFailed) {
+                    self.denied_at.get_or_init(Instant::now);
+                }
                 if let Some(code) = error.rdkafka_error_code().filter(|code| LASTING_ERRORS.contains(code)) {
                     *context.lasting_error() = Some(code);
                 }
