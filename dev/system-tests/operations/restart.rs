@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use events::header;
 use messaging::{Headers, Producer, Record};
 
 use crate::shop::{INVENTORY, ORDERS, PAYMENTS, Shop};
@@ -47,4 +48,38 @@ async fn checkpoint_moves_past_old_dead_letters_and_stays_there_after_a_check() 
     shop.await_count(INVENTORY, "restore_check where restore_check_passed()", 1).await;
     assert_eq!(shop.count(INVENTORY, past_all).await, 1);
     assert_eq!(shop.count(INVENTORY, "restore_findings").await, 0);
+}
+
+#[tokio::test]
+async fn replay_in_several_passes_skips_exactly_the_dead_letters() {
+    let mut shop = Shop::open().await;
+    shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
+    shop.stop(PAYMENTS).await;
+    shop.customers.load(60, Duration::from_secs(1)).await;
+    shop.await_count(ORDERS, "outbox where published_at is null", 0).await;
+    let timeout = Duration::from_secs(30);
+    let mut producer = Producer::connect(&testkit::kafka(), "test", timeout).await.unwrap();
+    let mut orders = testkit::read("brew.orders.v1").await;
+    orders.retain(|record| record.header("event-type") == Some("order.created"));
+    for (number, order) in orders.iter().enumerate() {
+        // Every third order is a dead letter. The other ids stand for records of earlier topics with this name.
+        let ids = (1000..3000).chain(order.outbox_id().filter(|_| number % 3 == 0));
+        let letters = ids.map(|id| {
+            let headers = Headers::default()
+                .with(header::OUTBOX_ID, id.to_string())
+                .with(header::DEAD_REASON, "test")
+                .with(header::DEAD_AT, "2026-01-01T00:00:00Z")
+                .with(header::DEAD_ORIGIN, order.place().to_string())
+                .with(header::DEAD_CONSUMER, "payment-service");
+            Record { topic: "brew.orders.v1.payment-service.dlq", key: b"k", payload: b"?", headers }
+        });
+        let letters: Vec<_> = letters.collect();
+        assert_eq!(producer.send(letters, tokio::time::Instant::now() + timeout).await.why(), None);
+    }
+    let mark_replays = "alter table payments add is_replayed boolean default (not restore_check_passed());";
+    shop.execute(PAYMENTS, &format!("{mark_replays} {REQUEST_CHECK}")).await;
+
+    shop.start(PAYMENTS, &[]).await;
+    shop.await_count(PAYMENTS, "restore_check where restore_check_passed()", 1).await;
+    assert_eq!(shop.count(PAYMENTS, "payments where is_replayed").await, 40);
 }
