@@ -124,14 +124,29 @@ async fn blocked_grpc_calls_do_not_use_the_connections_reserved_for_background_w
     let mut client = shop.database.client().await;
     let lock = client.transaction().await.unwrap();
     lock.batch_execute("lock table orders in access exclusive mode").await.unwrap();
-    let mut calls: FuturesUnordered<_> = (0..8).map(|_| shop.place(order(&[("latte", 1)]))).collect();
-    for _ in 0..6 {
-        assert_eq!(calls.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
-    }
-    lock.commit().await.unwrap();
-    while let Some(served) = calls.next().await {
-        served.unwrap();
-    }
+    let blocked = "select count(*) from pg_locks
+                    where not granted and relation = 'orders'::regclass and mode = 'RowExclusiveLock'";
+    let await_blocked = async |calls: i64| {
+        testkit::until("blocked calls", async || {
+            (shop.database.number(blocked).await == calls).then_some(())
+        })
+        .await;
+    };
+    // The timeout includes opening a connection, so one of the first two calls may need several attempts.
+    let take_connection = async |earlier_calls: i64| {
+        await_blocked(earlier_calls).await;
+        testkit::until("a call to succeed", async || shop.place(order(&[("latte", 1)])).await.ok()).await;
+    };
+    let refuse_others = async {
+        await_blocked(2).await;
+        let mut calls: FuturesUnordered<_> = (0..6).map(|_| shop.place(order(&[("latte", 1)]))).collect();
+        while let Some(refused) = calls.next().await {
+            assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
+        }
+        assert_eq!(shop.database.number(blocked).await, 2);
+        lock.commit().await.unwrap();
+    };
+    tokio::join!(take_connection(0), take_connection(1), refuse_others);
     assert_eq!(shop.rows().await, (2, 2, 2));
 }
 
