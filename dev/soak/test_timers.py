@@ -137,6 +137,22 @@ def timer_wakes_a_sleeping_tenant(logs: Path) -> None:
         assert app.sql("select created_at from tenant_b.outbox") >= due
 
 
+def drain_retries_timers_after_an_error(logs: Path) -> None:
+    with Application(logs) as app:
+        app.sql(f"create role {app.name} login password 'test'")
+        app.run(f"outbox-publisher migrate --publisher-role {app.name}")
+        app.sql(f"revoke select on outbox_timers from {app.name}")
+        app.sql(
+            f"select outbox_schedule('k', now(), 'a', '{app.name}', '1'), outbox_append('b', '{app.name}', '2')"
+        )
+        url = f"postgres://{app.name}:test@{app.environment['DATABASE_URL'].split('@')[1]}"
+        app.start("outbox-publisher --exit-when-drained", DATABASE_URL=url, BREW__UPKEEP__ENABLED="false")
+        until("the ordinary event", lambda: app.sql("select published_at from outbox"))
+        app.sql(f"grant select on outbox_timers to {app.name}")
+        until("the timer", lambda: app.sql(IS_DRAINED))
+        assert sorted(record.value() for record in published(app)) == [b"1", b"2"]
+
+
 def overdue_timer_is_reported_and_can_be_cancelled(logs: Path) -> None:
     with Application(logs) as app, psycopg.connect(app.url) as writer:
         late = f"now() - interval '2 minutes', 'a', '{app.name}', '1'"
@@ -168,6 +184,7 @@ def overdue_timer_is_reported_and_can_be_cancelled(logs: Path) -> None:
 if __name__ == "__main__":
     tests = [
         timer_wakes_a_sleeping_tenant,
+        drain_retries_timers_after_an_error,
         overdue_timer_is_reported_and_can_be_cancelled,
         slow_many_due_timers_do_not_stop_other_events,
         slow_cancels_race_against_firing,

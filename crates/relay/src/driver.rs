@@ -30,12 +30,18 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
         return Ok(Report::default());
     }
     let publish = async {
-        if !is_forever {
-            shutdown.run_until_cancelled(timers::run_once(&setup)).await;
-        }
-        match &setup.connector {
-            Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await,
-            None => follow_mode(&setup, &shutdown).await,
+        let mut report = Report::default();
+        // An error in the timers holds up no other event, but the outbox is not drained until they have fired.
+        loop {
+            let is_last_round =
+                is_forever || shutdown.run_until_cancelled(timers::run_once(&setup)).await.unwrap_or(true);
+            report.add(match &setup.connector {
+                Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await?,
+                None => follow_mode(&setup, &shutdown).await?,
+            });
+            if is_last_round {
+                return Ok(report);
+            }
         }
     };
     // Kafka fences an exactly-once publisher, and connector mode has no rows of the newest events.

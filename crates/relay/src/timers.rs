@@ -56,11 +56,16 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
     }
 }
 
-/// Fires the timers that are due now, for a relay that exits once the outbox is drained.
-pub(crate) async fn run_once(setup: &Config) {
-    if let Err(error) = Box::pin(fire_all(setup, &mut false)).await {
-        report(setup, &error, &mut String::new());
-    }
+/// Fires the timers that are due now, for a relay that exits once the outbox is drained. Returns false after an error,
+/// when it is time for another attempt.
+pub(crate) async fn run_once(setup: &Config) -> bool {
+    let Err(error) = Box::pin(fire_all(setup, &mut false)).await else {
+        setup.health.forget(&health_part(setup));
+        return true;
+    };
+    report(setup, &error, &mut String::new());
+    sleep(CHECK_INTERVAL).await;
+    false
 }
 
 async fn fire_all(setup: &Config, has_fired: &mut bool) -> Result<Outlook, outbox::Error> {
