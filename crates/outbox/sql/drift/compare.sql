@@ -103,12 +103,19 @@ found (kind, name, change, repair) as (
            format('cannot be executed by %s, which needs it as a helper', role),
            format('grant execute on function %s to %s', helper::regprocedure, role)
       from functions f,
-           lateral (select refobjid as helper from pg_depend
-                     where classid = 'pg_proc'::regclass and objid = f.oid and refclassid = classid
-                       -- Another role's overload could name any function, to be granted access to it.
-                       and refobjid in (select oid from functions)
-                       -- outbox_schema and inbox_schema only name a function, and do not call it.
-                       and proname !~ '_schema$' offset 0) used,
+           lateral (with recursive calls (helper) as (
+                        select refobjid from pg_depend
+                         where classid = 'pg_proc'::regclass and objid = f.oid and refclassid = classid
+                           -- Another role's overload could name any function, to be granted access to it.
+                           and refobjid in (select oid from functions)
+                           -- outbox_schema and inbox_schema only name a function, and do not call it.
+                           and proname !~ '_schema$'
+                         union
+                        -- Postgres records no dependencies for a PL/pgSQL body.
+                        select callee.oid from calls, functions caller, functions callee
+                         where caller.oid = helper and callee.proname ~ '_(in|check_event)$' and not callee.prosecdef
+                           and strpos(caller.prosrc, ' ' || callee.proname || '(') > 0)
+                    table calls) used,
            aclexplode(coalesce(proacl, acldefault('f', proowner))) granted,
            coalesce(nullif(grantee, 0)::regrole::text, 'public') role
      where not has_function_privilege(grantee, helper, 'execute'))

@@ -67,7 +67,7 @@ grant_writer() {
     sql "set search_path = $SCHEMA; grant insert, select (id) on outbox to writer;
          grant usage on sequence outbox_id_seq to writer; grant execute on function outbox_append to writer;
          grant select (key, aggregate_id), insert, delete on outbox_timers to writer;
-         grant execute on function outbox_schedule, outbox_cancel, outbox_check_event, outbox_lock_aggregate_in to writer"
+         grant execute on function outbox_schedule, outbox_cancel to writer"
     [[ -z $(sql "select to_regclass('$SCHEMA.processed_outbox_ids')") ]] ||
         sql "set search_path = $SCHEMA; grant select, insert on processed_outbox_ids to writer;
              grant execute on function inbox_accept, inbox_event_uuid to writer"
