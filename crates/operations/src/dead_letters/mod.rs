@@ -10,7 +10,13 @@ use futures::future::join_all;
 use messaging::{DeadLetter, Group, KafkaOptions};
 use tokio_postgres::Client;
 
-use crate::{Database, Databases, Error, Pool, Result, connection::begin_search, error::Context, shop};
+use crate::{
+    Database, Databases, Error, Pool, Result,
+    connection::begin_search,
+    error::Context,
+    shop,
+    verify::inbox::{ID_HEADERS, envelopes},
+};
 
 pub use inbox::is_blocked_reason;
 pub use queue::Queue;
@@ -229,16 +235,16 @@ pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> 
 /// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the
 /// event id is read from the `event-id` header, the CloudEvents id header or Debezium's `id` header.
 pub(crate) fn envelope(DeadLetter { received, reason, .. }: &DeadLetter) -> Option<Envelope> {
-    let by_header = |name| inbox::envelope_by_event_id(name, |name| received.header(name), None).ok();
-    let foreign = || [header::EVENT_ID, header::CLOUDEVENTS_ID, header::ID].into_iter().find_map(by_header);
+    let foreign = || envelopes(received, ID_HEADERS).next();
     // A reason can quote the payload, so its id counts only if a header confirms it.
     let named = reason.rsplit_once(inbox::ID_IN_REASON).and_then(|(_, id)| {
         let candidates = received.headers.iter().filter_map(|(id_header, _)| {
+            // The released function takes only a static name, so each header stands in for `id`.
             let value = |name: &str| received.header(id_header).filter(|_| name == header::ID);
             inbox::envelope_by_event_id(header::ID, value, None).ok()
         });
         candidates
-            .chain(by_header(header::CLOUDEVENTS_ID))
+            .chain(envelopes(received, &[header::CLOUDEVENTS_ID]))
             .find(|candidate| candidate.event_id.0.to_string() == id)
     });
     named.or_else(|| Envelope::from_headers(received.header_pairs()).ok()).or_else(foreign)

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use events::{Place, header};
+use events::{Envelope, Place, header};
 use messaging::{DeadLetter, KafkaOptions, Offsets, RangeReader, Received};
 use tokio_postgres::{Client, types::Type};
 use uuid::Uuid;
@@ -78,9 +78,15 @@ pub async fn compare_inbox(
     Ok(found)
 }
 
+/// Returns an envelope for each of `id_headers` that the record has.
+pub(crate) fn envelopes(record: &Received, id_headers: &[&'static str]) -> impl Iterator<Item = Envelope> {
+    id_headers
+        .iter()
+        .filter_map(|name| inbox::envelope_by_event_id(name, |name| record.header(name), None).ok())
+}
+
 fn ids(record: &Received, id_headers: &[&'static str]) -> impl Iterator<Item = Uuid> {
-    let by_header = |name| inbox::envelope_by_event_id(name, |name| record.header(name), None).ok();
-    id_headers.iter().copied().filter_map(by_header).map(|event| event.event_id.0)
+    envelopes(record, id_headers).map(|event| event.event_id.0)
 }
 
 /// Returns the positions in `records` of the events that are in the inbox.
