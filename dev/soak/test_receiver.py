@@ -161,6 +161,10 @@ def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> Non
     receiver = app.start_receiver()
     await_text(receiver, "/readyz", "not in the inbox")
     assert 'reason="no_proof"' in admin_page(receiver, "/metrics")
+    app.disconnect()
+    await_text(receiver, "/readyz", "unavailable")
+    sleep(3)
+    app.allow_connections()
     assert "does not advance" in app.run(f"{app.receiver()} doctor", status=1)
     assert sorted(request.body for request in app.requests) == [b"a1", b"a1", b"b1"]
     assert app.stored_offsets() == 0

@@ -1,6 +1,7 @@
 //! Delivers one event: check the inbox, post, and check the inbox again, until the event is there or is a dead letter.
 
 use std::{
+    collections::BTreeMap,
     sync::{LazyLock, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -29,7 +30,7 @@ use crate::{
     endpoint::{Answer, Endpoint},
     ledger::{Event, Ledger},
     request,
-    retry::{History, Start, Verdict},
+    retry::{History, Start, TimeLeft, Verdict},
     settings::Settings,
     stuck::{self, Stuck, StuckKeys},
 };
@@ -44,6 +45,8 @@ const MAX_UNPROVED_REQUESTS: u32 = 2;
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 /// While delivery is paused, one event is tried at this interval. A success ends the pause.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// This is twice the consumer's window. The entries of a partition that has moved to another replica stay unclaimed.
+const MAX_INTERRUPTED: usize = 10_000;
 
 pub(crate) struct Receiver {
     settings: &'static Settings,
@@ -51,6 +54,7 @@ pub(crate) struct Receiver {
     pub(crate) ledger: Ledger,
     pub(crate) requests: Semaphore,
     history: Mutex<History>,
+    interrupted: Mutex<BTreeMap<Place, Failures>>,
     stuck: StuckKeys,
     health: Health,
     probe: tokio::sync::Mutex<()>,
@@ -70,6 +74,7 @@ impl Receiver {
             ledger: Ledger::new(db, &settings.consumer, health.clone()),
             requests: Semaphore::new(settings.handler.concurrency.get().into()),
             history: Mutex::default(),
+            interrupted: Mutex::default(),
             stuck: StuckKeys::new(&settings.consumer, health.clone()),
             health,
             probe: ().into(),
@@ -79,6 +84,10 @@ impl Receiver {
 
     fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn interrupted(&self) -> MutexGuard<'_, BTreeMap<Place, Failures>> {
+        self.interrupted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn group(&self) -> KeyValue {
@@ -109,7 +118,17 @@ impl KeyedHandler for Receiver {
             first_place: record.first_place(),
         };
         let envelope = envelope.map_err(|error| error.to_string());
-        Delivery { receiver: self, record, stop, envelope, event, may_commit: false, stuck: None }.run().await
+        let failures = self.interrupted().remove(&record.place()).unwrap_or_default();
+        let mut delivery = Delivery { receiver: self, record, stop, envelope, event, failures, stuck: None };
+        let result = delivery.run().await;
+        if result.is_err() && delivery.failures != Failures::default() {
+            let mut interrupted = self.interrupted();
+            if interrupted.len() == MAX_INTERRUPTED {
+                interrupted.pop_first();
+            }
+            interrupted.insert(record.place(), delivery.failures);
+        }
+        result
     }
 
     async fn store(&self, steps: &[Step], proofs: Vec<Self::Proof>) -> Result<(), Restart> {
@@ -134,9 +153,17 @@ struct Delivery<'a> {
     /// The error explains why the record has no id.
     envelope: Result<Envelope, String>,
     event: Event,
+    failures: Failures,
+    stuck: Option<Stuck<'a>>,
+}
+
+/// What an event's earlier requests have left behind. It outlasts a round, or each round would post the event anew.
+#[derive(Default, PartialEq)]
+struct Failures {
     /// Whether an earlier request may still commit.
     may_commit: bool,
-    stuck: Option<Stuck<'a>>,
+    unproved_requests: u32,
+    time_left: TimeLeft,
 }
 
 enum Standing {
@@ -158,8 +185,6 @@ impl Delivery<'_> {
         let retry_for = Duration::from_millis(receiver.settings.handler.retry_for_ms);
         let mut delays = backoff();
         let mut delay = Duration::ZERO;
-        let mut time_left = None;
-        let mut unproved_requests = 0;
         loop {
             match self.standing().await? {
                 Standing::Open => {}
@@ -171,17 +196,26 @@ impl Delivery<'_> {
                     return Box::pin(self.dead_letter(reason, true)).await;
                 }
             }
+            if self.failures.unproved_requests == MAX_UNPROVED_REQUESTS {
+                self.stuck =
+                    Some(receiver.stuck.add(stuck::NO_PROOF, self.record, "the event was posted twice"));
+                self.unless_stopped(sleep(PROOF_WAIT)).await?;
+                continue;
+            }
             let Attempt { answer, start, took } = self.attempt().await?;
             let took = took + delay;
             delay = delays.next().unwrap_or_default();
             let dead_reason = match answer {
                 Answer::Success => {
-                    unproved_requests += 1;
-                    if self.await_proof(unproved_requests == MAX_UNPROVED_REQUESTS).await? {
+                    self.failures.may_commit = true;
+                    if self.await_proof().await? {
                         receiver.history().succeeded(start);
                         return Ok(self.count("inserted"));
                     }
-                    self.may_commit = true;
+                    self.failures.unproved_requests += 1;
+                    if self.failures.unproved_requests == MAX_UNPROVED_REQUESTS {
+                        continue;
+                    }
                     self.follow(
                         Verdict::Retry,
                         stuck::NO_PROOF,
@@ -193,13 +227,14 @@ impl Delivery<'_> {
                     self.follow(verdict, stuck::REJECTIONS, why)
                 }
                 Answer::Unavailable { why, retry_after } => {
-                    receiver.history().unavailable(&mut time_left);
+                    receiver.history().unavailable(&mut self.failures.time_left);
                     delay = delay.max(retry_after);
                     self.follow(Verdict::RetryWithAlert, stuck::UNAVAILABLE, why)
                 }
                 Answer::Failed { why, may_commit } => {
-                    self.may_commit |= may_commit;
-                    let verdict = receiver.history().failed(start, took, &mut time_left, retry_for);
+                    self.failures.may_commit |= may_commit;
+                    let verdict =
+                        receiver.history().failed(start, took, &mut self.failures.time_left, retry_for);
                     self.follow(verdict, stuck::FAILING, why)
                 }
             };
@@ -210,7 +245,7 @@ impl Delivery<'_> {
             // A failed request may have committed all the same.
             if let Standing::Open = self.standing().await? {
                 // If the event can still commit, its key's later events must not overtake it.
-                let holds_key = receiver.settings.dead_letters_hold_keys || self.may_commit;
+                let holds_key = receiver.settings.dead_letters_hold_keys || self.failures.may_commit;
                 return Box::pin(self.dead_letter(reason, holds_key)).await;
             }
         }
@@ -275,16 +310,12 @@ impl Delivery<'_> {
         answer
     }
 
-    /// Returns whether the id appears in the inbox in time. After the last request, there is no time limit.
-    async fn await_proof(&mut self, is_last_request: bool) -> Result<bool, Restart> {
+    /// Returns whether the id appears in the inbox in time.
+    async fn await_proof(&self) -> Result<bool, Restart> {
         let answered = Instant::now();
         while !matches!(self.standing().await?, Standing::Applied) {
             if answered.elapsed() > PROOF_WAIT {
-                if !is_last_request {
-                    return Ok(false);
-                }
-                self.stuck =
-                    Some(self.receiver.stuck.add(stuck::NO_PROOF, self.record, "the event was posted twice"));
+                return Ok(false);
             }
             self.unless_stopped(sleep(answered.elapsed().min(PROOF_WAIT))).await?;
         }

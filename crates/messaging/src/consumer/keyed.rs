@@ -2,7 +2,7 @@
 //!
 //! It works in **rounds**. A round compares the offsets in the database with Kafka's, and then handles records until a
 //! rebalance or a failure of the database. It then forgets its [`Window`], and the next round reads those records
-//! again. No state therefore survives a restore or a change of owner.
+//! again. No proof therefore survives a restore or a change of owner.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
