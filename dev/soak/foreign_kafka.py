@@ -47,6 +47,7 @@ class Cluster(KafkaCluster):
     def __init__(self, supervisor: Supervisor, jars: Path, folder: Path) -> None:
         super().__init__(supervisor, Credentials(folder / "credentials"), size=3)
         self.jars = jars
+        self.folder = folder
         self.start(jars, folder)
         self.superuser = self.brokers[0].superuser_config()
         # Kafka creates its internal topics at their first use, which needs all brokers.

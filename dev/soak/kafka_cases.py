@@ -8,8 +8,10 @@ from typing import Any
 
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
 
+from credentials import Credentials
 from foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
-from installation import admin_page, peak_mb, until
+from installation import Installation, admin_page, peak_mb, until
+from kafka_cluster import KafkaCluster
 from network import HOST, free_port
 
 PENDING = "select count(*) from outbox where published_at is null"
@@ -218,6 +220,21 @@ def receiver_is_not_ready_while_one_topic_is_denied(outbox: Outbox) -> None:
     until("the recovery", lambda: admin_page(receiver, "/readyz").startswith("200"))
 
 
+def receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
+    """A single broker cannot create `__consumer_offsets` with Kafka's default of three replicas."""
+    folder = outbox.cluster.folder / outbox.name
+    cluster = KafkaCluster(outbox.supervisor, Credentials(folder), size=1)
+    cluster.start(outbox.cluster.jars, folder, "offsets.topic.replication.factor=3")
+    with Installation(outbox.supervisor.logs, f"{HOST}:{cluster.brokers[0].internal_port}") as app:
+        app.run("outbox-publisher migrate --inbox")
+        app.run("brewctl topics --topic bills")
+        receiver = app.start(
+            f"inbox-receiver --consumer billing --topic bills --url http://{HOST}:{free_port()}"
+        )
+        until("the start", lambda: "receiving" in receiver.log_file.read_text())
+        until("the failed check", lambda: "kafka: unavailable" in admin_page(receiver, "/readyz"))
+
+
 def timer_fires(outbox: Outbox) -> None:
     publisher = outbox.start_publisher()
     until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
@@ -251,6 +268,7 @@ CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
     old_dead_letter_needs_force: ["polling"],
     late_redrive_and_early_prune_warn: ["polling"],
     receiver_is_not_ready_while_one_topic_is_denied: ["polling"],
+    receiver_is_not_ready_without_a_coordinator: ["polling"],
     timer_fires: MODES,
     oversized_row_shows_its_limit_and_can_change_topic: ["polling", "connector"],
 }

@@ -52,13 +52,13 @@ class KafkaCluster:
         self.brokers = [Broker(node_id) for node_id in range(1, size + 1)]
         self.bootstrap = ",".join(f"{HOST}:{broker.proxy.port}" for broker in self.brokers)
 
-    def start(self, jars: Path, folder: Path) -> None:
+    def start(self, jars: Path, folder: Path, overrides: str = "") -> None:
         allow_keys = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://{self.credentials.jwks_file}"
         java = ["java", *JVM_FLAGS, allow_keys, "-cp", str(jars / "*")]
         format_storage = [*java, "kafka.tools.StorageTool", "format", "-t", secrets.token_hex(11), "-c"]
         files = [folder / f"kafka-{broker.node_id}.properties" for broker in self.brokers]
         for broker, file in zip(self.brokers, files):
-            file.write_text(self._properties(broker, folder / file.stem))
+            file.write_text(self._properties(broker, folder / file.stem) + overrides)
             self.supervisor.run("kafka-format", Command([*format_storage, file]))
         for broker, file in zip(self.brokers, files):
             broker.process = self.supervisor.start(file.stem, Command([*java, "kafka.Kafka", file]))

@@ -26,6 +26,8 @@ pub(crate) async fn run(settings: &'static Settings, shutdown: CancellationToken
     let reach_kafka = move || {
         let group = Arc::clone(&group);
         async move {
+            // Only this request needs the group's coordinator.
+            group.committed(topics).await?;
             let ends = group.ends(topics).await?;
             let deleted = topics.iter().find(|topic| ends.iter().all(|(found, ..)| found != *topic));
             deleted.map_or(Ok(()), |topic| Err(messaging::Error::NoTopic(topic.clone())))
