@@ -14,6 +14,7 @@ from installation import Installation, admin_page, peak_mb, until
 from kafka_cluster import KafkaCluster
 from network import HOST, free_port
 
+BATCH_HEADER_BYTES = 61
 PENDING = "select count(*) from outbox where published_at is null"
 
 
@@ -235,6 +236,29 @@ def receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
         until("the failed check", lambda: "kafka: unavailable" in admin_page(receiver, "/readyz"))
 
 
+def receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None:
+    outbox.sql("select inbox_accept('audit', 'known')")
+    producer = Producer(outbox.cluster.superuser | {"compression.type": "gzip"})
+
+    def send(partition: int) -> None:
+        producer.produce(outbox.healthy, b"x" * 1000, b"a", partition, headers=[("event-id", "known")])
+        producer.flush()
+
+    send(0)
+    for segment in outbox.cluster.folder.glob(f"*/{outbox.healthy}-0/*.log"):
+        with segment.open("r+b") as file:
+            file.seek(BATCH_HEADER_BYTES)
+            file.write(b"not gzip")
+    receiver = outbox.start(
+        f"inbox-receiver --consumer audit --topic {outbox.healthy} --url http://{HOST}:{free_port()}"
+    )
+    until("the error", lambda: "BadCompression" in admin_page(receiver, "/readyz"))
+    for _ in range(200):
+        send(1)
+        assert "BadCompression" in admin_page(receiver, "/readyz")
+        sleep(0.1)
+
+
 def timer_fires(outbox: Outbox) -> None:
     publisher = outbox.start_publisher()
     until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
@@ -269,6 +293,7 @@ CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
     late_redrive_and_early_prune_warn: ["polling"],
     receiver_is_not_ready_while_one_topic_is_denied: ["polling"],
     receiver_is_not_ready_without_a_coordinator: ["polling"],
+    receiver_is_not_ready_while_one_partition_is_corrupt: ["polling"],
     timer_fires: MODES,
     oversized_row_shows_its_limit_and_can_change_topic: ["polling", "connector"],
 }

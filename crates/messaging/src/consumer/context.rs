@@ -7,6 +7,7 @@ use std::{
         LazyLock, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Instant,
 };
 
 use opentelemetry::{KeyValue, metrics::Gauge};
@@ -35,7 +36,7 @@ pub(super) type Partitions = BTreeSet<(String, i32)>;
 pub(super) struct MemberContext {
     pub(super) group: String,
     pub(super) rebalances: AtomicUsize,
-    lasting_error: Mutex<Option<RDKafkaErrorCode>>,
+    lasting_error: Mutex<Option<LastingError>>,
     member: usize,
     unfetched: Mutex<Unfetched>,
     expected: Mutex<ExpectedOffsets>,
@@ -51,6 +52,12 @@ struct Unfetched {
     stalled: Partitions,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct LastingError {
+    pub(super) code: RDKafkaErrorCode,
+    pub(super) at: Instant,
+}
+
 impl MemberContext {
     pub(super) fn new(group: &str) -> Self {
         let member = NEXT_MEMBER_ID.fetch_add(1, Ordering::Relaxed);
@@ -64,7 +71,7 @@ impl MemberContext {
         }
     }
 
-    pub(super) fn lasting_error(&self) -> MutexGuard<'_, Option<RDKafkaErrorCode>> {
+    pub(super) fn lasting_error(&self) -> MutexGuard<'_, Option<LastingError>> {
         self.lasting_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

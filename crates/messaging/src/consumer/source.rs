@@ -19,7 +19,7 @@ use crate::{Error, KafkaOptions, Offsets, login::Login, verbatim::Verbatim};
 
 use super::{
     ConsumeMode, ConsumerOptions, Step, backoff,
-    context::{MemberContext, Partitions},
+    context::{LastingError, MemberContext, Partitions},
     tracking::{ExpectedOffsets, METADATA},
 };
 
@@ -39,6 +39,9 @@ const QUIET_BATCH: f32 = 2.0;
 /// librdkafka reports only once that the ACLs deny a topic, and never that they allow it again. A keyed member is
 /// therefore replaced after this time. Its successor reports the denial until it has had as long to meet it itself.
 const DENIAL_CHECK: Duration = Duration::from_secs(15);
+
+/// A record ends only an error that has stopped repeating, because it may come from another partition.
+const ERROR_REPEATS_WITHIN: Duration = Duration::from_secs(15);
 
 const LASTING_ERRORS: [RDKafkaErrorCode; 7] = [
     RDKafkaErrorCode::GroupAuthorizationFailed,
@@ -406,7 +409,7 @@ impl Source {
         if self.denied_at.get().is_some() || self.presumed_denied_until > Some(Instant::now()) {
             return Some(RDKafkaErrorCode::TopicAuthorizationFailed.to_string());
         }
-        self.inner.context().lasting_error().map(|code| code.to_string())
+        self.inner.context().lasting_error().map(|error| error.code.to_string())
     }
 
     pub(super) fn is_denial_check_due(&self) -> bool {
@@ -422,7 +425,7 @@ impl Source {
         let context = self.inner.context();
         match self.inner.recv().await {
             Ok(message) => {
-                *context.lasting_error() = None;
+                context.lasting_error().take_if(|error| error.at.elapsed() > ERROR_REPEATS_WITHIN);
                 Ok(Some(Verbatim::from_message(&message)))
             }
             Err(error) => {
@@ -430,7 +433,7 @@ impl Source {
                     self.denied_at.get_or_init(Instant::now);
                 }
                 if let Some(code) = error.rdkafka_error_code().filter(|code| LASTING_ERRORS.contains(code)) {
-                    *context.lasting_error() = Some(code);
+                    *context.lasting_error() = Some(LastingError { code, at: std::time::Instant::now() });
                 }
                 if let Some((_, reason)) = self.inner.client().fatal_error() {
                     tracing::error!(reason, "fatal Kafka consumer error");
