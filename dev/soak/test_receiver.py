@@ -10,6 +10,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from threading import Event, Timer
@@ -18,6 +19,7 @@ from typing import Any
 from unittest import TestCase
 
 from cloudevents.http import from_http
+from confluent_kafka import Consumer, TopicPartition
 
 from application import COMMANDS, HANDLERS, Application, Request
 from cases import empty_folder, run_cases
@@ -365,6 +367,24 @@ def console_reports_a_kafka_consumer_that_fails_stops_or_is_restored(app: Applic
     consumer.start()
     app.await_applied(29)
     assert sorted(map(int, app.applied())) == list(range(1, 30))
+
+
+@test
+def console_finds_a_loss_that_a_busy_consumer_has_left_behind(app: Application) -> None:
+    app.send(*(f"a{number}" for number in range(4000)))
+    app.sql(f"select inbox_accept('{app.name}', 'a' || n) from generate_series(0, 3999) n where n <> 3000")
+    app.back_up()
+    settings = {"bootstrap.servers": app.environment["KAFKA_BROKERS"], "group.id": app.name}
+    group = app.enter_context(closing(Consumer(settings)))
+    group.commit(offsets=[TopicPartition(app.name, 0, 1)], asynchronous=False)
+    console = app.start_console()
+    gauge = f'brew_group_missing_events{{group="{app.name}"}}'
+    await_text(console, "/metrics", f"{gauge} 0")
+    console.freeze()
+    app.restore()
+    group.commit(offsets=[TopicPartition(app.name, 0, 4000)], asynchronous=False)
+    console.thaw()
+    until("two more checks", lambda: f"{gauge} 1" in admin_page(console, "/metrics"), 90)
 
 
 @test

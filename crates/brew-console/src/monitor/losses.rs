@@ -1,7 +1,8 @@
 //! Notices that a consumer's inbox has lost events which its group has passed, as after a restore.
 //!
 //! A restore takes the newest events, so the records around the previous check's offsets are compared. While some are
-//! missing, the comparison stays there. `brewctl inbox verify` compares all records.
+//! missing, the comparison stays there. After a restart, a failover or a restore, it skips no record until it has
+//! caught up. `brewctl inbox verify` compares all records.
 
 use std::{
     collections::BTreeSet,
@@ -24,11 +25,17 @@ const RECORDS_BEFORE: i64 = 200;
 const RECORDS_AFTER: i64 = 2000;
 /// The inbox may have pruned the ids of older records.
 const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Identifies this copy of the inbox.
+const INCARNATION: &str =
+    "select concat(pg_postmaster_start_time(), pg_relation_filepath('processed_outbox_ids'))";
 
 #[derive(Default)]
 pub(super) struct Losses {
     checked_at: Option<Instant>,
     previous_offsets: Option<Offsets>,
+    incarnation: String,
+    /// The group's offsets when the incarnation last changed. Any record before them may be lost.
+    suspect_until: Offsets,
     /// Only these types can be missing, because a consumer may skip other types without storing their ids.
     applied_types: BTreeSet<String>,
 }
@@ -46,13 +53,18 @@ impl Losses {
         }
         // A consumer that stores its offsets in its database replays lost events by itself.
         if !group.is_tracked(&consumer.topics).await? {
+            let client = inbox.open().await?;
+            client.batch_execute("begin; set local lock_timeout = '1s'").await?;
+            let incarnation: String = client.query_typed_one(INCARNATION, &[]).await?.try_get(0)?;
             let committed = group.committed(&consumer.topics).await?.offsets;
+            if incarnation != self.incarnation {
+                self.incarnation = incarnation;
+                self.suspect_until = committed.clone();
+            }
             let previous = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
             let to = committed.zip(&previous, |end, previous| end.min(previous + RECORDS_AFTER));
             let oldest = group.at_time(&consumer.topics, super::group::unix_ms_ago(MAX_AGE)).await?;
             let from = previous.zip(&oldest, |previous, oldest| oldest.max(previous - RECORDS_BEFORE));
-            let client = inbox.open().await?;
-            client.batch_execute("begin; set local lock_timeout = '1s'").await?;
             let mut missing = 0;
             for topic in consumer.topics.clone() {
                 let subscription =
@@ -74,7 +86,9 @@ impl Losses {
             }
             client.batch_execute("commit").await?;
             consumer.missing = missing;
-            self.previous_offsets = Some(if missing > 0 { previous } else { committed });
+            let limits = to.zip(&self.suspect_until, |to, suspect| if to < suspect { to } else { i64::MAX });
+            self.previous_offsets =
+                Some(if missing > 0 { previous } else { committed.zip(&limits, i64::min) });
         }
         self.checked_at = Some(Instant::now());
         Ok(())
