@@ -4,13 +4,14 @@ import json
 import ssl
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from installation import PROGRAMS, Installation, until
 from network import HOST, free_port
@@ -63,6 +64,12 @@ class Application(Installation):
         for event in events:
             self.producer.produce(self.name, event, event[0], 0, headers=[("event-id", event)])
         self.producer.flush()
+
+    def commit_offset(self, offset: int) -> None:
+        """Acts as a consumer with its own Kafka client, on the partition of `send`."""
+        settings = {"bootstrap.servers": self.environment["KAFKA_BROKERS"], "group.id": self.name}
+        with closing(Consumer(settings)) as group:
+            group.commit(offsets=[TopicPartition(self.name, 0, offset)], asynchronous=False)
 
     def serve(self, answer: Callable[[Request], int], tls: ssl.SSLContext | None = None) -> None:
         requests = self.requests

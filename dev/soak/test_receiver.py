@@ -10,7 +10,6 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 from threading import Event, Timer
@@ -19,7 +18,6 @@ from typing import Any
 from unittest import TestCase
 
 from cloudevents.http import from_http
-from confluent_kafka import Consumer, TopicPartition
 
 from application import COMMANDS, HANDLERS, Application, Request
 from cases import empty_folder, run_cases
@@ -374,17 +372,31 @@ def console_finds_a_loss_that_a_busy_consumer_has_left_behind(app: Application) 
     app.send(*(f"a{number}" for number in range(4000)))
     app.sql(f"select inbox_accept('{app.name}', 'a' || n) from generate_series(0, 3999) n where n <> 3000")
     app.back_up()
-    settings = {"bootstrap.servers": app.environment["KAFKA_BROKERS"], "group.id": app.name}
-    group = app.enter_context(closing(Consumer(settings)))
-    group.commit(offsets=[TopicPartition(app.name, 0, 1)], asynchronous=False)
+    app.commit_offset(1)
     console = app.start_console()
     gauge = f'brew_group_missing_events{{group="{app.name}"}}'
     await_text(console, "/metrics", f"{gauge} 0")
     console.freeze()
     app.restore()
-    group.commit(offsets=[TopicPartition(app.name, 0, 4000)], asynchronous=False)
+    app.commit_offset(4000)
     console.thaw()
     until("two more checks", lambda: f"{gauge} 1" in admin_page(console, "/metrics"), 90)
+
+    app.producer.produce(app.name, b"no id", b"a", 0)
+    app.producer.flush()
+    app.commit_offset(4001)
+    assert "1 record(s) have no known id" in app.run(f"brewctl inbox verify --of {app.name}", status=1)
+
+
+@test
+def console_exports_no_zero_for_records_without_ids(app: Application) -> None:
+    app.sql(f"select inbox_accept('{app.name}', 'other')")
+    app.producer.produce(app.name, b"no id", b"a", 0)
+    app.producer.flush()
+    app.commit_offset(1)
+    console = app.start_console()
+    await_text(console, "/metrics", "brew_group_lag_records")
+    assert "brew_group_missing_events" not in admin_page(console, "/metrics")
 
 
 @test

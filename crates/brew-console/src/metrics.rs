@@ -39,7 +39,9 @@ fn render(consumers: &Consumers) -> prometheus::Result<String> {
         let name = &consumer.name;
         set(catalogue::GROUP_MEMBERS, &[name], consumer.members.len() as f64)?;
         set(catalogue::GROUP_STOPPED, &[name], consumer.is_stopped.into())?;
-        set(catalogue::GROUP_MISSING, &[name], consumer.missing as f64)?;
+        if consumer.missing > 0 || !consumer.is_unchecked {
+            set(catalogue::GROUP_MISSING, &[name], consumer.missing as f64)?;
+        }
         if let Some(count) = consumer.dead_letters {
             set(catalogue::GROUP_DEAD_LETTERS, &[name], count as f64)?;
         }

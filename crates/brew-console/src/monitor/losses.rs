@@ -51,6 +51,8 @@ impl Losses {
         if self.checked_at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL) {
             return Ok(());
         }
+        consumer.is_unchecked = true;
+        let mut lacks_ids = false;
         // A consumer that stores its offsets in its database replays lost events by itself.
         if !group.is_tracked(&consumer.topics).await? {
             let client = inbox.open().await?;
@@ -70,6 +72,7 @@ impl Losses {
                 let subscription =
                     Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
                 let found = compare_inbox(&client, kafka, &subscription, ID_HEADERS, &from, &to).await?;
+                lacks_ids |= found.lacks_ids();
                 self.applied_types.extend(found.applied_types);
                 // After a large loss, only older records show which types the consumer applies.
                 if found.applied == 0 && !found.missing.is_empty() {
@@ -90,6 +93,7 @@ impl Losses {
             self.previous_offsets =
                 Some(if missing > 0 { previous } else { committed.zip(&limits, i64::min) });
         }
+        consumer.is_unchecked = lacks_ids;
         self.checked_at = Some(Instant::now());
         Ok(())
     }

@@ -64,7 +64,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut found =
             compare_inbox(&client, &kafka, &subscription, &id_headers, &from, &committed.offsets).await?;
         ensure!(
-            found.without_id == 0 || found.applied > 0 || !found.missing.is_empty(),
+            !found.lacks_ids(),
             "the records of {} have no known id; pass --id-header",
             subscription.topic
         );
@@ -80,6 +80,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         counts
             .iter()
             .for_each(|(event_type, count)| line(printable(&format!("  {count} of the type {event_type}"))));
+        if found.without_id > 0 {
+            line(format_args!(
+                "warning: {} record(s) have no known id and were not checked; see --id-header",
+                found.without_id
+            ));
+        }
         missing.append(&mut found.missing);
     }
     if missing.is_empty() {

@@ -38,6 +38,13 @@ pub struct Comparison {
     pub missing: BTreeMap<Place, String>,
 }
 
+impl Comparison {
+    /// Whether there were records, and none of them had an id.
+    pub fn lacks_ids(&self) -> bool {
+        self.without_id > 0 && self.applied == 0 && self.missing.is_empty()
+    }
+}
+
 /// Compares the records between two sets of offsets with the inbox. A record without an id is not checked.
 pub async fn compare_inbox(
     client: &Client,
