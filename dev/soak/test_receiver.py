@@ -289,6 +289,17 @@ def discard_stores_the_id_from_any_header(app: Application) -> None:
     assert "--id-header" in app.run(verify, status=1)
 
 
+@test
+def discard_guesses_no_id(app: Application) -> None:
+    app.producer.produce(app.name, b"{}", b"a", headers=[("id", "42")])
+    app.start_receiver(id_header="message-id")
+    until("the dead letter", app.stored_offsets)
+    app.run("brewctl dlq discard --all --why test")
+    assert app.dead_letters() == []
+    assert app.sql("select count(*) from dead_letter_waits") == 0
+    assert app.sql(f"select inbox_accept('{app.name}', '42')") is True
+
+
 def selftest(app: Application, command: list[str]) -> list[str]:
     """Returns the failed checks."""
     options = f"inbox selftest --json --handler {app.handler_url} --table ratings_seen --count".split()

@@ -131,6 +131,9 @@ const BLOCKED_REASON: &str = "waits behind";
 /// inbox-receiver ends a dead letter's reason with this text and the event's id in the inbox.
 #[doc(hidden)]
 pub const ID_IN_REASON: &str = "; inbox id ";
+/// The ending for a record without the configured id header. Its other headers could hold another event's id.
+#[doc(hidden)]
+pub const NO_ID_IN_REASON: &str = "; no inbox id";
 
 /// Whether a dead letter's reason comes from [`Accepted::blocked_reason`]. Such a record was dead-lettered only because
 /// an earlier dead letter blocked it.

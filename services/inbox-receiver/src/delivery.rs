@@ -339,8 +339,11 @@ impl Delivery<'_> {
     async fn dead_letter(&mut self, reason: String, holds_key: bool) -> Result<Option<Uuid>, Restart> {
         let receiver = self.receiver;
         // A discard stores the event's id, and `brewctl` does not know `id_header`.
-        let id = self.event.id.map(|id| format!("{}{id}", inbox::ID_IN_REASON));
-        let mut letters = vec![(self.record, reason + &id.unwrap_or_default())];
+        let id = self
+            .event
+            .id
+            .map_or(inbox::NO_ID_IN_REASON.to_owned(), |id| format!("{}{id}", inbox::ID_IN_REASON));
+        let mut letters = vec![(self.record, reason + &id)];
         for delay in backoff() {
             let written =
                 self.unless_stopped(receiver.dead_letters.lock()).await?.write_verbatim(&mut letters).await;
