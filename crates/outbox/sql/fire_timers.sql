@@ -54,8 +54,8 @@ begin
             end if;
         exception when others then
             -- A missing grant is the publisher's fault, and not the timer's.
-            if not (has_any_column_privilege('outbox', 'insert') and has_sequence_privilege('outbox_id_seq', 'usage')
-                    and has_table_privilege('outbox_timers', 'delete')) then
+            if not (has_any_column_privilege('outbox', 'insert') and has_table_privilege('outbox_timers', 'delete')
+                    and has_sequence_privilege('outbox_id_seq', 'usage, update')) then
                 raise;
             end if;
             -- A lock timeout must end the transaction, because writers wait for its aggregates.
