@@ -125,7 +125,9 @@ def young_row_of_an_emptied_topic_is_missing(outbox: Outbox) -> None:
     outbox.write(KEYS, outbox.topic, outbox.healthy)
     outbox.run("outbox-publisher --exit-when-drained")
     ends = [TopicPartition(outbox.healthy, partition, OFFSET_END) for partition in range(PARTITIONS)]
-    for deleted in outbox.cluster.admin.delete_records(ends).values():
+    # The client that the cells share can have stale metadata for a new topic.
+    admin = outbox.cluster.brokers[0].admin()
+    for deleted in admin.delete_records(ends).values():
         deleted.result()
     outbox.sql("update outbox set published_at = published_at - interval '8 days'")
     outbox.write(10, outbox.healthy)
