@@ -240,7 +240,7 @@ def receiver_is_not_ready_without_a_coordinator(outbox: Outbox) -> None:
 
 def receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None:
     outbox.sql("select inbox_accept('audit', 'known')")
-    producer = Producer(outbox.cluster.superuser | {"compression.type": "gzip"})
+    producer = Producer(outbox.cluster.superuser)
 
     def send(partition: int) -> None:
         producer.produce(outbox.healthy, b"x" * 1000, b"a", partition, headers=[("event-id", "known")])
@@ -250,14 +250,14 @@ def receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None
     for segment in outbox.cluster.folder.glob(f"*/{outbox.healthy}-0/*.log"):
         with segment.open("r+b") as file:
             file.seek(BATCH_HEADER_BYTES)
-            file.write(b"not gzip")
+            file.write(b"damage")
     receiver = outbox.start(
         f"inbox-receiver --consumer audit --topic {outbox.healthy} --url http://{HOST}:{free_port()}"
     )
-    until("the error", lambda: "BadCompression" in admin_page(receiver, "/readyz"))
+    until("the error", lambda: "BadMessage" in admin_page(receiver, "/readyz"))
     for _ in range(200):
         send(1)
-        assert "BadCompression" in admin_page(receiver, "/readyz")
+        assert "BadMessage" in admin_page(receiver, "/readyz")
         sleep(0.1)
 
 

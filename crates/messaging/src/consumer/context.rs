@@ -56,6 +56,7 @@ struct Unfetched {
 pub(super) struct LastingError {
     pub(super) code: RDKafkaErrorCode,
     pub(super) at: Instant,
+    pub(super) has_record_since: bool,
 }
 
 impl MemberContext {

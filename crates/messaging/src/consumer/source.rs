@@ -409,7 +409,9 @@ impl Source {
         if self.denied_at.get().is_some() || self.presumed_denied_until > Some(Instant::now()) {
             return Some(RDKafkaErrorCode::TopicAuthorizationFailed.to_string());
         }
-        self.inner.context().lasting_error().map(|error| error.code.to_string())
+        let error = (*self.inner.context().lasting_error())?;
+        let has_ended = error.has_record_since && error.at.elapsed() > ERROR_REPEATS_WITHIN;
+        (!has_ended).then(|| error.code.to_string())
     }
 
     pub(super) fn is_denial_check_due(&self) -> bool {
@@ -425,7 +427,9 @@ impl Source {
         let context = self.inner.context();
         match self.inner.recv().await {
             Ok(message) => {
-                context.lasting_error().take_if(|error| error.at.elapsed() > ERROR_REPEATS_WITHIN);
+                if let Some(error) = context.lasting_error().as_mut() {
+                    error.has_record_since = true;
+                }
                 Ok(Some(Verbatim::from_message(&message)))
             }
             Err(error) => {
@@ -433,7 +437,8 @@ impl Source {
                     self.denied_at.get_or_init(Instant::now);
                 }
                 if let Some(code) = error.rdkafka_error_code().filter(|code| LASTING_ERRORS.contains(code)) {
-                    *context.lasting_error() = Some(LastingError { code, at: std::time::Instant::now() });
+                    *context.lasting_error() =
+                        Some(LastingError { code, at: std::time::Instant::now(), has_record_since: false });
                 }
                 if let Some((_, reason)) = self.inner.client().fatal_error() {
                     tracing::error!(reason, "fatal Kafka consumer error");
