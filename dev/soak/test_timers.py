@@ -142,11 +142,13 @@ def drain_retries_timers_after_an_error(logs: Path) -> None:
         app.sql(f"create role {app.name} login password 'test'")
         app.run(f"outbox-publisher migrate --publisher-role {app.name}")
         app.sql(f"revoke select on outbox_timers from {app.name}")
-        app.sql(
-            f"select outbox_schedule('k', now(), 'a', '{app.name}', '1'), outbox_append('b', '{app.name}', '2')"
-        )
-        url = f"postgres://{app.name}:test@{app.environment['DATABASE_URL'].split('@')[1]}"
-        app.start("outbox-publisher --exit-when-drained", DATABASE_URL=url, BREW__UPKEEP__ENABLED="false")
+        app.environment["DATABASE_URL"] = f"postgres://{app.name}:test@{app.url.split('@')[1]}"
+        app.environment["BREW__UPKEEP__ENABLED"] = "false"
+        # The grant is not needed without timers.
+        app.run("outbox-publisher --exit-when-drained")
+        app.sql(f"select outbox_schedule('k', now(), 'a', '{app.name}', '1')")
+        app.sql(f"select outbox_append('b', '{app.name}', '2')")
+        app.start("outbox-publisher --exit-when-drained")
         until("the ordinary event", lambda: app.sql("select published_at from outbox"))
         app.sql(f"grant select on outbox_timers to {app.name}")
         until("the timer", lambda: app.sql(IS_DRAINED))

@@ -14,6 +14,8 @@ const OUTLOOK: &str = "
     select extract(epoch from now() - (select min(due_at) from outbox_timers))::float8 as lateness,
            extract(epoch from (select min(due_at) from outbox_timers where due_at > now()) - now())::float8 as next_in,
            'outbox_id_seq'::regclass::oid as sequence, pg_sequence_last_value('outbox_id_seq') as last_value";
+/// This needs no privilege on the table.
+const IS_UNUSED: &str = "select pg_relation_size('outbox_timers') = 0";
 
 /// When an outbox's timers are due, by the database's clock.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,7 +38,14 @@ fn none_before_migration(result: Result<Vec<Row>, tokio_postgres::Error>) -> Res
 
 /// Reads two index entries.
 pub async fn outlook(client: &Client) -> Result<Outlook, Error> {
-    let Some(row) = none_before_migration(client.query_typed(OUTLOOK, &[]).await)?.pop() else {
+    let result = client.query_typed(OUTLOOK, &[]).await;
+    // Grants that were written for an earlier release suffice until the first timer is scheduled.
+    if result.as_ref().is_err_and(|error| error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE))
+        && client.query_typed_one(IS_UNUSED, &[]).await?.try_get(0)?
+    {
+        return Ok(Outlook::default());
+    }
+    let Some(row) = none_before_migration(result)?.pop() else {
         return Ok(Outlook::default());
     };
     let duration = |seconds: Option<f64>| Duration::try_from_secs_f64(seconds?).ok();
