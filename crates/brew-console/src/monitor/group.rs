@@ -25,7 +25,7 @@ pub(crate) struct Consumer {
     pub(crate) members: Vec<String>,
     /// The number of recent events that the group has passed, and that the inbox lacks.
     pub(crate) missing: usize,
-    /// Whether the last check for missing events failed, or found only records without a known id.
+    /// Whether the last check for missing events failed, is catching up, or found only records without a known id.
     pub(crate) is_unchecked: bool,
     pub(crate) lag_history: History,
     /// Whether records are waiting, and the consumer is either stuck or not running.

@@ -92,6 +92,10 @@ impl Losses {
             let limits = to.zip(&self.suspect_until, |to, suspect| if to < suspect { to } else { i64::MAX });
             self.previous_offsets =
                 Some(if missing > 0 { previous } else { committed.zip(&limits, i64::min) });
+            // Catching up continues with the next sample.
+            if missing == 0 && limits.iter().any(|(_, _, limit)| limit < i64::MAX) {
+                return Ok(());
+            }
         }
         consumer.is_unchecked = lacks_ids;
         self.checked_at = Some(Instant::now());
