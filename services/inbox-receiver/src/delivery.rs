@@ -118,10 +118,13 @@ impl KeyedHandler for Receiver {
             first_place: record.first_place(),
         };
         let envelope = envelope.map_err(|error| error.to_string());
-        let failures = self.interrupted().remove(&record.place()).unwrap_or_default();
+        let no_failures = Failures { event_id: event.id, ..Failures::default() };
+        // A recreated topic has other events at the same places.
+        let earlier = self.interrupted().remove(&record.place()).filter(|known| known.event_id == event.id);
+        let failures = earlier.unwrap_or(no_failures);
         let mut delivery = Delivery { receiver: self, record, stop, envelope, event, failures, stuck: None };
         let result = delivery.run().await;
-        if result.is_err() && delivery.failures != Failures::default() {
+        if result.is_err() && delivery.failures != no_failures {
             let mut interrupted = self.interrupted();
             if interrupted.len() == MAX_INTERRUPTED {
                 interrupted.pop_first();
@@ -158,8 +161,9 @@ struct Delivery<'a> {
 }
 
 /// What an event's earlier requests have left behind. It outlasts a round, or each round would post the event anew.
-#[derive(Default, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 struct Failures {
+    event_id: Option<Uuid>,
     /// Whether an earlier request may still commit.
     may_commit: bool,
     unproved_requests: u32,
