@@ -27,7 +27,7 @@ expected as materialized (
 scope as materialized (
     select home, array(select name from expected where parent = '') as names from version),
 functions as materialized (
-    select oid, proname, proowner, proacl, prosrc, provolatile, proisstrict, prosecdef, proconfig
+    select oid, proname, proowner, proacl, prosrc, provolatile, proisstrict, prosecdef, proconfig, proargnames
       from pg_proc
      where proname = any ((select names from scope)::name[]) and pronamespace = (select home from scope)),
 actual as materialized (:describe),
@@ -113,7 +113,9 @@ found (kind, name, change, repair) as (
                          union
                         -- Postgres records no dependencies for a PL/pgSQL body.
                         select callee.oid from calls, functions caller, functions callee
-                         where caller.oid = helper and callee.proname ~ '_(in|check_event)$' and not callee.prosecdef
+                         where caller.oid = helper and callee.proowner = caller.proowner and not callee.prosecdef
+                           -- The first argument tells a helper from an application's overload.
+                           and callee.proargnames[1] in ('home', 'caller')
                            and strpos(caller.prosrc, ' ' || callee.proname || '(') > 0)
                     table calls) used,
            aclexplode(coalesce(proacl, acldefault('f', proowner))) granted,
