@@ -235,10 +235,8 @@ pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> 
 /// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the
 /// event id is read from the `event-id` header, the CloudEvents id header or Debezium's `id` header.
 pub(crate) fn envelope(DeadLetter { received, reason, .. }: &DeadLetter) -> Option<Envelope> {
-    if reason.ends_with(inbox::NO_ID_IN_REASON) {
-        return None;
-    }
-    let foreign = || envelopes(received, ID_HEADERS).next();
+    let foreign =
+        || envelopes(received, ID_HEADERS).next().filter(|_| !reason.ends_with(inbox::NO_ID_IN_REASON));
     // A reason can quote the payload, so its id counts only if a header confirms it.
     let named = reason.rsplit_once(inbox::ID_IN_REASON).and_then(|(_, id)| {
         let candidates = received.headers.iter().filter_map(|(id_header, _)| {
