@@ -254,10 +254,12 @@ def receiver_is_not_ready_while_one_partition_is_corrupt(outbox: Outbox) -> None
     receiver = outbox.start(
         f"inbox-receiver --consumer audit --topic {outbox.healthy} --url http://{HOST}:{free_port()}"
     )
-    until("the error", lambda: "BadMessage" in admin_page(receiver, "/readyz"))
+    # After the checksum error, librdkafka reads the rest of the batch as one of an unknown format.
+    error = re.compile("(?s)503 .*(BadMessage|NotImplemented)")
+    until("the error", lambda: error.match(admin_page(receiver, "/readyz")))
     for _ in range(200):
         send(1)
-        assert "BadMessage" in admin_page(receiver, "/readyz")
+        assert error.match(admin_page(receiver, "/readyz"))
         sleep(0.1)
 
 
