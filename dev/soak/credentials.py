@@ -58,9 +58,7 @@ class Credentials:
         self.authority = authority
         self.cert_file = self.write("server.crt", authority.certificate)
         self.key_file = self.write("server.key", authority.key)
-        self.keystore_file = self.write(
-            f"keystore-{authority.key_id}.pem", authority.key + authority.certificate
-        )
+        self.keystore_file = self.write(f"keystore-{authority.key_id}.pem", authority.key + authority.certificate)
 
     def trust(self, *authorities: Authority) -> None:
         """Writes the CA certificates and the signing keys that clients and services accept."""

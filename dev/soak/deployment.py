@@ -168,9 +168,7 @@ class Shop:
         return {
             **self._kafka_login("outbox-publisher"),
             "BREW__SOURCES__ORDERS__URL": self.postgres.rotating_url("outbox_publisher", "order_service"),
-            "BREW__SOURCES__INVENTORY__URL": self.postgres.rotating_url(
-                "outbox_publisher", "inventory_service"
-            ),
+            "BREW__SOURCES__INVENTORY__URL": self.postgres.rotating_url("outbox_publisher", "inventory_service"),
             "BREW__SOURCES__PAYMENTS__URL": self.postgres.rotating_url("outbox_publisher", "payment_service"),
         }
 

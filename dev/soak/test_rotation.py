@@ -63,9 +63,7 @@ class RotationTest(unittest.TestCase):
         folder.chmod(0o711)
         self.supervisor = self.enterContext(closing(Supervisor(logs)))
         self.credentials = Credentials(folder / "credentials")
-        postgres = PostgresCluster(
-            self.supervisor, self.credentials, Path(os.environ["POSTGRES_BIN"]).resolve()
-        )
+        postgres = PostgresCluster(self.supervisor, self.credentials, Path(os.environ["POSTGRES_BIN"]).resolve())
         postgres.start(folder / "postgres")
         kafka = KafkaCluster(self.supervisor, self.credentials, size=1)
         programs = Path(os.environ["BREW_BIN"]).resolve()
@@ -79,13 +77,9 @@ class RotationTest(unittest.TestCase):
         self.start_shop()
         with repeating(self.place_order, ORDER_INTERVAL_SECONDS):
             outages = [self.rotate_and_reconnect(mode) for mode in ("polling", "cdc")]
-        outside = [
-            at for at in self.failed_call_times if not any(start <= at <= end for start, end in outages)
-        ]
+        outside = [at for at in self.failed_call_times if not any(start <= at <= end for start, end in outages)]
         log(f"{self.accepted_orders} orders, {len(self.failed_call_times)} failed calls")
-        self.assertEqual(
-            outside, [], "calls failed before the connections were closed, or after the recovery"
-        )
+        self.assertEqual(outside, [], "calls failed before the connections were closed, or after the recovery")
         self.assert_shop_is_correct()
 
     def test_events_flow_for_five_minutes_with_tokens_that_last_one_minute(self) -> None:
@@ -125,9 +119,7 @@ class RotationTest(unittest.TestCase):
     def rotate_and_reconnect(self, mode: str) -> tuple[float, float]:
         """Returns when the connections were closed, and when the shop had recovered."""
         for service in DATABASES:
-            self.supervisor.run(
-                "mode", self.shop.brew("outbox", "mode", mode, "--of", service, "--by", "test")
-            )
+            self.supervisor.run("mode", self.shop.brew("outbox", "mode", mode, "--of", service, "--by", "test"))
         self.wait_for_streams(mode)
         wait_for_recovery(self.shop)
         old, new = self.credentials.authority, Authority()
@@ -146,8 +138,7 @@ class RotationTest(unittest.TestCase):
         log(f"{mode}: revoking the old ones")
         self.credentials.trust(new)
         self.supervisor.wait_for(
-            "the old signing key to be refused",
-            lambda: self.supervisor.try_run("revoked", with_old_token).returncode,
+            "the old signing key to be refused", lambda: self.supervisor.try_run("revoked", with_old_token).returncode
         )
         with_old_ca.environment["BREW_TOKEN"] = self.credentials.operator_token()
         with_old_ca.environment["BREW_CA"] = self.credentials.write("old-ca.crt", old.ca)
@@ -179,9 +170,7 @@ class RotationTest(unittest.TestCase):
     def wait_for_streams(self, mode: str) -> None:
         sql = "select count(*) from pg_replication_slots where slot_type = 'logical' and active"
         wanted = len(DATABASES) if mode == "cdc" else 0
-        self.supervisor.wait_for(
-            f"{wanted} replication streams", lambda: self.shop.postgres.value(sql) == wanted
-        )
+        self.supervisor.wait_for(f"{wanted} replication streams", lambda: self.shop.postgres.value(sql) == wanted)
 
     def issue_kafka_tokens(self) -> None:
         for user in read_acls():
@@ -195,9 +184,7 @@ class RotationTest(unittest.TestCase):
             return sorted(record.timestamp()[1] for record in consumer.consume(1_000_000, timeout=5))
 
     def assert_fails(self, command: Command, reason: str) -> None:
-        self.assertNotEqual(
-            self.supervisor.try_run("revoked", command).returncode, 0, f"{reason} was accepted"
-        )
+        self.assertNotEqual(self.supervisor.try_run("revoked", command).returncode, 0, f"{reason} was accepted")
 
     def assert_shop_is_correct(self) -> None:
         self.supervisor.run("verify", self.shop.brew("verify", "--wait=120s"))
