@@ -21,6 +21,8 @@ mod blocked;
 mod compat;
 mod decisions;
 mod event_id;
+#[doc(hidden)]
+pub mod internal;
 mod offsets;
 mod prune;
 
@@ -127,13 +129,6 @@ impl Accepted {
 /// The prefix of the reason in a blocked event's dead letter. This text must not change, because [`is_blocked_reason`]
 /// looks for it in the headers of existing dead letters.
 const BLOCKED_REASON: &str = "waits behind";
-
-/// inbox-receiver ends a dead letter's reason with this text and the event's id in the inbox.
-#[doc(hidden)]
-pub const ID_IN_REASON: &str = "; inbox id ";
-/// The ending for a record without the configured id header. Its other headers could hold another event's id.
-#[doc(hidden)]
-pub const NO_ID_IN_REASON: &str = "; no inbox id";
 
 /// Whether a dead letter's reason comes from [`Accepted::blocked_reason`]. Such a record was dead-lettered only because
 /// an earlier dead letter blocked it.

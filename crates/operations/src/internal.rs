@@ -1,5 +1,7 @@
 //! Items that only Brew's own crates use. They can change in any release.
 
+pub use inbox::internal::INCARNATION;
+
 pub use crate::{
     compaction::{objection, reroute_objection},
     dead_letters::{

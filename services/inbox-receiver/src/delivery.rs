@@ -7,7 +7,10 @@ use std::{
 };
 
 use events::{Envelope, Place};
-use inbox::{Accepted, Blocker};
+use inbox::{
+    Accepted, Blocker,
+    internal::{ID_IN_REASON, NO_ID_IN_REASON},
+};
 use messaging::{
     DeadLetters, Step,
     internal::{KeyedHandler, Restart, Verbatim, backoff, count_retry},
@@ -343,10 +346,7 @@ impl Delivery<'_> {
     async fn dead_letter(&mut self, reason: String, holds_key: bool) -> Result<Option<Uuid>, Restart> {
         let receiver = self.receiver;
         // A discard stores the event's id, and `brewctl` does not know `id_header`.
-        let id = self
-            .event
-            .id
-            .map_or(inbox::NO_ID_IN_REASON.to_owned(), |id| format!("{}{id}", inbox::ID_IN_REASON));
+        let id = self.event.id.map_or(NO_ID_IN_REASON.to_owned(), |id| format!("{ID_IN_REASON}{id}"));
         let mut letters = vec![(self.record, reason + &id)];
         for delay in backoff() {
             let written =

@@ -10,6 +10,7 @@ use std::{
 };
 
 use events::Place;
+use inbox::internal::INCARNATION;
 use messaging::{
     Step,
     internal::{Restart, count_retry},
@@ -22,7 +23,6 @@ use tokio::{
 };
 use uuid::Uuid;
 
-const INCARNATION: &str = include_str!("../sql/incarnation.sql");
 static LOOK_UP: LazyLock<String> =
     LazyLock::new(|| include_str!("../sql/look_up.sql").replace(":incarnation", INCARNATION));
 static PROVE: LazyLock<String> =

@@ -13,7 +13,7 @@ use messaging::{Group, KafkaOptions, Offsets};
 use operations::{
     Database,
     dead_letters::Subscription,
-    internal::{ID_HEADERS, compare_inbox},
+    internal::{ID_HEADERS, INCARNATION, compare_inbox},
 };
 
 use super::group::Consumer;
@@ -25,9 +25,6 @@ const RECORDS_BEFORE: i64 = 200;
 const RECORDS_AFTER: i64 = 2000;
 /// The inbox may have pruned the ids of older records.
 const MAX_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Identifies this copy of the inbox.
-const INCARNATION: &str =
-    "select concat(pg_postmaster_start_time(), pg_relation_filepath('processed_outbox_ids'))";
 
 #[derive(Default)]
 pub(super) struct Losses {

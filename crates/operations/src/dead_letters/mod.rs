@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use events::{Envelope, Place, header, topic};
 use futures::future::join_all;
+use inbox::internal::{ID_IN_REASON, NO_ID_IN_REASON};
 use messaging::{DeadLetter, Group, KafkaOptions};
 use tokio_postgres::Client;
 
@@ -235,10 +236,9 @@ pub async fn owner(kafka: &KafkaOptions, topic: &str) -> Result<Option<String>> 
 /// Returns the envelope (the identifying metadata) of a dead letter's event. If Brew did not publish the event, the
 /// event id is read from the `event-id` header, the CloudEvents id header or Debezium's `id` header.
 pub(crate) fn envelope(DeadLetter { received, reason, .. }: &DeadLetter) -> Option<Envelope> {
-    let foreign =
-        || envelopes(received, ID_HEADERS).next().filter(|_| !reason.ends_with(inbox::NO_ID_IN_REASON));
+    let foreign = || envelopes(received, ID_HEADERS).next().filter(|_| !reason.ends_with(NO_ID_IN_REASON));
     // A reason can quote the payload, so its id counts only if a header confirms it.
-    let named = reason.rsplit_once(inbox::ID_IN_REASON).and_then(|(_, id)| {
+    let named = reason.rsplit_once(ID_IN_REASON).and_then(|(_, id)| {
         let candidates = received.headers.iter().filter_map(|(id_header, _)| {
             // The released function takes only a static name, so each header stands in for `id`.
             let value = |name: &str| received.header(id_header).filter(|_| name == header::ID);
