@@ -13,8 +13,9 @@ use messaging::{Group, KafkaOptions, Offsets};
 use operations::{
     Database,
     dead_letters::Subscription,
-    internal::{ID_HEADERS, INCARNATION, compare_inbox},
+    internal::{Comparison, ID_HEADERS, INCARNATION, compare_inbox},
 };
+use tokio_postgres::Client;
 
 use super::group::Consumer;
 use crate::problem::Result;
@@ -37,6 +38,14 @@ pub(super) struct Losses {
     applied_types: BTreeSet<String>,
 }
 
+/// The records that one check compares.
+struct Sample {
+    /// The first records that are younger than [`MAX_AGE`].
+    oldest: Offsets,
+    from: Offsets,
+    to: Offsets,
+}
+
 impl Losses {
     pub(super) async fn check(
         &mut self,
@@ -49,53 +58,66 @@ impl Losses {
             return Ok(());
         }
         consumer.is_unchecked = true;
-        let mut lacks_ids = false;
         // A consumer that stores its offsets in its database replays lost events by itself.
-        if !group.is_tracked(&consumer.topics).await? {
-            let client = inbox.open().await?;
-            client.batch_execute("begin; set local lock_timeout = '1s'").await?;
-            let incarnation: String = client.query_typed_one(INCARNATION, &[]).await?.try_get(0)?;
-            let committed = group.committed(&consumer.topics).await?.offsets;
-            if incarnation != self.incarnation {
-                self.incarnation = incarnation;
-                self.suspect_until = committed.clone();
-            }
-            let previous = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
-            let to = committed.zip(&previous, |end, previous| end.min(previous + RECORDS_AFTER));
-            let oldest = group.at_time(&consumer.topics, super::group::unix_ms_ago(MAX_AGE)).await?;
-            let from = previous.zip(&oldest, |previous, oldest| oldest.max(previous - RECORDS_BEFORE));
-            let mut missing = 0;
-            for topic in consumer.topics.clone() {
-                let subscription =
-                    Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
-                let found = compare_inbox(&client, kafka, &subscription, ID_HEADERS, &from, &to).await?;
-                lacks_ids |= found.lacks_ids();
-                self.applied_types.extend(found.applied_types);
-                // After a large loss, only older records show which types the consumer applies.
-                if found.applied == 0 && !found.missing.is_empty() {
-                    let to = from.zip(&oldest, |end, oldest| end.min(oldest.saturating_add(RECORDS_BEFORE)));
-                    let older =
-                        compare_inbox(&client, kafka, &subscription, ID_HEADERS, &oldest, &to).await?;
-                    self.applied_types.extend(older.applied_types);
-                }
-                missing += found
-                    .missing
-                    .values()
-                    .filter(|event_type| self.applied_types.contains(*event_type))
-                    .count();
-            }
-            client.batch_execute("commit").await?;
-            consumer.missing = missing;
-            let limits = to.zip(&self.suspect_until, |to, suspect| if to < suspect { to } else { i64::MAX });
-            self.previous_offsets =
-                Some(if missing > 0 { previous } else { committed.zip(&limits, i64::min) });
-            // Catching up continues with the next sample.
-            if missing == 0 && limits.iter().any(|(_, _, limit)| limit < i64::MAX) {
-                return Ok(());
-            }
+        if group.is_tracked(&consumer.topics).await? {
+            consumer.is_unchecked = false;
+            self.checked_at = Some(Instant::now());
+            return Ok(());
         }
-        consumer.is_unchecked = lacks_ids;
-        self.checked_at = Some(Instant::now());
+        let client = inbox.open().await?;
+        client.batch_execute("begin; set local lock_timeout = '1s'").await?;
+        let incarnation: String = client.query_typed_one(INCARNATION, &[]).await?.try_get(0)?;
+        let committed = group.committed(&consumer.topics).await?.offsets;
+        if incarnation != self.incarnation {
+            self.incarnation = incarnation;
+            self.suspect_until = committed.clone();
+        }
+        let previous = committed.zip(self.previous_offsets.as_ref().unwrap_or(&committed), i64::min);
+        let oldest = group.at_time(&consumer.topics, super::group::unix_ms_ago(MAX_AGE)).await?;
+        let sample = Sample {
+            from: previous.zip(&oldest, |previous, oldest| oldest.max(previous - RECORDS_BEFORE)),
+            to: committed.zip(&previous, |end, previous| end.min(previous + RECORDS_AFTER)),
+            oldest,
+        };
+        let mut missing = 0;
+        let mut lacks_ids = false;
+        for topic in consumer.topics.clone() {
+            let subscription =
+                Subscription { database: inbox.clone(), topic, consumer: consumer.name.clone() };
+            let found = self.compare(&client, kafka, &subscription, &sample).await?;
+            lacks_ids |= found.lacks_ids();
+            missing += found.missing.values().filter(|name| self.applied_types.contains(*name)).count();
+        }
+        client.batch_execute("commit").await?;
+        consumer.missing = missing;
+
+        let limits =
+            sample.to.zip(&self.suspect_until, |to, suspect| if to < suspect { to } else { i64::MAX });
+        self.previous_offsets = Some(if missing > 0 { previous } else { committed.zip(&limits, i64::min) });
+        let is_catching_up = missing == 0 && limits.iter().any(|(_, _, limit)| limit < i64::MAX);
+        if !is_catching_up {
+            consumer.is_unchecked = lacks_ids;
+            self.checked_at = Some(Instant::now());
+        }
         Ok(())
+    }
+
+    /// Compares one topic's sample with the inbox, and learns which event types the consumer applies.
+    async fn compare(
+        &mut self,
+        client: &Client,
+        kafka: &KafkaOptions,
+        subscription: &Subscription,
+        Sample { oldest, from, to }: &Sample,
+    ) -> Result<Comparison> {
+        let found = compare_inbox(client, kafka, subscription, ID_HEADERS, from, to).await?;
+        self.applied_types.extend(found.applied_types.iter().cloned());
+        // After a large loss, only older records show which types the consumer applies.
+        if found.applied == 0 && !found.missing.is_empty() {
+            let to = from.zip(oldest, |end, oldest| end.min(oldest.saturating_add(RECORDS_BEFORE)));
+            let older = compare_inbox(client, kafka, subscription, ID_HEADERS, oldest, &to).await?;
+            self.applied_types.extend(older.applied_types);
+        }
+        Ok(found)
     }
 }
