@@ -48,7 +48,7 @@ const MAX_UNPROVED_REQUESTS: u32 = 2;
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 /// While delivery is paused, one event is tried at this interval. A success ends the pause.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// This is twice the consumer's window. The entries of a partition that has moved to another replica stay unclaimed.
+/// This is twice the consumer's window. The entries of a revoked partition stay until it is assigned again.
 const MAX_INTERRUPTED: usize = 10_000;
 
 pub(crate) struct Receiver {
@@ -138,6 +138,8 @@ impl KeyedHandler for Receiver {
     }
 
     async fn store(&self, steps: &[Step], proofs: Vec<Self::Proof>) -> Result<(), Restart> {
+        // Another replica may have finished an interrupted event. A replay of that event must be posted again.
+        self.interrupted().retain(|place, _| !steps.iter().any(|step| has_passed(step, place)));
         self.ledger.store(steps, proofs.into_iter().flatten().collect()).await
     }
 
@@ -149,6 +151,10 @@ impl KeyedHandler for Receiver {
             None => self.health.ready("group"),
         }
     }
+}
+
+fn has_passed(step: &Step, place: &Place) -> bool {
+    step.partition == place.partition && step.to > place.offset && step.topic == place.topic
 }
 
 /// Thousands of these wait at once, so their rare and large steps are boxed.
