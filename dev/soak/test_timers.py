@@ -120,16 +120,21 @@ def slow_many_due_timers_do_not_stop_other_events(logs: Path) -> None:
         assert app.sql(in_order) == sorted(range(1, 100_001), key=lambda number: number % 20000)
 
 
+def use_publisher_role(app: Application) -> None:
+    """Later programs log in with a role that has the publisher's grants and owns no table."""
+    app.sql(f"create role {app.name} login password 'test'")
+    app.run(f"outbox-publisher migrate --publisher-role {app.name}")
+    address = app.environment["DATABASE_URL"].split("@")[1]
+    app.environment["DATABASE_URL"] = f"postgres://{app.name}:test@{address}"
+    app.environment["BREW__UPKEEP__ENABLED"] = "false"
+
+
 def timer_wakes_a_sleeping_tenant(logs: Path) -> None:
     with Application(logs) as app:
         app.environment["DATABASE_URL"] += "?schema=tenant_*"
         app.sql("create schema tenant_a; create schema tenant_b")
-        # This publisher owns no table.
-        app.environment["BREW__UPKEEP__ENABLED"] = "false"
-        app.sql(f"create role {app.name} login password 'test'")
-        app.run(f"outbox-publisher migrate --publisher-role {app.name}")
-        url = f"postgres://{app.name}:test@{app.environment['DATABASE_URL'].split('@')[1]}"
-        publisher = app.start("outbox-publisher", DATABASE_URL=url)
+        use_publisher_role(app)
+        publisher = app.start("outbox-publisher")
         until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
         due = app.sql("select now() + interval '3 seconds'")
         app.sql(f"select tenant_b.outbox_schedule('k', '{due}', 'a', '{app.name}', '1')")
@@ -139,11 +144,8 @@ def timer_wakes_a_sleeping_tenant(logs: Path) -> None:
 
 def drain_retries_timers_after_an_error(logs: Path) -> None:
     with Application(logs) as app:
-        app.sql(f"create role {app.name} login password 'test'")
-        app.run(f"outbox-publisher migrate --publisher-role {app.name}")
+        use_publisher_role(app)
         app.sql(f"revoke select on outbox_timers from {app.name}")
-        app.environment["DATABASE_URL"] = f"postgres://{app.name}:test@{app.url.split('@')[1]}"
-        app.environment["BREW__UPKEEP__ENABLED"] = "false"
         # The grant is not needed without timers.
         app.run("outbox-publisher --exit-when-drained")
         app.sql(f"select outbox_schedule('k', now(), 'a', '{app.name}', '1')")

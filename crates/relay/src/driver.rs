@@ -31,10 +31,11 @@ pub(crate) async fn run_outbox(setup: Config, shutdown: CancellationToken) -> Re
     }
     let publish = async {
         let mut report = Report::default();
+        let mut timer_error = String::new();
         // An error in the timers holds up no other event, but the outbox is not drained until they have fired.
         loop {
-            let is_last_round =
-                is_forever || shutdown.run_until_cancelled(timers::run_once(&setup)).await.unwrap_or(true);
+            let fired = timers::run_once(&setup, &mut timer_error);
+            let is_last_round = is_forever || shutdown.run_until_cancelled(fired).await.unwrap_or(true);
             report.add(match &setup.connector {
                 Some(connector) => Box::pin(connector::run(&setup, connector, &shutdown)).await?,
                 None => follow_mode(&setup, &shutdown).await?,

@@ -58,12 +58,12 @@ pub(crate) async fn run(setup: &Config) -> Infallible {
 
 /// Fires the timers that are due now, for a relay that exits once the outbox is drained. Returns false after an error,
 /// when it is time for another attempt.
-pub(crate) async fn run_once(setup: &Config) -> bool {
+pub(crate) async fn run_once(setup: &Config, last_error: &mut String) -> bool {
     let Err(error) = Box::pin(fire_all(setup, &mut false)).await else {
         setup.health.forget(&health_part(setup));
         return true;
     };
-    report(setup, &error, &mut String::new());
+    report(setup, &error, last_error);
     sleep(CHECK_INTERVAL).await;
     false
 }
