@@ -169,7 +169,7 @@ struct Delivery<'a> {
     stuck: Option<Stuck<'a>>,
 }
 
-/// What an event's earlier requests have left behind. It outlasts a round, or each round would post the event anew.
+/// The results of an event's earlier requests. They outlast a round, or each round would post the event again.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Failures {
     event_id: Option<Uuid>,

@@ -404,7 +404,7 @@ impl Source {
         self.inner.context().rebalances.load(Relaxed)
     }
 
-    /// The current error, of those that last until an operator acts.
+    /// Returns the current error if only an operator can fix it.
     pub(super) fn lasting_error(&self) -> Option<String> {
         if self.denied_at.get().is_some() || self.presumed_denied_until > Some(Instant::now()) {
             return Some(RDKafkaErrorCode::TopicAuthorizationFailed.to_string());

@@ -240,7 +240,7 @@ pub(crate) fn envelope(DeadLetter { received, reason, .. }: &DeadLetter) -> Opti
     // A reason can quote the payload, so its id counts only if a header confirms it.
     let named = reason.rsplit_once(ID_IN_REASON).and_then(|(_, id)| {
         let candidates = received.headers.iter().filter_map(|(id_header, _)| {
-            // The released function takes only a static name, so each header stands in for `id`.
+            // `envelope_by_event_id` takes only a static header name, so each value is passed under the name `id`.
             let value = |name: &str| received.header(id_header).filter(|_| name == header::ID);
             inbox::envelope_by_event_id(header::ID, value, None).ok()
         });
