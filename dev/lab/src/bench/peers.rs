@@ -68,6 +68,10 @@ pub(super) async fn pollers(
             break;
         }
     }
+    // As in `connectors`, the first latency runs only warm the broker.
+    for drain in [&mut brew, &mut poller] {
+        drain.measure_latency(args).await?;
+    }
     Ok(vec![finish("Brew", brew, args).await?, finish("Go poller", poller, args).await?])
 }
 
