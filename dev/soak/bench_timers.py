@@ -16,6 +16,9 @@ LOGS = empty_folder(sys.argv[1])
 DUE = 2000
 SECONDS = 10
 TENANTS = 50
+# The first slow round also creates partitions. The measurement spans three later rounds and every drift check.
+SETTLE_SECONDS = 30
+IDLE_SECONDS = 75
 
 
 def cpu_seconds(app: Application, publisher: Process) -> dict[Path, float]:
@@ -71,5 +74,6 @@ with Application(LOGS) as tenants:
     for number in range(0, TENANTS, 2):
         tenants.sql(f"select tenant_{number}.outbox_schedule('k', now() + interval '1 day', 'a', 't', '0')")
     idle = start_publisher(tenants)
-    sleep(15)
-    print(f"{TENANTS} idle outboxes, half with a timer: {cpu_during(25, tenants, idle) / 25:.1%} of a core")
+    sleep(SETTLE_SECONDS)
+    share = cpu_during(IDLE_SECONDS, tenants, idle) / IDLE_SECONDS
+    print(f"{TENANTS} idle outboxes, half with a timer: {share:.1%} of a core")

@@ -38,8 +38,9 @@ use watcher::Watcher;
 pub(crate) const OTHER_CONNECTIONS: usize = 4;
 
 /// Each additional outbox lengthens the slow round by this much, up to [`LONGEST_ROUND`]. Until the round reaches that
-/// length, more outboxes therefore do not increase its queries per second.
-const ROUND_PER_OUTBOX: Duration = Duration::from_millis(250);
+/// length, more outboxes therefore do not increase its queries per second. Each visit costs over 10 ms of CPU time,
+/// because Postgres plans every statement again for the next schema.
+const ROUND_PER_OUTBOX: Duration = Duration::from_millis(500);
 const LONGEST_ROUND: Duration = Duration::from_secs(60);
 
 /// What a polling worker borrows.
@@ -117,7 +118,7 @@ mod tests {
         let wait_s = |moment| database.round_wait(moment, second).as_secs_f64().round();
         database.count_outboxes(1);
         assert_eq!(wait_s(0.5), 1.0);
-        database.count_outboxes(80);
+        database.count_outboxes(40);
         assert_eq!((wait_s(0.25), wait_s(0.5)), (15.0, 10.0));
         database.count_outboxes(5000);
         assert_eq!(wait_s(0.5), 30.0);
