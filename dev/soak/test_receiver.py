@@ -176,6 +176,23 @@ def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> Non
 
 
 @test
+def unproved_event_that_another_replica_applied_is_replayed(app: Application) -> None:
+    app.serve(lambda request: app.apply(request) if len(app.requests) > 2 else 200)
+    app.back_up()
+    app.send("a1")
+    first = app.start_receiver()
+    await_text(first, "/readyz", "not in the inbox")
+    first.freeze()
+    second = app.start_receiver()
+    until("the offset", lambda: app.stored_offsets() == 1)
+    assert second.stop() == 0
+    app.restore()
+    first.thaw()
+    app.await_applied(1)
+    assert app.applied() == ["a1"]
+
+
+@test
 def dead_letter_holds_its_key_until_it_is_redriven(app: Application) -> None:
     statuses = {b"a1": 422, b"c1": 307}
     app.serve(lambda request: statuses.get(request.body) or app.apply(request))
