@@ -168,6 +168,8 @@ def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> Non
     assert "does not advance" in app.run(f"{app.receiver()} doctor", status=1)
     assert sorted(request.body for request in app.requests) == [b"a1", b"a1", b"b1"]
     assert app.stored_offsets() == 0
+    assert app.requests[-1].headers["ce-id"] in receiver.log_file.read_text()
+    assert "undo its effects" in admin_page(receiver, "/readyz")
     app.apply(app.requests[-1])
     app.await_applied(3)
     await_text(receiver, "/readyz", "200")

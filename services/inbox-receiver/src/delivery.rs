@@ -340,7 +340,9 @@ impl Delivery<'_> {
         match verdict {
             Verdict::DeadLetter => return Some(why),
             Verdict::Retry => {
-                tracing::warn!(place = %self.record.place(), why, "failed to deliver an event; retrying")
+                let event_id = self.event.id.map(tracing::field::display);
+                let key = &self.event.key;
+                tracing::warn!(place = %self.record.place(), event_id, key, why, "failed to deliver an event; retrying")
             }
             Verdict::RetryWithAlert => self.stuck = Some(self.receiver.stuck.add(reason, self.record, &why)),
         }

@@ -28,7 +28,8 @@ pub(crate) const REJECTIONS: Reason = Reason {
 pub(crate) const NO_PROOF: Reason = Reason {
     label: "no_proof",
     advice: "the handler answered 2xx, but the id is not in the inbox; it must commit inbox_accept with this \
-        consumer's name and ce-id, in this database and schema; then restart the receiver",
+        consumer's name and ce-id, in this database and schema; each stuck event was posted twice, so undo its \
+        effects before you restart the receiver",
 };
 pub(crate) const DEAD_LETTER: Reason =
     Reason { label: "dead_letter", advice: "a dead letter cannot be written; check its topic and the ACLs" };
