@@ -357,6 +357,14 @@ def wrong_handlers_fail_the_selftest(app: Application) -> None:
 
 
 @test
+def migrate_runs_in_a_handlers_environment(app: Application) -> None:
+    app.environment["BREW__HANDLER__TOKEN"] = "a-token"
+    app.run("outbox-publisher migrate --inbox")
+    app.environment["BREW__RELAI__BATCH_SIZE"] = "1"
+    assert app.try_run("outbox-publisher migrate --inbox").returncode != 0
+
+
+@test
 def writer_is_tested_in_pglite(app: Application) -> None:
     (HANDLERS / "node/outbox.sql").write_text(app.run("outbox-publisher migrate --sql"))
     result = subprocess.run(

@@ -255,6 +255,8 @@ fn read(
     file: Option<&Path>,
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Result<AllSettings, settings::Error> {
+    // An application shares its token with inbox-receiver, and often runs `migrate` in the same environment.
+    let env = env.into_iter().filter(|(name, _)| !name.starts_with("BREW__HANDLER__"));
     let mut values: serde_json::Value = settings::load(include_str!("../config/default.toml"), file, env)?;
     let mut take = |section: &str, key| values[section].as_object_mut()?.remove(key);
     let (list, cloudevents) =
