@@ -338,8 +338,13 @@ def example_handlers_pass_the_selftest(app: Application) -> None:
     assert not any(failed.values()), failed
     app.start(COMMANDS["typescript"])
     assert selftest(app, []) == []
+    # Express quotes the path in its error page, so the token appears there.
     app.handler_url += "/misspelled"
-    with TestCase().assertRaisesRegex(AssertionError, "keeps answering 404"):
+    app.environment["BREW__HANDLER__TOKEN"] = "misspelled"
+    with TestCase().assertRaisesRegex(AssertionError, r"(?s)Cannot POST /events/\.\.\..*keeps answering 404"):
+        selftest(app, [])
+    app.sql("drop function inbox_accept")
+    with TestCase().assertRaisesRegex(AssertionError, "has no inbox"):
         selftest(app, [])
 
 

@@ -3,20 +3,25 @@
 use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, anyhow};
-use reqwest::{Client, RequestBuilder, Url, redirect::Policy};
+use reqwest::{Client, RequestBuilder, Response, Url, redirect::Policy};
 use tokio::{sync::watch, time::sleep};
 
-use super::records::{Event, KEY, event_type};
-use crate::output::note;
+use super::{
+    STEP_TIMEOUT,
+    records::{Event, KEY, event_type},
+};
+use crate::output::{note, printable};
 
 const RETRY_WAIT: Duration = Duration::from_millis(200);
 /// A framework can refuse a few requests while it starts.
 const MAX_REFUSALS: u32 = 25;
 const TIMEOUT: Duration = Duration::from_secs(30);
+const BODY_CHARS: usize = 300;
 
 pub(super) struct Handler {
     client: Client,
     url: Url,
+    token: Option<String>,
     payload: String,
     queue: watch::Sender<VecDeque<Event>>,
     /// The status with which the handler answered the unreadable event.
@@ -28,6 +33,7 @@ impl Handler {
         Ok(Self {
             client: telemetry::proxy::client_for(url).redirect(Policy::none()).timeout(TIMEOUT).build()?,
             url: url.parse().context("--handler must be a URL")?,
+            token: std::env::var("BREW__HANDLER__TOKEN").ok(),
             payload: payload.to_owned(),
             queue: watch::Sender::default(),
             unreadable_status: watch::Sender::default(),
@@ -59,7 +65,8 @@ impl Handler {
                 let _never_closed = queue.changed().await;
                 continue;
             };
-            let failure = match self.request(&event).send().await.map(|response| response.status()) {
+            let response = self.request(&event).send().await;
+            let failure = match response.as_ref().map(Response::status) {
                 Ok(status) if status.is_success() || !event.is_readable => {
                     if !event.is_readable {
                         self.unreadable_status.send_replace(status.as_u16());
@@ -82,10 +89,25 @@ impl Handler {
                 Err(_) => "the handler does not answer".to_owned(),
             };
             if failure != last_failure {
-                note(format_args!("{failure}; retrying ..."));
+                note(format_args!("{failure}; retrying for up to {STEP_TIMEOUT:?} ..."));
+                if let Ok(response) = response {
+                    self.show_body(response).await;
+                }
                 last_failure = failure;
             }
             sleep(RETRY_WAIT).await;
+        }
+    }
+
+    async fn show_body(&self, response: Response) {
+        let body = response.text().await.unwrap_or_default();
+        // An error page can quote the request.
+        let secrets = [self.token.as_deref(), self.url.query()].into_iter().flatten();
+        let body = secrets
+            .filter(|secret| !secret.is_empty())
+            .fold(body, |body, secret| body.replace(secret, "..."));
+        if !body.trim().is_empty() {
+            note(format_args!("  {:.BODY_CHARS$}", printable(body.trim())));
         }
     }
 
@@ -101,6 +123,6 @@ impl Handler {
             .header("content-type", events::header::JSON)
             .header("kafka-header-outbox-id", event.outbox_id)
             .body(event.payload(&self.payload));
-        std::env::var("BREW__HANDLER__TOKEN").into_iter().fold(request, RequestBuilder::bearer_auth)
+        self.token.iter().fold(request, RequestBuilder::bearer_auth)
     }
 }

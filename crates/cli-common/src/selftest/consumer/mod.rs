@@ -90,6 +90,11 @@ pub async fn run_with(
     let client = operations::connect(&args.url).await.context("failed to connect to --url")?;
     let table = client.query_typed_one("select $1::regclass::text", &[(&args.table, Type::TEXT)]).await;
     let table: String = table.context("--table")?.try_get(0)?;
+    if args.handler.is_some() {
+        let inboxes = client.query_typed("select from pg_proc where proname = 'inbox_accept'", &[]).await?;
+        let fix = "outbox-publisher migrate --inbox --no-outbox";
+        anyhow::ensure!(!inboxes.is_empty(), "the database has no inbox; run: {fix}");
+    }
     let new_name = format!("selftest-{}", Uuid::new_v4().simple());
     let consumer = args.consumer.as_deref().unwrap_or(&new_name);
     let run = async |channel: Channel<'_>, variables: &[(&str, &str)]| {
