@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
+use backon::{BlockingRetryable, ConstantBuilder};
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer as _},
@@ -16,6 +17,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(3);
+const COORDINATOR_RETRIES: ConstantBuilder =
+    ConstantBuilder::new().with_delay(Duration::from_millis(250)).with_max_times(20);
 
 /// An offset for each partition of one or more topics. A partition without an entry counts as offset 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,7 +155,7 @@ impl Group {
     /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn committed(&self, topics: &[String]) -> Result<Committed, Error> {
         self.request("read committed offsets", topics, |client, partitions| {
-            let list = client.committed_offsets(partitions, TIMEOUT)?;
+            let list = committed_offsets(client, &partitions)?;
             let metadata = list.elements().first().map(|first| first.metadata().to_owned());
             Ok(Committed { offsets: Offsets::from_list(&list)?, metadata: metadata.unwrap_or_default() })
         })
@@ -166,7 +169,7 @@ impl Group {
     /// Returns an error if Kafka is unreachable or refuses the request.
     pub async fn is_tracked(&self, topics: &[String]) -> Result<bool, Error> {
         self.request("read committed offsets", topics, |client, partitions| {
-            let list = client.committed_offsets(partitions, TIMEOUT)?;
+            let list = committed_offsets(client, &partitions)?;
             Ok(list.elements().iter().any(|element| element.metadata() == tracking::METADATA))
         })
         .await
@@ -238,6 +241,19 @@ impl Group {
         };
         self.client.run(run).await
     }
+}
+
+/// librdkafka does not retry while the group's coordinator moves, or while a new cluster creates `__consumer_offsets`.
+fn committed_offsets(client: &Plain, partitions: &TopicPartitionList) -> KafkaResult<TopicPartitionList> {
+    use RDKafkaErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator};
+    let is_transient = |error: &KafkaError| {
+        matches!(
+            error.rdkafka_error_code(),
+            Some(NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
+        )
+    };
+    let fetch = || client.committed_offsets(partitions.clone(), TIMEOUT);
+    fetch.retry(COORDINATOR_RETRIES).sleep(std::thread::sleep).when(is_transient).call()
 }
 
 fn partitions(client: &Plain, topics: &[String]) -> Result<TopicPartitionList, Error> {

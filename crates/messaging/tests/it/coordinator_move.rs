@@ -1,8 +1,8 @@
-//! Tests a consumer whose group coordinator moves to another broker while the consumer fetches its committed offsets.
+//! Tests clients whose group coordinator moves to another broker while they fetch the committed offsets.
 
 use std::{sync::Mutex, time::Duration};
 
-use messaging::{ConsumeMode, Consumer, Headers, Received, Record};
+use messaging::{ConsumeMode, Consumer, Group, Headers, Received, Record};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use tokio_util::sync::CancellationToken;
 
@@ -32,4 +32,16 @@ async fn consumer_still_reads_a_partition_after_an_offset_fetch_request_fails() 
     let consumed = consumer.run(decode, apply, ignore_dead_letter, read.clone());
     tokio::time::timeout(Duration::from_secs(60), consumed).await.expect("the record to be read").unwrap();
     assert_eq!(*seen.lock().unwrap(), 1);
+}
+
+#[tokio::test]
+async fn group_reads_its_offsets_after_an_offset_fetch_request_fails() {
+    let (cluster, kafka) = mock_cluster("t");
+    let group = Group::new(&kafka, "tester").unwrap();
+    group.commit([("t", 0, 7)].into_iter().collect(), String::new()).await.unwrap();
+    let moved = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR;
+    cluster.request_errors(RDKafkaApiKey::OffsetFetch, &[moved, moved]);
+
+    let committed = group.committed(&["t".to_owned()]).await.unwrap();
+    assert_eq!(committed.offsets.get("t", 0), 7);
 }
