@@ -17,7 +17,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [compat, consumers, failover, faults, fuzz, install, kafka, operations, orms, postgres, receiver, rotation, soak, timers]
+        suite: [compat, console, consumers, debezium, failover, faults, fuzz, install, kafka, operations, orms, pooler,
+                postgres, privileges, receiver, rotation, soak, timers, writers]
     runs-on: ubuntu-24.04
     env:
       BREW_POSTGRES: system
