@@ -244,6 +244,7 @@ impl Group {
 }
 
 /// librdkafka does not retry while the group's coordinator moves, or while a new cluster creates `__consumer_offsets`.
+#[expect(clippy::disallowed_methods, reason = "`Group::request` runs this on a blocking thread")]
 fn committed_offsets(client: &Plain, partitions: &TopicPartitionList) -> KafkaResult<TopicPartitionList> {
     use RDKafkaErrorCode::{CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator};
     let is_transient = |error: &KafkaError| {
