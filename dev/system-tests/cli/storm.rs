@@ -75,7 +75,7 @@ const BUGS: [(&str, &str, &str); 11] = [
     ("answers-twice", "", "effect once"),
     ("leaves-shelf", "", "stock adds up"),
     ("believes-capture", "", "money adds up"),
-    ("new-key-per-try", " --misbehave 60", "no double capture"),
+    ("new-key-per-try", "", "no double capture"),
     ("ignores-capture", "", "none stuck"),
     ("leaves-shards", "", "drained"),
 ];

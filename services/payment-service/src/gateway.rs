@@ -109,15 +109,14 @@ impl Gateway {
         if seeded(Bug::BelievesCapture) && call.operation == Operation::Capture {
             return Answer::Settled(Outcome::Done(Uuid::nil()));
         }
-        let key =
-            if seeded(Bug::NewKeyPerTry) { Uuid::new_v4().to_string() } else { call.idempotency_key.clone() };
         let path = format!("/v1/{}", call.operation.as_str());
-        let request = self
-            .client
-            .post(format!("{}{path}", self.url))
-            .header("Idempotency-Key", key)
-            .json(&call.request);
-        let answer = match self.send("POST", &path, request).await {
+        let url = format!("{}{path}", self.url);
+        let request = |key: &str| self.client.post(&url).header("Idempotency-Key", key).json(&call.request);
+        if seeded(Bug::NewKeyPerTry) {
+            // The bug shows only after a lost reply, and random faults do not guarantee one.
+            let _lost_reply = request(&Uuid::new_v4().to_string()).send().await;
+        }
+        let answer = match self.send("POST", &path, request(&call.idempotency_key)).await {
             Ok(answer) => answer,
             Err(error) => return Answer::Unclear(error.without_url().to_string()),
         };
