@@ -14,7 +14,7 @@ pub(crate) struct Lab {
     pub(crate) state: PathBuf,
     pub(crate) database: String,
     pub(crate) brokers: String,
-    pub(crate) _shop_lock: Option<MutexGuard<'static, ()>>,
+    shop_lock: Option<MutexGuard<'static, ()>>,
 }
 
 impl Lab {
@@ -25,14 +25,17 @@ impl Lab {
             state: std::env::temp_dir().join(format!("brew-{name}-test-{}", std::process::id())),
             database: variable("BREW_TEST_POSTGRES"),
             brokers: variable("BREW_TEST_KAFKA"),
-            _shop_lock: None,
+            shop_lock: None,
         }
     }
 
     /// Waits until no other test uses the shop, whose database and topic names are fixed.
     pub(crate) async fn for_shop() -> Self {
         static SHOP: Mutex<()> = Mutex::const_new(());
-        Self { _shop_lock: Some(SHOP.lock().await), ..Self::new("lab") }
+        let lock = SHOP.lock().await;
+        let mut lab = Self::new("lab");
+        lab.shop_lock = Some(lock);
+        lab
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -60,5 +63,14 @@ impl Lab {
             .env("KAFKA_BROKERS", &self.brokers)
             .kill_on_drop(true);
         command
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        // `local up` refuses servers that hold a shop, so one failure would fail every later test.
+        if std::thread::panicking() {
+            let _best_effort = self.command("local reset").as_std_mut().output();
+        }
     }
 }

@@ -39,6 +39,19 @@ async fn commands_refuse_another_state_folders_shop() {
 }
 
 #[tokio::test]
+async fn a_failed_test_leaves_no_shop_behind() {
+    let next = Lab::for_shop().await;
+    let failing = Lab::new("failing");
+    failing.brew("local up").await;
+    failing.brew("lab topic-create").await;
+    let failed = tokio::spawn(async move { failing.brew("no-such-command").await }).await;
+    assert!(failed.unwrap_err().is_panic());
+
+    next.brew("local up").await;
+    next.brew("local reset").await;
+}
+
+#[tokio::test]
 async fn an_interrupted_run_stops_its_servers() {
     let lab = &Lab::for_shop().await;
     for signal in [Signal::SIGINT, Signal::SIGTERM] {

@@ -143,7 +143,8 @@ async fn the_demo_passes_on_a_running_shop(traced: &Traced<'_>) {
 /// configured to export their spans only at shutdown, so this scenario also proves that no span is lost on SIGTERM.
 async fn an_order_placed_during_a_kafka_outage_is_one_trace(traced: &Traced<'_>) {
     let mut broker = testkit::Broker::start().await;
-    let lab = Lab { brokers: broker.options().brokers, ..Lab::new("outage") };
+    let mut lab = Lab::new("outage");
+    lab.brokers = broker.options().brokers;
     let (jaeger, otlp) = (traced.jaeger.clone(), traced.otlp.clone());
     let traced = Traced { lab: &lab, jaeger, otlp, started: Instant::now() };
     for step in ["local up", "lab db-init", "topics"] {
