@@ -169,7 +169,9 @@ def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> Non
     assert sorted(request.body for request in app.requests) == [b"a1", b"a1", b"b1"]
     assert app.stored_offsets() == 0
     assert app.requests[-1].headers["ce-id"] in receiver.log_file.read_text()
-    assert "undo its effects" in admin_page(receiver, "/readyz")
+    advice = admin_page(receiver, "/readyz")
+    assert "undo nothing" in advice
+    assert "undo its effects" in advice
     app.apply(app.requests[-1])
     app.await_applied(3)
     await_text(receiver, "/readyz", "200")

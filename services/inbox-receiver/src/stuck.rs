@@ -28,7 +28,8 @@ pub(crate) const REJECTIONS: Reason = Reason {
 pub(crate) const NO_PROOF: Reason = Reason {
     label: "no_proof",
     advice: "the handler answered 2xx, but the id is not in the inbox; it must commit inbox_accept with this \
-        consumer's name and ce-id, in this database and schema; each stuck event was posted twice, so undo its \
+        consumer's name and ce-id, in this database and schema; if the receiver has the wrong name or inbox, \
+        correct that and undo nothing; if you fix the handler, each stuck event will be applied again, so undo its \
         effects before you restart the receiver",
 };
 pub(crate) const DEAD_LETTER: Reason =
