@@ -6,6 +6,8 @@ mod compat;
 pub mod context;
 mod export;
 mod init;
+#[doc(hidden)]
+pub mod internal;
 pub mod metrics;
 #[doc(hidden)]
 pub mod proxy;

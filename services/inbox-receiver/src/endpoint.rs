@@ -10,12 +10,11 @@ use reqwest::{
     redirect::Policy,
 };
 use secrecy::{ExposeSecret, SecretString};
+use telemetry::internal::{read_limited, redact};
 
 use crate::settings;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
-/// A response is read up to this size, so that its connection can be used again.
-const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 const REASON_CHARS: usize = 200;
 
 pub(crate) enum Answer {
@@ -132,23 +131,13 @@ impl Endpoint {
 }
 
 async fn classify(mut response: Response, token: Option<&SecretString>) -> Answer {
-    let mut body = Vec::new();
-    while body.len() < MAX_RESPONSE_BYTES
-        && let Ok(Some(chunk)) = response.chunk().await
-    {
-        body.extend(chunk);
-    }
+    // A connection can be used again only after its response is read.
+    let body = read_limited(&mut response).await;
     let why = format!("the handler answered {}", response.status());
     match response.status().as_u16() {
         200..300 => Answer::Success,
         400 | 413 | 415 | 422 => {
-            // An error page can quote the request.
-            let text = String::from_utf8_lossy(&body).into_owned();
-            let secrets =
-                [token.map(ExposeSecret::expose_secret), response.url().query()].into_iter().flatten();
-            let text = secrets
-                .filter(|secret| !secret.is_empty())
-                .fold(text, |text, secret| text.replace(secret, "..."));
+            let text = redact(&body, response.url(), token.map(ExposeSecret::expose_secret));
             Answer::Rejected(format!("{why}: {:.REASON_CHARS$}", text.trim()))
         }
         429 | 503 => {

@@ -4,6 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{Context, anyhow};
 use reqwest::{Client, RequestBuilder, Response, Url, redirect::Policy};
+use telemetry::internal::{read_limited, redact};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -99,13 +100,9 @@ impl Handler {
         }
     }
 
-    async fn show_body(&self, response: Response) {
-        let body = response.text().await.unwrap_or_default();
-        // An error page can quote the request.
-        let secrets = [self.token.as_deref(), self.url.query()].into_iter().flatten();
-        let body = secrets
-            .filter(|secret| !secret.is_empty())
-            .fold(body, |body, secret| body.replace(secret, "..."));
+    async fn show_body(&self, mut response: Response) {
+        let body = read_limited(&mut response).await;
+        let body = redact(&body, &self.url, self.token.as_deref());
         if !body.trim().is_empty() {
             note(format_args!("  {:.BODY_CHARS$}", printable(body.trim())));
         }
