@@ -171,7 +171,7 @@ def success_without_an_id_in_the_inbox_advances_nothing(app: Application) -> Non
     assert app.requests[-1].headers["ce-id"] in receiver.log_file.read_text()
     advice = admin_page(receiver, "/readyz")
     assert "undo nothing" in advice
-    assert "undo its effects" in advice
+    assert advice.index("stop every receiver") < advice.index("at least twice, so undo all its effects")
     app.apply(app.requests[-1])
     app.await_applied(3)
     await_text(receiver, "/readyz", "200")
