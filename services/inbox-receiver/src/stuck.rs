@@ -30,7 +30,8 @@ pub(crate) const NO_PROOF: Reason = Reason {
     advice: "the handler answered 2xx, but the id is not in the inbox; it must commit inbox_accept with this \
         consumer's name and ce-id, in this database and schema; if the receiver has the wrong name or inbox, \
         correct that and undo nothing; otherwise stop every receiver, and then fix the handler; each stuck event \
-        was posted at least twice, so undo all its effects if its id is still not in the inbox; then start the receivers",
+        was posted at least twice, so undo all its effects if its id is still not in the inbox; \
+        then start the receivers",
 };
 pub(crate) const DEAD_LETTER: Reason =
     Reason { label: "dead_letter", advice: "a dead letter cannot be written; check its topic and the ACLs" };
