@@ -14,6 +14,9 @@ use crate::{Error, SessionOptions, tls};
 const OLDEST_POSTGRES: u32 = 14;
 /// The `application_name` by which a running publisher is recognised.
 pub(crate) const RELAY: &str = "brew-relay";
+/// The query of [`is_direct`].
+pub(crate) const IS_DIRECT: &str =
+    "select source = 'client' and setting like 'brew%' from pg_settings where name = 'application_name'";
 
 /// Connects to the primary server with the timeouts that a relay uses. The connection ends when the client is dropped.
 ///
@@ -148,14 +151,40 @@ pub async fn own_schema(client: &Client, url: &str) -> Result<Option<String>, Er
 /// # Errors
 /// Returns an error if a query fails.
 pub async fn is_direct(client: &Client) -> Result<bool, tokio_postgres::Error> {
-    let sql =
-        "select source = 'client' and setting like 'brew%' from pg_settings where name = 'application_name'";
-    client.query_typed_one(sql, &[]).await?.try_get(0)
+    client.query_typed_one(IS_DIRECT, &[]).await?.try_get(0)
+}
+
+/// Has Postgres end the session once its client has been silent for `limit`, so that a frozen process loses its
+/// session-level advisory locks. Behind a pooler, this does nothing.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn limit_silence(client: &Client, limit: Duration) -> Result<(), Error> {
+    // Each setting covers one state: outside a transaction, inside one, and while the server sends a large result.
+    // A transaction's own timeout is not enough, because it is set after `BEGIN` and an error undoes it.
+    let settings = format!(
+        "set idle_session_timeout = {limit}; set idle_in_transaction_session_timeout = {limit};
+         set tcp_user_timeout = {limit}",
+        limit = limit.as_millis()
+    );
+    configure_session(client, &settings).await?;
+    Ok(())
+}
+
+/// Undoes [`limit_silence`], so that the connection can wait in a pool.
+///
+/// # Errors
+/// Returns an error if a query fails.
+pub async fn allow_silence(client: &Client) -> Result<(), Error> {
+    let settings =
+        "set idle_session_timeout = 0; reset idle_in_transaction_session_timeout; reset tcp_user_timeout";
+    configure_session(client, settings).await?;
+    Ok(())
 }
 
 /// Runs `sql`, a statement whose effect lasts for the whole session, and returns true. Behind a pooler, it skips `sql`
 /// and returns false, because the pooler's next client would inherit the effect. Every session-level `SET` must use
-/// this function.
+/// this function or [`IS_DIRECT`].
 pub(crate) async fn configure_session(client: &Client, sql: &str) -> Result<bool, tokio_postgres::Error> {
     let direct = is_direct(client).await?;
     if direct {

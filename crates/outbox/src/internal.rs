@@ -7,7 +7,7 @@ pub use crate::{
     bridge::guess::{Guess, guesses},
     bridge::repair::{Reinstalled, RepairedBridge, pending_source_rows, reinstall, repair_bridges},
     cdc::mode::stays_polling,
-    connection::{connect_as, own_schema},
+    connection::{allow_silence, connect_as, limit_silence, own_schema},
     install::{
         drift::{Drift, MIGRATE, Part, drift, drift_interval, shell_word, table_names},
         install_sql_for_url,

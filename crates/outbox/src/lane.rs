@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::{
     Claim, Error, SHARDS, Session,
     claim::{RowKey, update_rows},
-    connection::configure_session,
+    connection::IS_DIRECT,
 };
 
 /// The number of lanes. It must never change, because a lane's number is part of its Kafka transactional id. A
@@ -118,18 +118,14 @@ impl Session {
     /// Returns an error if a query fails. The session must then be dropped.
     pub async fn try_lock_lane(&mut self, lane: i16) -> Result<bool, Error> {
         self.roll_back_claim().await?;
-        let lock = format!("select pg_try_advisory_lock({LOCK_KEY}, $1::smallint::int)");
-        let locked = self.client.query_one(&lock, &[&lane]).await?.try_get(0)?;
-        if locked {
-            // Have Postgres end this session when it stays idle, so that a frozen publisher loses the lane's lock. The
-            // timeout is the same as for an idle claim.
-            configure_session(
-                &self.client,
-                &format!("set idle_session_timeout = {}", self.idle_timeout.as_millis()),
-            )
-            .await?;
-        }
-        Ok(locked)
+        // The idle timeout takes the lock from a frozen publisher. One statement sets it and takes the lock, because
+        // the publisher could freeze between two. The session already has a timeout for its transactions.
+        let lock = format!(
+            "select case when ({IS_DIRECT}) then set_config('idle_session_timeout', '{}', false) end
+              where pg_try_advisory_lock({LOCK_KEY}, $1::smallint::int)",
+            self.idle_timeout.as_millis()
+        );
+        Ok(self.client.query_opt(&lock, &[&lane]).await?.is_some())
     }
 
     /// Returns the outbox's name, and the Kafka offset at which to resume reading the lane's progress records. The rows

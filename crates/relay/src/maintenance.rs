@@ -2,7 +2,10 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use outbox::{MaintenanceOptions, MaintenanceReport, SessionOptions};
+use outbox::{
+    MaintenanceOptions, MaintenanceReport, SessionOptions,
+    internal::{allow_silence, limit_silence},
+};
 use serde::Deserialize;
 use tokio_postgres::Client;
 use tokio_util::sync::CancellationToken;
@@ -106,7 +109,9 @@ async fn maintain(
     loop {
         let run = async {
             let mut borrowed = pool.client(session).await?;
+            limit_silence(&borrowed.client, session.idle_in_transaction_timeout).await?;
             let report = outbox::maintain_partitions(&mut borrowed.client, options.for_outbox()).await?;
+            allow_silence(&borrowed.client).await?;
             borrowed.give_back();
             Ok::<_, outbox::Error>(report)
         };

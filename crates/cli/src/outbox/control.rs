@@ -1,13 +1,16 @@
 //! The commands that change a setting of the whole outbox: `pause`, `resume`, `mode`, `rename`, `enable-binary`,
 //! `accept-gap` and `prune-adopted`.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
 use cli_common::output::{line, note};
 
 use super::OutboxSelector;
 use crate::attribution::Attribution;
+
+/// A suspended command keeps a lock that publishers need for at most this long.
+const MAX_SILENCE: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 pub(crate) struct Change {
@@ -28,6 +31,7 @@ pub(super) async fn pause(paused: bool, change: &Change) -> anyhow::Result<ExitC
 pub(super) async fn accept_gap(from_now: bool, change: &Change) -> anyhow::Result<ExitCode> {
     change.attribution.require_reason(false)?;
     let client = change.selector.open().await?;
+    ::outbox::internal::limit_silence(&client, MAX_SILENCE).await?;
     match ::outbox::internal::connector::accept_gap(&client, from_now, change.attribution.decider()).await? {
         Some(gap) => line(format_args!("accepted: {gap}")),
         None => line("the stream has no gap"),
@@ -55,6 +59,7 @@ pub(super) async fn mode(requested: Option<ModeArg>, change: &Change) -> anyhow:
         ModeArg::Cdc => ::outbox::Mode::Cdc,
     };
     if mode == ::outbox::Mode::Cdc {
+        ::outbox::internal::limit_silence(&client, MAX_SILENCE).await?;
         note("CDC can start once the currently open transactions have finished; publishing continues");
     }
     let changed = ::outbox::set_mode(&mut client, mode, change.attribution.decider()).await?;

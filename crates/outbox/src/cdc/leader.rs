@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Error, SessionOptions,
     claim::RowKey,
-    connection::{RELAY, configure_session, connect_undriven, drive},
+    connection::{RELAY, configure_session, connect_undriven, drive, limit_silence},
 };
 
 /// Where a new replication stream starts.
@@ -79,12 +79,11 @@ impl Leader {
         let (client, connection) = connect_undriven(options, RELAY).await?;
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
-        let idle = options.idle_in_transaction_timeout.as_millis();
+        limit_silence(&client, options.idle_in_transaction_timeout).await?;
         // Commit without waiting for synchronous standbys, so a failover may lose this session's writes. No event is
         // lost in that case. If the next leader cannot resume the replication stream, it first publishes the table's
         // pending rows.
-        let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
-        configure_session(&client, &settings).await?;
+        configure_session(&client, "set synchronous_commit = local").await?;
         slot::detect_client_disconnect(&client).await;
         Ok(Self { client, _connection: driver, options: options.clone(), publication: None })
     }

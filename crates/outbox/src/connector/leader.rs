@@ -17,7 +17,7 @@ use crate::{
         marks::{SNAPSHOT, Snapshot},
         slot,
     },
-    connection::{RELAY, configure_session, connect_undriven, drive},
+    connection::{RELAY, configure_session, connect_undriven, drive, limit_silence},
 };
 
 /// The advisory lock of the slot `$1`.
@@ -68,11 +68,10 @@ impl Leader {
         let (client, connection) = connect_undriven(options, RELAY).await?;
         let mut driver = JoinSet::new();
         driver.spawn(drive(connection));
-        // The idle timeout takes the lock from a frozen replica. Commits need not wait for a standby, because the
-        // relay confirms a position only after the stream has delivered the commit that stored it.
-        let idle = options.idle_in_transaction_timeout.as_millis();
-        let settings = format!("set idle_session_timeout = {idle}; set synchronous_commit = local");
-        if !configure_session(&client, &settings).await? {
+        limit_silence(&client, options.idle_in_transaction_timeout).await?;
+        // Commits need not wait for a standby, because the relay confirms a position only after the stream has
+        // delivered the commit that stored it.
+        if !configure_session(&client, "set synchronous_commit = local").await? {
             return Err(not_ready(
                 "connector mode cannot use a pooler",
                 "point direct_url at Postgres itself",

@@ -20,4 +20,5 @@ mod crash_points;
 mod fault_sequence;
 mod frozen_publisher;
 mod replicas;
+mod session_locks;
 mod support;
