@@ -25,7 +25,7 @@ pub enum Bug {
     LeavesShelf,
     /// payment-service treats a payment capture as successful without calling the payment provider.
     BelievesCapture,
-    /// payment-service uses a new idempotency key for each attempt.
+    /// payment-service repeats each call as if its reply was lost, and uses a new idempotency key for each attempt.
     NewKeyPerTry,
     /// order-service ignores the event that reports a captured payment.
     IgnoresCapture,
