@@ -14,8 +14,6 @@ use crate::{Error, SessionOptions, pgoutput::POSTGRES_EPOCH, tls};
 /// If no row is buffered, [`WalReader::next`] yields so that the connection's task can run. After this many consecutive
 /// yields without a new row, it returns a partial batch.
 const MAX_YIELDS: u32 = 2;
-/// The size limit of a batch, which keeps large rows from exhausting memory.
-const MAX_BATCH_BYTES: usize = 8 << 20;
 
 /// The committed transaction that a row belongs to.
 #[derive(Clone, Copy)]
@@ -30,6 +28,9 @@ pub struct Transaction {
 /// Converts pgoutput's messages to rows.
 pub trait Decoder {
     type Row;
+
+    /// The size limit of a batch, which keeps large rows from exhausting memory.
+    const MAX_BATCH_BYTES: usize = 8 << 20;
 
     /// Handles a Relation message, which describes the table of later Insert messages.
     fn relation(&mut self, data: &Bytes) -> Result<(), Error>;
@@ -155,7 +156,7 @@ impl<D: Decoder + Default> WalReader<D> {
     }
 
     fn is_full(&self, max_rows: usize) -> bool {
-        self.batch.rows.len() >= max_rows || self.batch_bytes >= MAX_BATCH_BYTES
+        self.batch.rows.len() >= max_rows || self.batch_bytes >= D::MAX_BATCH_BYTES
     }
 
     fn handle_event(&mut self, event: ReplicationEvent) -> Result<(), Error> {

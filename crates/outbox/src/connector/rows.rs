@@ -96,6 +96,9 @@ pub struct Relations(HashMap<u32, Arc<KnownRelation>>);
 impl Decoder for Relations {
     type Row = Inserted;
 
+    /// Spilling holds several copies of a batch.
+    const MAX_BATCH_BYTES: usize = 2 << 20;
+
     fn relation(&mut self, data: &Bytes) -> Result<(), Error> {
         let message = Relation::parse(data)?;
         self.0.insert(message.id, Arc::new(KnownRelation { message, table: OnceLock::new() }));

@@ -9,13 +9,17 @@ async fn oversized_event_is_parked_with_its_keys_later_events_also_after_a_resta
     let fixture = Captured::new("alter table outbox alter aggregateid drop not null").await;
     fixture.insert(1, &["a"]).await;
     fixture
-        .execute(
-            "insert into outbox values (default, 'TOPIC', 'a', '', to_jsonb(repeat('x', 7000000))),
-                                       (default, 'no topic', null, '', '0'), (default, 'TOPIC', null, '', '0'),
+        .execute("insert into outbox values (default, 'TOPIC', 'a', '', to_jsonb(repeat('x', 7000000)))")
+        .await;
+    fixture.insert(2, &["a"]).await;
+    // The other keys come later, because they would spill too if parking this row took long.
+    assert_eq!(fixture.published().await, "a=1");
+    fixture.execute(
+            "insert into outbox values (default, 'no topic', null, '', '0'), (default, 'TOPIC', null, '', '0'),
                                        (default, 'TOPIC', 'c', '', to_jsonb(repeat('x', 990000)))",
         )
         .await;
-    fixture.insert(2, &["a", "b"]).await;
+    fixture.insert(3, &["b"]).await;
     assert_eq!(fixture.published().await, r#"=0 a=1 b=3 c=\"xxxxxxx"#);
     fixture.insert(4, &["a", "b"]).await;
     assert_eq!(fixture.published().await, r#"=0 a=1 b=3 b=5 c=\"xxxxxxx"#);
