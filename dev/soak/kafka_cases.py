@@ -18,24 +18,30 @@ BATCH_HEADER_BYTES = 61
 PENDING = "select count(*) from outbox where published_at is null"
 
 
-def byte_quota_causes_no_duplicates(outbox: Outbox) -> None:
-    outbox.set_quota("producer_byte_rate=100000")
+def byte_quota_causes_no_duplicates(outbox: Outbox, bytes_per_second: int = 100_000) -> None:
+    events = 40 * bytes_per_second // 1000
+    outbox.set_quota(f"producer_byte_rate={bytes_per_second}")
     publisher = outbox.start_publisher()
     until("the publisher", lambda: admin_page(publisher, "/readyz").startswith("200"))
-    outbox.write(4000, outbox.topic)
+    outbox.write(events, outbox.topic)
 
     def has_sent_all() -> bool:
         readiness = admin_page(publisher, "/readyz")
         assert readiness.startswith("200"), readiness
         sent = re.findall(r"(?m)^brew_relay_published\S* (\d+)", admin_page(publisher, "/metrics"))
-        return sum(map(int, sent)) >= 4000
+        return sum(map(int, sent)) >= events
 
     until("the events", has_sent_all, 120)
     outbox.await_delivery(outbox.topic)
-    assert len(outbox.records(outbox.topic, "read_uncommitted")) == 4000
+    written = len(outbox.records(outbox.topic, "read_uncommitted"))
+    assert written == events, f"{written} records for {events} events"
     assert "producer_byte_rate" in publisher.log_file.read_text()
     assert "producer_byte_rate" in outbox.run(f"{outbox.publisher} doctor")
     assert re.search(r"(?m)^brew_kafka_throttled_responses_total\S* [1-9]", admin_page(publisher, "/metrics"))
+
+
+def small_byte_quota_causes_no_duplicates(outbox: Outbox) -> None:
+    byte_quota_causes_no_duplicates(outbox, 10_000)
 
 
 def request_quota_is_named(outbox: Outbox) -> None:
@@ -286,6 +292,7 @@ def oversized_row_shows_its_limit_and_can_change_topic(outbox: Outbox) -> None:
 
 CASES: dict[Callable[[Outbox], None], Sequence[str]] = {
     byte_quota_causes_no_duplicates: MODES,
+    small_byte_quota_causes_no_duplicates: MODES,
     request_quota_is_named: MODES,
     console_lists_many_large_dead_letters: ["polling"],
     denied_transactions_are_named: ["exactly-once"],

@@ -50,6 +50,8 @@ struct Delays {
 
 pub(super) struct Throttle {
     pub(super) window_bytes: usize,
+    /// A full window grows by its size divided by this.
+    growth_divisor: usize,
     until: Instant,
     next_log_at: Instant,
 }
@@ -57,11 +59,22 @@ pub(super) struct Throttle {
 impl Default for Throttle {
     fn default() -> Self {
         THROTTLED_RESPONSES.add(0, &[]);
-        Self { window_bytes: INITIAL_WINDOW_BYTES, until: Instant::now(), next_log_at: Instant::now() }
+        Self {
+            window_bytes: INITIAL_WINDOW_BYTES,
+            growth_divisor: 2,
+            until: Instant::now(),
+            next_log_at: Instant::now(),
+        }
     }
 }
 
 impl Throttle {
+    /// A transaction can commit only after its whole window is written, and the producers of all lanes share one
+    /// quota. Their windows therefore start smaller and grow more slowly.
+    pub(super) fn for_transactions() -> Self {
+        Self { window_bytes: MIN_WINDOW_BYTES, growth_divisor: 8, ..Self::default() }
+    }
+
     pub(super) fn read_statistics(&mut self, json: &[u8]) {
         let Ok(Statistics { brokers }) = serde_json::from_slice(json) else { return };
         for (broker, Broker { throttle }) in
@@ -95,7 +108,7 @@ impl Throttle {
             let per_second = self.window_bytes as f64 / phase_took.as_secs_f64();
             self.window_bytes = (per_second as usize).max(MIN_WINDOW_BYTES);
         } else if was_full {
-            self.window_bytes += self.window_bytes / 2;
+            self.window_bytes += self.window_bytes / self.growth_divisor;
         }
     }
 }

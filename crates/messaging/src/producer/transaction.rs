@@ -7,7 +7,7 @@ use rdkafka::producer::{BaseProducer, Producer as _};
 
 use crate::{Error, KafkaOptions, login::Login};
 
-use super::{ACK_POLL_INTERVAL, Acks, Producer};
+use super::{ACK_POLL_INTERVAL, Acks, Producer, throttle::Throttle};
 
 impl Producer {
     /// Like [`connect`](Self::connect), but creates a transactional producer. From then on, the broker rejects writes
@@ -34,6 +34,7 @@ impl Producer {
             // never be reached, because the caller passes a shorter deadline to `send`.
             .set("message.timeout.ms", &transaction_ms);
         let mut producer = Self::create(options, config)?;
+        *producer.acks.throttle() = Throttle::for_transactions();
         let initialized = producer
             .blocking("failed to initialize transactions and fence the previous producer", move |client| {
                 client.init_transactions(timeout)
