@@ -232,7 +232,7 @@ impl Producer {
 
     /// Sends `records`. Waits until all their acks have arrived, an error occurs or `deadline` passes.
     ///
-    /// While the broker throttles this client, the wait can outlast `deadline`. If the broker is slow, the end of a
+    /// After the broker throttles this client, the wait can outlast `deadline`. If the broker is slow, the end of a
     /// large batch is refused with [`RefusedReason::QueueFull`].
     ///
     /// Records with the same key are written in the given order. If one fails, the later records with its key are not

@@ -53,6 +53,8 @@ pub(super) struct Throttle {
     /// A full window grows by its size divided by this.
     growth_divisor: usize,
     until: Instant,
+    /// This is later than `until`, because a batch that has used part of its extra time must keep the rest.
+    extends_until: Instant,
     next_log_at: Instant,
 }
 
@@ -63,6 +65,7 @@ impl Default for Throttle {
             window_bytes: INITIAL_WINDOW_BYTES,
             growth_divisor: 2,
             until: Instant::now(),
+            extends_until: Instant::now(),
             next_log_at: Instant::now(),
         }
     }
@@ -83,6 +86,7 @@ impl Throttle {
             let now = Instant::now();
             THROTTLED_RESPONSES.add(throttle.count, &[]);
             self.until = self.until.max(now + Duration::from_millis(throttle.longest_ms) + AFTERMATH);
+            self.extends_until = self.until + EXTRA_TIME;
             if self.next_log_at <= now {
                 self.next_log_at = now + LOG_INTERVAL;
                 tracing::warn!(
@@ -100,7 +104,7 @@ impl Throttle {
     }
 
     pub(super) fn extra_time(&self) -> Duration {
-        if self.is_active() { EXTRA_TIME } else { Duration::ZERO }
+        if Instant::now() < self.extends_until { EXTRA_TIME } else { Duration::ZERO }
     }
 
     pub(super) fn adapt_window(&mut self, was_full: bool, phase_took: Duration) {
@@ -110,5 +114,24 @@ impl Throttle {
         } else if was_full {
             self.window_bytes += self.window_bytes / self.growth_divisor;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn batch_keeps_its_extra_time_after_the_brokers_delay_has_ended() {
+        let mut throttle = Throttle::default();
+        assert_eq!(throttle.extra_time(), Duration::ZERO);
+
+        throttle.read_statistics(br#"{"brokers": {"1": {"throttle": {"cnt": 1, "max": 6000}}}}"#);
+        tokio::time::advance(Duration::from_secs(6) + AFTERMATH).await;
+        assert!(!throttle.is_active());
+        assert_eq!(throttle.extra_time(), EXTRA_TIME);
+
+        tokio::time::advance(EXTRA_TIME).await;
+        assert_eq!(throttle.extra_time(), Duration::ZERO);
     }
 }
