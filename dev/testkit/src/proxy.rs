@@ -75,6 +75,14 @@ impl Proxy {
         self.server.send_replace(Some(server.to_owned()));
     }
 
+    /// Forwards new connections to the server of a database URL. Returns the same database's URL through the proxy.
+    #[must_use]
+    pub fn url_for(&self, url: &str) -> String {
+        let server = server_of(url);
+        self.lead_to(server);
+        url.replace(server, &self.address.to_string())
+    }
+
     /// The total number of connections that the proxy has accepted.
     #[must_use]
     pub fn connections(&self) -> usize {

@@ -1,7 +1,7 @@
 //! Tests that a fetch of large rows transfers less than 1.25 times the batch's byte limit from Postgres.
 
 use outbox::{ClaimLimits, Session, migrations};
-use testkit::{Proxy, server_of, session_options, settle_all};
+use testkit::{Proxy, session_options, settle_all};
 
 const BATCH_BYTES: usize = 8 << 20;
 const LIMITS: ClaimLimits = ClaimLimits { max_shards: 64, max_rows: 4000 };
@@ -18,9 +18,8 @@ async fn fetch_of_large_rows_transfers_less_than_125_percent_of_the_batch_byte_l
              select 'a-' || n % 7, 't', to_jsonb({text}) from generate_series(1, 80) n; {then}"
         );
         database.execute(&fill).await;
-        let (proxy, server) = (Proxy::start().await, server_of(&database.url));
-        proxy.lead_to(server);
-        let options = session_options(&database.url.replace(server, &proxy.address.to_string()));
+        let proxy = Proxy::start().await;
+        let options = session_options(&proxy.url_for(&database.url));
         let mut marked = 0;
         while marked < 80 {
             // Use a new `Session` for each batch. That is the worst case, because a new `Session` has no estimate of

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use messaging::KafkaOptions;
 use relay::{Mode, Options, Source, Target, Turn, TurnError, Worker};
-use testkit::{Proxy, TestDatabase, drain, history, relay_options, server_of, start_relay, until};
+use testkit::{Proxy, TestDatabase, drain, history, relay_options, start_relay, until};
 use tokio_util::sync::CancellationToken;
 
 fn worker(database: &TestDatabase, kafka: &KafkaOptions, declared: BTreeMap<String, usize>) -> Worker {
@@ -264,9 +264,8 @@ async fn relay_reconnects_if_its_database_connection_stops_responding() {
     let kafka = testkit::kafka();
     let topic = testkit::topic(&kafka, None).await;
     let database = testkit::database(outbox::migrations("shop")).await;
-    let (server, proxy) = (server_of(&database.url), Proxy::start().await);
-    proxy.lead_to(server);
-    let url = database.url.replace(server, &proxy.address.to_string());
+    let proxy = Proxy::start().await;
+    let url = proxy.url_for(&database.url);
     let shutdown = CancellationToken::new();
     let options = Options {
         send_deadline_ms: 1_000,

@@ -2,14 +2,13 @@
 
 use futures::future::join_all;
 use sea_orm::{ConnectionTrait, TransactionTrait};
-use testkit::{Proxy, TestDatabase, server_of, until};
+use testkit::{Proxy, TestDatabase, until};
 
 #[tokio::test]
 async fn database_pool_replaces_connections_that_no_longer_respond() {
     let database = testkit::database(Vec::new()).await;
-    let (proxy, server) = (Proxy::start().await, server_of(&database.url));
-    proxy.lead_to(server);
-    let database = TestDatabase { url: database.url.replace(server, &proxy.address.to_string()) };
+    let proxy = Proxy::start().await;
+    let database = TestDatabase { url: proxy.url_for(&database.url) };
     let pool = database.pool().await;
     let transactions = join_all((0..database.options().max_connections).map(|_| pool.begin())).await;
     assert!(transactions.iter().all(Result::is_ok));

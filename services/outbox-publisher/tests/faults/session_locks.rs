@@ -15,9 +15,7 @@ const IS_SILENT: &str = "state_change < now() - interval '2 s'";
 
 /// Returns the database's URL through `proxy`, which can read the statements only without TLS.
 fn url_through(proxy: &Proxy, database: &TestDatabase) -> String {
-    let server = testkit::server_of(&database.url);
-    proxy.lead_to(server);
-    format!("{}?sslmode=disable", database.url.replace(server, &proxy.address.to_string()))
+    proxy.url_for(&database.url) + "?sslmode=disable"
 }
 
 fn options_through(proxy: &Proxy, database: &TestDatabase) -> SessionOptions {

@@ -55,10 +55,8 @@ async fn publisher_falls_back_to_polling_if_its_replication_connection_is_refuse
     let database = testkit::database(outbox::migrations("shop")).await;
     testkit::stream(&database).await;
     let proxy = testkit::Proxy::start().await;
-    let address = testkit::server_of(&database.url);
-    proxy.lead_to(address);
     proxy.refuse(|startup| startup.windows(21).any(|bytes| bytes == b"replication\0database\0"));
-    let url = database.url.replace(address, &proxy.address.to_string());
+    let url = proxy.url_for(&database.url);
     let database = TestDatabase { url: format!("{url}?sslmode=disable") };
 
     let checked = check(&database).await;

@@ -205,10 +205,8 @@ async fn doctor_shares_its_connections_among_tenants_and_prints_its_progress() {
     let url = add_tenants(&database, &schemas.iter().map(String::as_str).collect::<Vec<_>>(), "").await;
     database.execute("alter table t_7.outbox alter published_at set default now()").await;
     let proxy = testkit::Proxy::start().await;
-    let server = testkit::server_of(&url);
-    proxy.lead_to(server);
 
-    let report = run(&url.replace(server, &proxy.address.to_string()), "doctor").await.unwrap_err();
+    let report = run(&proxy.url_for(&url), "doctor").await.unwrap_err();
     for expected in
         ["default/t_7: column outbox.published_at", "25 of 26 outboxes have no problem", "checked 25 of 26"]
     {
