@@ -31,6 +31,16 @@ async fn oversized_event_is_parked_with_its_keys_later_events_also_after_a_resta
 }
 
 #[tokio::test]
+async fn oversized_event_holds_back_no_other_key_of_its_transaction() {
+    let fixture = Captured::new("").await;
+    let insert = "insert into outbox values (default, 'TOPIC', 'b', '', '1'),
+        (default, 'TOPIC', 'a', '', to_jsonb(repeat('x', 1500000))),
+        (default, 'TOPIC', 'a', '', '2'), (default, 'TOPIC', 'b', '', '3')";
+    fixture.execute(insert).await;
+    assert_eq!(fixture.published().await, "b=1 b=3");
+}
+
+#[tokio::test]
 async fn redrive_maps_a_row_again_and_keeps_the_order_even_if_its_key_was_unknown() {
     let fixture = Captured::new("").await;
     fixture.insert(1, &["a"]).await;
