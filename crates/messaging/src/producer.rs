@@ -232,7 +232,7 @@ impl Producer {
 
     /// Sends `records`. Waits until all their acks have arrived, an error occurs or `deadline` passes.
     ///
-    /// After the broker throttles this client, the wait can outlast `deadline`. If the broker is slow, the end of a
+    /// If the broker throttles this client, `deadline` is extended by 15 seconds. If the broker is slow, the end of a
     /// large batch is refused with [`RefusedReason::QueueFull`].
     ///
     /// Records with the same key are written in the given order. If one fails, the later records with its key are not
@@ -357,7 +357,7 @@ impl Producer {
     }
 
     /// Runs after an error. Discards the records in librdkafka's queue, and waits up to [`DRAIN_TIMEOUT`] for the
-    /// requests in flight, or longer if they are throttled. Records that are acknowledged meanwhile need not be sent
+    /// requests in flight, or longer after throttling. Records that are acknowledged meanwhile need not be sent
     /// again.
     async fn drain_in_flight(&self, deadline: Instant) {
         self.client.purge(PurgeConfig::default().queue().non_blocking());

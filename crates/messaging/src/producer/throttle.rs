@@ -1,7 +1,7 @@
 //! Keeps a producer within the broker's quotas.
 //!
 //! A broker throttles a client by not reading its next request for a while. That request is still written later, so a
-//! producer that gave up on it would cause duplicates. The producer therefore waits longer while it is throttled, and
+//! producer that gave up on it would cause duplicates. The producer therefore waits longer once it is throttled, and
 //! limits the bytes that it has in flight to a **window**.
 
 use std::{collections::HashMap, sync::LazyLock, time::Duration};
@@ -18,7 +18,8 @@ static THROTTLED_RESPONSES: LazyLock<Counter<u64>> =
 
 /// The rdkafka crate reports throttling only in its statistics. They must arrive within a partition's ack timeout.
 pub(super) const STATISTICS_INTERVAL: Duration = Duration::from_millis(500);
-/// Throttling extends a deadline by this much. With the default settings, the sum stays below the transaction timeout.
+/// Throttling extends a deadline by this much. With the default settings, the sum for a batch's first attempt stays
+/// below the transaction timeout.
 const EXTRA_TIME: Duration = Duration::from_secs(15);
 /// A producer counts as throttled for this long after the broker's last delay has ended.
 const AFTERMATH: Duration = Duration::from_secs(2);
@@ -53,7 +54,7 @@ pub(super) struct Throttle {
     /// A full window grows by its size divided by this.
     growth_divisor: usize,
     until: Instant,
-    /// This is later than `until`, because a batch that has used part of its extra time must keep the rest.
+    /// The end of the deadline extension. It is later than `until`, because a delayed batch still has to finish.
     extends_until: Instant,
     next_log_at: Instant,
 }
@@ -72,8 +73,8 @@ impl Default for Throttle {
 }
 
 impl Throttle {
-    /// A transaction can commit only after its whole window is written, and the producers of all lanes share one
-    /// quota. Their windows therefore start smaller and grow more slowly.
+    /// The lanes share one quota, so their windows add up. A transaction that misses its deadline is aborted, and its
+    /// records use the quota again. This window therefore starts smaller and grows more slowly.
     pub(super) fn for_transactions() -> Self {
         Self { window_bytes: MIN_WINDOW_BYTES, growth_divisor: 8, ..Self::default() }
     }
