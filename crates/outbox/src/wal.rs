@@ -137,7 +137,7 @@ impl<D: Decoder + Default> WalReader<D> {
     }
 
     /// Receives up to `max_rows` rows in advance, for the batch that [`Self::next`] will return. The future never
-    /// completes, so run it in a `select!` beside other work. Dropping it loses no rows.
+    /// completes, so run it as one branch of a `select!`. Dropping it loses no rows.
     pub async fn gather(&mut self, max_rows: usize) -> Infallible {
         self.fill(max_rows).await;
         std::future::pending().await

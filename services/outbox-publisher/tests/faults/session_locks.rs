@@ -36,7 +36,7 @@ async fn until_lock_holders(database: &TestDatabase, count: i64, condition: &str
 }
 
 #[tokio::test]
-async fn connector_mode_replaces_a_leader_that_freezes_after_begin() {
+async fn connector_mode_replaces_a_leader_that_freezes_in_a_transaction() {
     let fixture = Captured::new("").await;
     let proxy = Proxy::start().await;
     let url = url_through(&proxy, &fixture.database) + "&schema=brew";
@@ -59,7 +59,7 @@ async fn connector_mode_replaces_a_leader_that_freezes_after_begin() {
 }
 
 #[tokio::test]
-async fn a_cdc_leader_that_freezes_after_begin_loses_its_lock() {
+async fn a_cdc_leader_that_freezes_in_a_transaction_loses_its_lock() {
     let database = testkit::database(outbox::migrations("shop")).await;
     let proxy = Proxy::start().await;
     let other = Leader::connect(&testkit::session_options(&database.url)).await.unwrap();
