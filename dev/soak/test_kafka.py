@@ -34,6 +34,8 @@ class Setting:
     fix: Step | None = None
     # A transaction cannot end while one of its partitions has too few replicas.
     blocks_transactions: bool = False
+    # Whether the log must have the advice, although the topic does not stop.
+    is_logged: bool = False
     modes: tuple[str, ...] = MODES
 
 
@@ -58,7 +60,7 @@ SETTINGS = {
     "flush": Setting(topic("flush.messages=1 segment.bytes=1048576 segment.ms=1000")),
     "retention": Setting(topic("retention.bytes=100000000"), "retention.bytes"),
     "unclean": Setting(topic("unclean.leader.election.enable=true"), "unclean.leader.election.enable"),
-    "small-requests": Setting(topic("max.message.bytes=5000"), "max.message.bytes"),
+    "small-requests": Setting(topic("max.message.bytes=2500"), "max.message.bytes", is_logged=True),
     "small-records": Setting(topic("max.message.bytes=500"), "max.message.bytes", raise_limits_and_redrive),
     "timestamps": Setting(
         topic("message.timestamp.before.max.ms=0"),
@@ -106,6 +108,7 @@ def check_setting(setting: Setting, outbox: Outbox) -> None:
     outbox.await_delivery(outbox.healthy)
     until("doctor to pass", lambda: outbox.try_run(doctor).returncode == 0)
     assert setting.fix or setting.advice in outbox.run(doctor)
+    assert not setting.is_logged or setting.advice in publisher.log_file.read_text(), "the log has no fix"
     if outbox.mode == "exactly-once":
         assert all(len(outbox.records(name)) == count for name, count in outbox.written.items())
 
