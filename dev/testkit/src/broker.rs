@@ -194,9 +194,17 @@ impl Second {
 }
 
 impl Drop for Broker {
+    #[expect(clippy::print_stderr, reason = "the test harness shows the stderr of a failed test")]
     fn drop(&mut self) {
         let _gone = kill(self.pid, Signal::SIGKILL);
-        let _gone = std::fs::remove_dir_all(local::folder(&self.profile));
+        let folder = local::folder(&self.profile);
+        // If the broker has exited by itself, only its log has the reason.
+        if std::thread::panicking()
+            && let Ok(log) = std::fs::read_to_string(folder.join("kafka.log"))
+        {
+            eprintln!("the log of the broker at {}:\n{log}", self.address);
+        }
+        let _gone = std::fs::remove_dir_all(folder);
     }
 }
 
