@@ -35,10 +35,14 @@ pub(crate) fn pid(process: &Json) -> Pid {
     Pid::from_raw(i32::try_from(pid).unwrap())
 }
 
-/// Waits until the process `pid` has exited.
+/// Waits until the process `pid` has exited. Its `exe` link vanishes earlier, while `brewctl local up` would still
+/// take the server for running and start no new one.
 pub(crate) async fn ended(pid: Pid) {
-    let proc = PathBuf::from(format!("/proc/{pid}/exe"));
-    crate::until("the server to exit", async || (!proc.exists()).then_some(())).await;
+    let has_exited = || match std::fs::read_to_string(format!("/proc/{pid}/status")) {
+        Ok(status) => status.contains("State:\tZ") && status.contains("Threads:\t1\n"),
+        Err(_) => true,
+    };
+    crate::until("the server to exit", async || has_exited().then_some(())).await;
 }
 
 /// The folder that holds the state and data of `profile`.
@@ -49,4 +53,25 @@ pub(crate) fn folder(profile: &str) -> PathBuf {
 /// The workspace's root folder.
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::process::Stdio;
+
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn killed_process_has_not_ended_while_the_kernel_frees_its_memory() {
+        let arguments = ["if=/dev/zero", "bs=1G", "count=1"];
+        let mut child = Command::new("dd").args(arguments).stdout(Stdio::piped()).spawn().unwrap();
+        let pid = Pid::from_raw(child.id().unwrap().try_into().unwrap());
+        // `dd` writes only after it has filled its buffer.
+        child.stdout.as_mut().unwrap().read_u8().await.unwrap();
+        child.start_kill().unwrap();
+        ended(pid).await;
+        assert!(child.try_wait().unwrap().is_some());
+    }
 }
