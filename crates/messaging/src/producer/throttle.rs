@@ -53,9 +53,7 @@ pub(super) struct Throttle {
     pub(super) window_bytes: usize,
     /// A full window grows by its size divided by this.
     growth_divisor: usize,
-    until: Instant,
-    /// The end of the deadline extension. It is later than `until`, because a delayed batch still has to finish.
-    extends_until: Instant,
+    until: Option<Instant>,
     next_log_at: Instant,
 }
 
@@ -65,8 +63,7 @@ impl Default for Throttle {
         Self {
             window_bytes: INITIAL_WINDOW_BYTES,
             growth_divisor: 2,
-            until: Instant::now(),
-            extends_until: Instant::now(),
+            until: None,
             next_log_at: Instant::now(),
         }
     }
@@ -86,8 +83,7 @@ impl Throttle {
         {
             let now = Instant::now();
             THROTTLED_RESPONSES.add(throttle.count, &[]);
-            self.until = self.until.max(now + Duration::from_millis(throttle.longest_ms) + AFTERMATH);
-            self.extends_until = self.until + EXTRA_TIME;
+            self.until = self.until.max(Some(now + Duration::from_millis(throttle.longest_ms) + AFTERMATH));
             if self.next_log_at <= now {
                 self.next_log_at = now + LOG_INTERVAL;
                 tracing::warn!(
@@ -101,11 +97,13 @@ impl Throttle {
     }
 
     pub(super) fn is_active(&self) -> bool {
-        Instant::now() < self.until
+        self.until.is_some_and(|until| Instant::now() < until)
     }
 
+    /// The extension outlasts the throttling, because a delayed batch still has to finish.
     pub(super) fn extra_time(&self) -> Duration {
-        if Instant::now() < self.extends_until { EXTRA_TIME } else { Duration::ZERO }
+        let is_extended = self.until.is_some_and(|until| Instant::now() < until + EXTRA_TIME);
+        if is_extended { EXTRA_TIME } else { Duration::ZERO }
     }
 
     pub(super) fn adapt_window(&mut self, was_full: bool, phase_took: Duration) {
