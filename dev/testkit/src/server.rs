@@ -82,9 +82,7 @@ impl Server {
             Err(stderr) => panic!("{stderr}"),
         };
         let primary = Node::new(&profile, &postgres);
-        proxy.lead_to(&primary.address);
-        let url = postgres["url"].as_str().expect("a URL").to_owned();
-        let url = url.replace(&primary.address, &proxy.address.to_string());
+        let url = proxy.url_for(postgres["url"].as_str().expect("a URL"));
         let data = PathBuf::from(postgres["how"]["System"]["data"].as_str().expect("a folder"));
         let folders = vec![data.clone(), local::folder(&profile)];
         Some(Self { primary, standby: None, proxy, data, url, folders })
