@@ -14,6 +14,9 @@ TESTED := --workspace --features runtime/seeded-bugs
 
 # One virtual environment holds all Python tools.
 VENV := $(TARGET)/python/bin
+export PYTHONDONTWRITEBYTECODE := 1
+# A Python that can import dev/harness.
+HARNESS_PYTHON := env PYTHONPATH=dev $(VENV)/python
 $(VENV)/ready: dev/requirements.txt
 	@python3 -m venv $(TARGET)/python && $(VENV)/pip install --quiet -r $< && touch $@
 
@@ -129,7 +132,7 @@ bench-receiver: $(TARGET)/handlers/ready $(TARGET)/http-load ## Compare inbox-re
 bench-timers: ## Measure the lateness and the cost of timers (release build)
 bench-receiver bench-timers: bench-%: $(VENV)/ready
 	@$(RELEASE) && BREW_BIN=$(TARGET)/release BREW_POSTGRES=system $(TARGET)/release/brew local run --profile $@ -- \
-	    $(VENV)/python -B dev/soak/bench_$*.py $(TARGET)/$@
+	    $(HARNESS_PYTHON) dev/bench/bench_$*.py $(TARGET)/$@
 $(TARGET)/http-load: dev/bench/http_load.go
 	@go build -o $@ $<
 
@@ -164,10 +167,10 @@ k8s-netpol: $(VENV)/ready ## Test the network policies in the cluster (docs/oper
 	@$(VENV)/python k8s/netpol_test.py
 
 k8s-helm: $(VENV)/ready ## Install, upgrade and roll back the Helm chart under load, from the brew/*:dev images
-	@$(VENV)/python -B k8s/helm_test.py
+	@$(VENV)/python k8s/helm_test.py
 
 k8s-production: $(VENV)/ready ## Run the production overlay between stand-ins, from the brew/*:dev images
-	@PYTHONPATH=dev/soak $(VENV)/python -B k8s/production_test.py
+	@$(HARNESS_PYTHON) k8s/production_test.py
 
 k8s-down: ## Delete the namespace and everything in it
 	@bash k8s/k8s.sh down
@@ -253,7 +256,7 @@ test-timers: ## Test timers in every publish mode, under races and crashes
 test-receiver test-timers: test-%: $(VENV)/ready
 	@$(CARGO) build $(TESTED) --bins
 	@BREW_BIN=$(TARGET)/debug BREW_POSTGRES=system $(BREW) local run --profile $* --fast --jaeger -- \
-	    $(VENV)/python -B dev/soak/test_$*.py $(TARGET)/$*-logs '$(CASES)'
+	    $(HARNESS_PYTHON) dev/soak/test_$*.py $(TARGET)/$*-logs '$(CASES)'
 
 test-orms: $(VENV)/ready ## Test the Django and TypeORM recipes from docs/outbox/orms.md
 	@$(CARGO) build $(TESTED) --bins
@@ -288,7 +291,7 @@ $(KAFKA_JARS)/complete:
 test-privileges: $(VENV)/ready $(KAFKA_JARS)/complete ## Test the production Postgres roles and Kafka ACLs on real servers
 	@$(CARGO) build $(TESTED) --bins
 	@BREW_POSTGRES=system BREW_BIN=$(abspath $(TARGET))/debug $(BREW) local run --profile roles --fast -- python3 -B dev/soak/test_roles.py
-	@KAFKA_JARS=$(KAFKA_JARS) $(VENV)/python -B dev/soak/test_acls.py
+	@KAFKA_JARS=$(KAFKA_JARS) $(HARNESS_PYTHON) dev/soak/test_acls.py
 
 KAFKA_3 := $(TARGET)/kafka-3
 $(KAFKA_3)/complete: dev/soak/kafka3.xml
@@ -300,19 +303,19 @@ KAFKA_VERSIONS ?= $(KAFKA_JARS) $(KAFKA_3)
 test-kafka: $(VENV)/ready $(addsuffix /complete,$(KAFKA_VERSIONS)) ## Test every publish mode under unusual topic settings, quotas and ACLs, on Kafka 4 and 3
 	@$(CARGO) build $(TESTED) --bins
 	@for jars in $(KAFKA_VERSIONS); do BREW_BIN=$(TARGET)/debug BREW_KAFKA=embedded $(BREW) local run --profile kafka --fast -- \
-	    $(VENV)/python -B dev/soak/test_kafka.py $$jars $(TARGET)/kafka-logs '$(CASES)' || exit; done
+	    $(HARNESS_PYTHON) dev/soak/test_kafka.py $$jars $(TARGET)/kafka-logs '$(CASES)' || exit; done
 
 # Options of dev/soak/run.py: SOAK="--duration 60m --min-faults 3"
 SOAK ?=
 test-soak: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop under faults on replicated servers (dev/soak/README.md)
 	@$(CARGO) build $(TESTED) --bins
-	@$(VENV)/python -B dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
+	@$(HARNESS_PYTHON) dev/soak/run.py --programs $(TARGET)/debug --postgres-bin $(<D)/bin \
 	    --kafka-jars $(KAFKA_JARS) --logs $(TARGET)/soak/logs $(SOAK)
 
 test-rotation: $(POSTGRES)/$(POSTGRES_VERSION)/ready $(VENV)/ready $(KAFKA_JARS)/complete ## Run the shop while its passwords, certificates, keys and tokens are replaced
 	@$(CARGO) build $(TESTED) --bins
 	@BREW_BIN=$(TARGET)/debug POSTGRES_BIN=$(<D)/bin KAFKA_JARS=$(KAFKA_JARS) ROTATION_LOGS=$(TARGET)/rotation \
-	    $(VENV)/python -B dev/soak/test_rotation.py $(ROTATION)
+	    $(HARNESS_PYTHON) dev/soak/test_rotation.py $(ROTATION)
 
 test-stack: ## Test the Compose stack with killed containers and a Kafka outage, then delete it
 	@bash deploy/stack_test.sh
@@ -355,15 +358,16 @@ deny: ## Check licences and sources of the dependencies
 links: $(VENV)/ready ## Check the links and anchors in the Markdown files
 	@$(VENV)/rumdl check --no-config --no-cache --enable MD051,MD052,MD057 *.md docs dev deploy
 
+DEV_PYTHON := dev/harness dev/soak dev/bench
 DEPLOY_CHECKS := deploy/check_compose.py $(filter-out k8s/netpol_test.py,$(wildcard k8s/*.py))
 EXAMPLES := docs/outbox/writers/protobuf.py docs/outbox/consumers/consume.py docs/outbox/handlers/handle.py
 lint-scripts: $(VENV)/ready ## Run the linters and type checkers on the scripts
 	@$(VENV)/shellcheck --external-sources .ci/run dev/*.sh dev/compat/*.sh dev/system-tests/*.sh install/*.sh deploy/*.sh k8s/*.sh \
 	    deploy/helm/*.sh services/outbox-publisher/tests/administration/*.sh
-	@$(VENV)/ruff check --no-cache dev/soak $(DEPLOY_CHECKS) crates/brew-console
+	@$(VENV)/ruff check --no-cache $(DEV_PYTHON) $(DEPLOY_CHECKS) crates/brew-console
 	@npx --yes --package typescript@5.9 tsc --noEmit --strict --allowJs --target es2022 crates/brew-console/assets/console.js
-	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/soak
-	@MYPYPATH=dev/soak $(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
+	@$(VENV)/mypy --strict --cache-dir $(TARGET)/mypy $(DEV_PYTHON)
+	@MYPYPATH=dev $(VENV)/mypy --strict --ignore-missing-imports --disable-error-code import-untyped --cache-dir $(TARGET)/mypy $(DEPLOY_CHECKS)
 	@$(VENV)/ruff check --no-cache dev/compat install && $(VENV)/mypy --strict --cache-dir $(TARGET)/mypy dev/compat install
 	@$(VENV)/ruff check --no-cache $(EXAMPLES) docs/outbox/orms services/outbox-publisher/tests/debezium
 	@$(VENV)/mypy --strict --ignore-missing-imports --allow-subclassing-any --exclude 'tests\.py$$' --cache-dir $(TARGET)/mypy docs/outbox/orms/django

@@ -5,7 +5,7 @@ import subprocess
 
 from check import CUSTOM
 from cluster import TIMEOUT_SECONDS, Namespace, find, load_images, run, say, wait_for
-from credentials import ISSUER
+from harness.credentials import ISSUER
 from manifests import ROOT, Yaml, kubectl, of_kind, pods, render
 from stand_ins import GATEWAY, JWKS_HOST, StandIns, in_namespace, rule
 

@@ -9,7 +9,7 @@ import secrets
 from collections import defaultdict
 
 from cluster import Namespace, find, local_objects, secret
-from credentials import Authority
+from harness.credentials import Authority
 from manifests import Yaml, of_kind, template
 from production_rules import EXAMPLE_SECRETS, SERVICES
 

@@ -1,7 +1,6 @@
 """Runs independent tests side by side. Most of their time is spent waiting."""
 
 import re
-import shutil
 import traceback
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -10,13 +9,6 @@ from time import monotonic
 
 # A test, which gets a folder for its logs.
 Case = Callable[[Path], None]
-
-
-def empty_folder(name: str) -> Path:
-    folder = Path(name).resolve()
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    return folder
 
 
 def run_cases(cases: Mapping[str, Case], pattern: str, logs: Path, concurrency: int) -> bool:

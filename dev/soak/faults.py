@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from random import Random
 
-from deployment import DATABASES, PROBE_SECONDS, Replica, Shop
-from network import Proxy
+from harness.deployment import DATABASES, PROBE_SECONDS, Replica, Shop
+from harness.network import Proxy
 
 CONFIRM_SECONDS = 90
 # The longest freeze exceeds relay.idle_in_transaction_timeout_ms, so a publisher loses its locks.

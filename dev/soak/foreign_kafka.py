@@ -22,11 +22,11 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package
     UserScramCredentialUpsertion,
 )
 
-from credentials import Credentials
-from installation import Installation, until
-from kafka_cluster import KafkaCluster
-from network import HOST
-from processes import Command, Process, Supervisor
+from harness.credentials import Credentials
+from harness.installation import Installation, until
+from harness.kafka_cluster import KafkaCluster
+from harness.network import HOST
+from harness.processes import Command, Process, Supervisor
 
 MODES = ("polling", "cdc", "exactly-once", "connector")
 PARTITIONS = 3

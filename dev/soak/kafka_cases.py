@@ -8,11 +8,11 @@ from typing import Any
 
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
 
-from credentials import Credentials
 from foreign_kafka import KEYS, MODES, PARTITIONS, Outbox
-from installation import Installation, admin_page, peak_mb, until
-from kafka_cluster import KafkaCluster
-from network import HOST, free_port
+from harness.credentials import Credentials
+from harness.installation import Installation, admin_page, peak_mb, until
+from harness.kafka_cluster import KafkaCluster
+from harness.network import HOST, free_port
 
 BATCH_HEADER_BYTES = 61
 PENDING = "select count(*) from outbox where published_at is null"

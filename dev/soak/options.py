@@ -7,8 +7,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from deployment import PROGRAMS
 from faults import FAULTS
+from harness.deployment import PROGRAMS
 
 
 @dataclass

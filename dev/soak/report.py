@@ -11,9 +11,9 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
 
-from deployment import Shop
-from kafka_cluster import KafkaCluster
-from processes import TIMEOUT_SECONDS, SoakError
+from harness.deployment import Shop
+from harness.kafka_cluster import KafkaCluster
+from harness.processes import TIMEOUT_SECONDS, SoakError
 
 EVENT_TOPICS = ("brew.orders.v1", "brew.inventory.v1", "brew.payments.v1")
 ORDERS_BY_STATUS = """

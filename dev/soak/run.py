@@ -12,20 +12,18 @@ from random import Random
 from tempfile import TemporaryDirectory
 
 import report
-from credentials import Credentials
-from deployment import PROGRAMS, Shop
 from faults import FAULTS, schedule
-from kafka_cluster import KafkaCluster
+from harness.credentials import Credentials
+from harness.deployment import PROGRAMS, Shop, wait_for_recovery
+from harness.kafka_cluster import KafkaCluster
+from harness.postgres_cluster import PostgresCluster
+from harness.processes import Process, SoakError, Supervisor, log, start_logging
 from options import Options, parse_options
-from postgres_cluster import PostgresCluster
-from processes import Process, SoakError, Supervisor, log, start_logging
 from report import History
 
 CANCEL_PERCENT = 10
 # The most that one Restock call accepts.
 RESTOCK_UNITS = 1_000_000
-# All orders that are open when a fault ends must finish within this time.
-RECOVERY_SECONDS = 180
 SETTLE_SECONDS = 10
 # The load has to outlast the last fault. The harness then stops it.
 EXTRA_LOAD_SECONDS = 1800
@@ -139,21 +137,6 @@ def inject_faults(shop: Shop, options: Options, history: History) -> None:
         history.confirmed[kind] += outcome.confirmed
         log(f"  {'confirmed' if outcome.confirmed else 'NOT confirmed'}: {outcome.detail}")
         wait_for_recovery(shop)
-
-
-def wait_for_recovery(shop: Shop) -> None:
-    """Waits until all earlier orders have finished and a new order has completed."""
-    shop.kafka.wait_until_in_sync()
-    shop.wait_until_ready()
-    now = shop.postgres.value("select now()")
-    sql = """
-        select bool_and(created_at > %s or status in ('completed', 'cancelled'))
-               and bool_or(created_at > %s and status = 'completed')
-          from orders"""
-    if not shop.supervisor.poll(
-        lambda: shop.postgres.value(sql, now, now, database="order_service"), RECOVERY_SECONDS
-    ):
-        raise SoakError(f"orders did not complete within {RECOVERY_SECONDS} s")
 
 
 if __name__ == "__main__":

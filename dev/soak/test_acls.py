@@ -24,10 +24,10 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package
     ResourceType,
 )
 
-from credentials import Credentials
-from kafka_cluster import KafkaCluster
-from kafka_users import read_acls
-from processes import Supervisor
+from harness.credentials import Credentials
+from harness.kafka_cluster import KafkaCluster
+from harness.kafka_users import read_acls
+from harness.processes import Supervisor
 
 ORDER, INVENTORY, PAYMENT = "order-service", "inventory-service", "payment-service"
 PUBLISHER, TOPICS_JOB, OPERATOR = "outbox-publisher", "brew-topics", "brew-operator"

@@ -15,11 +15,11 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from cases import empty_folder, run_cases
+from cases import run_cases
 from foreign_kafka import MODES, Cluster, Outbox
-from installation import admin_page, until
+from harness.installation import admin_page, empty_folder, until
+from harness.processes import Supervisor
 from kafka_cases import CASES
-from processes import Supervisor
 
 Step = Callable[[Outbox], None]
 CONCURRENT_CELLS = 4

@@ -19,11 +19,11 @@ from unittest import TestCase
 
 from cloudevents.http import from_http
 
-from application import COMMANDS, HANDLERS, Application, Request
-from cases import empty_folder, run_cases
-from credentials import Credentials
-from installation import PROGRAMS, admin_page, page, until
-from processes import Process
+from cases import run_cases
+from harness.application import COMMANDS, HANDLERS, Application, Request
+from harness.credentials import Credentials
+from harness.installation import PROGRAMS, admin_page, empty_folder, page, until
+from harness.processes import Process
 
 Test = Callable[[Application], None]
 TESTS: dict[str, Test] = {}

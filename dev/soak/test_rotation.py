@@ -15,13 +15,12 @@ from threading import Event, Thread
 import psycopg
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
-from credentials import Authority, Credentials
-from deployment import DATABASES, Shop
-from kafka_cluster import KafkaCluster
-from kafka_users import create_users, read_acls
-from postgres_cluster import PostgresCluster
-from processes import Command, Supervisor, log, start_logging
-from run import wait_for_recovery
+from harness.credentials import Authority, Credentials
+from harness.deployment import DATABASES, Shop, wait_for_recovery
+from harness.kafka_cluster import KafkaCluster
+from harness.kafka_users import create_users, read_acls
+from harness.postgres_cluster import PostgresCluster
+from harness.processes import Command, Supervisor, log, start_logging
 
 LOGS = Path(os.environ["ROTATION_LOGS"]).resolve()
 POSTGRES_ROLES = [*DATABASES.values(), "payment_gateway", "outbox_publisher"]

@@ -18,9 +18,9 @@ from typing import Any
 import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
-from application import Application
-from cases import empty_folder, run_cases
-from installation import admin_page, until
+from cases import run_cases
+from harness.application import Application
+from harness.installation import admin_page, empty_folder, until
 
 RACES = 10_000
 WRITERS = 8

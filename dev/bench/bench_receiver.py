@@ -11,10 +11,9 @@ from statistics import median
 from time import sleep, time
 from uuid import uuid4
 
-from application import COMMANDS, Application
-from cases import empty_folder
-from installation import PROGRAMS, peak_mb
-from network import HOST
+from harness.application import COMMANDS, Application
+from harness.installation import PROGRAMS, empty_folder, peak_mb
+from harness.network import HOST
 
 EVENTS = 32_000
 KEYS = 10_000

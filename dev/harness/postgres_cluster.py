@@ -14,9 +14,9 @@ from urllib.parse import quote
 import psycopg
 from psycopg.rows import TupleRow
 
-from credentials import Credentials
-from network import HOST, Proxy, free_port
-from processes import TIMEOUT_SECONDS, Command, Process, SoakError, Supervisor
+from harness.credentials import Credentials
+from harness.network import HOST, Proxy, free_port
+from harness.processes import TIMEOUT_SECONDS, Command, Process, SoakError, Supervisor
 
 SUPERUSER = "postgres"
 # Both servers use these settings. A promoted standby therefore acknowledges no commit until it has a standby.

@@ -7,10 +7,9 @@ import sys
 from pathlib import Path
 from time import sleep
 
-from application import Application
-from cases import empty_folder
-from installation import admin_page, until
-from processes import Process
+from harness.application import Application
+from harness.installation import admin_page, empty_folder, until
+from harness.processes import Process
 
 LOGS = empty_folder(sys.argv[1])
 DUE = 2000

@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import shutil
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -13,10 +14,17 @@ from urllib.request import ProxyHandler, build_opener
 
 import psycopg
 
-from network import HOST, free_port
-from processes import Command, Process, Supervisor
+from harness.network import HOST, free_port
+from harness.processes import Command, Process, Supervisor
 
 PROGRAMS = Path(os.environ.get("BREW_BIN", "target/debug")).resolve()
+
+
+def empty_folder(name: str | Path) -> Path:
+    folder = Path(name).resolve()
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    return folder
 
 
 def until(description: str, condition: Callable[[], object], seconds: float = 60) -> None:

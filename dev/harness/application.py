@@ -13,9 +13,9 @@ from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from installation import PROGRAMS, Installation, until
-from network import HOST, free_port
-from processes import Process
+from harness.installation import PROGRAMS, Installation, until
+from harness.network import HOST, free_port
+from harness.processes import Process
 
 HANDLERS = PROGRAMS.parent / "handlers"
 COMMANDS = {

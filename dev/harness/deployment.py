@@ -6,11 +6,11 @@ from http.client import HTTPConnection, HTTPException
 from itertools import count
 from pathlib import Path
 
-from credentials import AUDIENCE, ISSUER, Credentials
-from kafka_cluster import KafkaCluster
-from network import HOST, free_port
-from postgres_cluster import SUPERUSER, PostgresCluster
-from processes import Command, Process, SoakError, Supervisor
+from harness.credentials import AUDIENCE, ISSUER, Credentials
+from harness.kafka_cluster import KafkaCluster
+from harness.network import HOST, free_port
+from harness.postgres_cluster import SUPERUSER, PostgresCluster
+from harness.processes import Command, Process, SoakError, Supervisor
 
 ROLES_FILE = Path(__file__).resolve().parents[2] / "deploy/postgres/production/roles.sql"
 # A service's role has the same name as its database.
@@ -21,6 +21,8 @@ DATABASES = {
 }
 PROGRAMS = [*DATABASES, "payment-gateway", "outbox-publisher", "brew"]
 PROBE_SECONDS = 3
+# All orders that are open when a fault ends must finish within this time.
+RECOVERY_SECONDS = 180
 
 
 @dataclass
@@ -190,3 +192,18 @@ class Shop:
             "BREW__KAFKA__BROKERS": self.kafka.bootstrap,
             **{f"BREW__KAFKA__CLIENT__{name.replace('.', '_').upper()}": login[name] for name in login},
         }
+
+
+def wait_for_recovery(shop: Shop) -> None:
+    """Waits until all earlier orders have finished and a new order has completed."""
+    shop.kafka.wait_until_in_sync()
+    shop.wait_until_ready()
+    now = shop.postgres.value("select now()")
+    sql = """
+        select bool_and(created_at > %s or status in ('completed', 'cancelled'))
+               and bool_or(created_at > %s and status = 'completed')
+          from orders"""
+    if not shop.supervisor.poll(
+        lambda: shop.postgres.value(sql, now, now, database="order_service"), RECOVERY_SECONDS
+    ):
+        raise SoakError(f"orders did not complete within {RECOVERY_SECONDS} s")

@@ -5,7 +5,7 @@ import socket
 from contextlib import suppress
 from threading import Thread
 
-from processes import SoakError
+from harness.processes import SoakError
 
 HOST = "127.0.0.1"
 # These lie below the ephemeral range, so no outgoing connection takes the port of a killed server.

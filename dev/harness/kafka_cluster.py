@@ -14,10 +14,10 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]  # The package
     ResourceType,
 )
 
-from credentials import AUDIENCE, Credentials
-from kafka_users import create_users, read_acls
-from network import HOST, Proxy, free_port
-from processes import Command, Process, Supervisor
+from harness.credentials import AUDIENCE, Credentials
+from harness.kafka_users import create_users, read_acls
+from harness.network import HOST, Proxy, free_port
+from harness.processes import Command, Process, Supervisor
 
 JVM_FLAGS = [
     "-Xms256M",

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from jwt.algorithms import ECAlgorithm
 
-from network import HOST
+from harness.network import HOST
 
 ISSUER = "brew-soak"
 AUDIENCE = "brew"
