@@ -7,6 +7,7 @@
 
 mod broker;
 mod compat;
+mod handler;
 mod history;
 mod issuer;
 mod local;
@@ -24,6 +25,7 @@ mod until;
 
 pub use broker::{Broker, Second};
 pub use compat::*;
+pub use handler::{Behaviour, Handler, PostedEvent};
 pub use history::{History, history};
 pub use issuer::Issuer;
 pub use not_run::not_run;
