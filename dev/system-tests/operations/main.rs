@@ -2,13 +2,18 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod access;
+mod brewctl;
+mod compacted_topics;
 mod console;
 mod console_health;
 mod events;
 mod find;
 mod http_proxy;
+mod inbox_commands;
 mod journal;
 mod listeners;
+mod outbox_commands;
+mod receiver;
 mod recovery_commands;
 mod restart;
 mod restore;

@@ -1,0 +1,106 @@
+//! Tests that a key of a compacted topic ends on its newest event, even after an old event was sent again.
+
+use std::time::Duration;
+
+use messaging::admin::{self, TopicSpec};
+use nix::sys::signal::Signal;
+use testkit::{Service, TestDatabase, until};
+
+use crate::{
+    brewctl::brewctl,
+    shop::{PUBLISHER, program},
+};
+
+/// An outbox whose events all go to one key of a compacted topic.
+struct Outbox {
+    database: TestDatabase,
+    topic: String,
+}
+
+impl Outbox {
+    async fn new() -> Self {
+        let database = testkit::database(outbox::migrations("prices")).await;
+        let topic = database.name().replace('_', ".");
+        // Kafka compacts no record for an hour, so the tests see every copy.
+        let spec = TopicSpec {
+            name: topic.clone(),
+            partitions: 1,
+            replication: 1,
+            min_in_sync: 1,
+            retention_ms: 3_600_000,
+            extra_bytes: 0,
+            compacted: true,
+        };
+        admin::create(&testkit::kafka(), &[spec], Duration::from_secs(30)).await.unwrap();
+        Self { database, topic }
+    }
+
+    async fn append(&self, version: u32) {
+        self.database.execute(&format!("select outbox_append('tea', '{}', '{version}')", self.topic)).await;
+    }
+
+    async fn drain(&self) {
+        testkit::drain(&self.database.url, &testkit::kafka()).await;
+    }
+
+    /// Returns the versions in the topic, in order. Consecutive copies of a version count as one.
+    async fn versions(&self) -> Vec<u32> {
+        let records = testkit::read(&self.topic).await;
+        let mut versions: Vec<u32> =
+            records.iter().map(|record| serde_json::from_slice(&record.payload).unwrap()).collect();
+        versions.dedup();
+        versions
+    }
+}
+
+#[tokio::test]
+async fn publisher_republishes_the_newest_event_after_it_has_sent_a_late_copy() {
+    let (outbox, kafka) = (Outbox::new().await, testkit::kafka());
+    outbox.append(1).await;
+
+    // Freeze a publisher after it has fetched version 1, and before it sends it.
+    let settings = [
+        ("DATABASE_URL", outbox.database.url.as_str()),
+        ("KAFKA_BROKERS", kafka.brokers.as_str()),
+        ("FAILPOINTS", "relay-claimed=1*delay(4000)->off"),
+    ];
+    let frozen = Service::start(&program(PUBLISHER), &[], &settings);
+    let sessions = "from pg_stat_activity where datname = current_database() and application_name ~ '^brew'";
+    let claims = format!(
+        "select count(*) {sessions} and state = 'idle in transaction' and query like '%oldest pending rows%'
+            and clock_timestamp() - state_change > interval '600 milliseconds'"
+    );
+    until("the claim", async || (outbox.database.number(&claims).await > 0).then_some(())).await;
+    frozen.signal(Signal::SIGSTOP);
+
+    // The publisher loses its claim, and another one sends both versions.
+    outbox.database.execute(&format!("select pg_terminate_backend(pid, 10000) {sessions}")).await;
+    outbox.append(2).await;
+    outbox.drain().await;
+    assert_eq!(outbox.versions().await, [1, 2]);
+
+    frozen.signal(Signal::SIGCONT);
+    until("the late copy", async || (outbox.versions().await.len() > 2).then_some(())).await;
+    until("the repair", async || (outbox.versions().await == [1, 2, 1, 2]).then_some(())).await;
+}
+
+#[tokio::test]
+async fn old_event_needs_force_and_verify_prints_the_command_that_repairs_its_key() {
+    let outbox = Outbox::new().await;
+    outbox.append(1).await;
+    outbox.append(2).await;
+    outbox.drain().await;
+
+    let refusal = brewctl(&outbox.database, "outbox republish --id 1 --why test").await.unwrap_err();
+    assert!(refusal.contains("is compacted"), "{refusal}");
+    brewctl(&outbox.database, "outbox republish --id 1 --why test --force").await.unwrap();
+    outbox.drain().await;
+    assert_eq!(outbox.versions().await, [1, 2, 1]);
+
+    let report = brewctl(&outbox.database, "outbox verify").await.unwrap_err();
+    let repair = report.lines().find_map(|line| line.trim().strip_prefix("brewctl ")).expect(&report);
+    brewctl(&outbox.database, repair).await.unwrap();
+    outbox.drain().await;
+    assert_eq!(outbox.versions().await, [1, 2, 1, 2]);
+    brewctl(&outbox.database, "outbox verify").await.unwrap();
+}

@@ -1,0 +1,212 @@
+//! Tests that `inbox-receiver` delivers events to an HTTP handler. `make test-receiver` covers crashes and outages.
+
+use events::header;
+use messaging::{Group, Headers, KafkaOptions, Record, admin};
+use testkit::{
+    Behaviour, Handler, PostedEvent, Service, TestDatabase, free_address, http_get, run_to_end, until,
+};
+
+use crate::{
+    brewctl::{brewctl, listed},
+    shop::program,
+};
+
+pub const RECEIVER: &str = "inbox-receiver";
+
+/// An application that receives events: a database with an inbox, a handler, and a topic with one partition.
+///
+/// An event is written as `key=body`, for example `a=1`. That text is also its id, so sending it again is a duplicate.
+pub struct Application {
+    pub database: TestDatabase,
+    pub kafka: KafkaOptions,
+    pub topic: String,
+    /// The consumer's name in the inbox, and its Kafka consumer group.
+    pub consumer: String,
+    pub handler: Handler,
+    /// The address at which the receiver serves `/readyz` and `/metrics`.
+    pub admin: String,
+}
+
+impl Application {
+    /// Starts the handler, but no receiver.
+    pub async fn new() -> Self {
+        let database = testkit::database(inbox::migrations()).await;
+        let consumer = database.name().to_owned();
+        let mut kafka = testkit::kafka();
+        kafka.partitions = 1;
+        let topic = testkit::topic(&kafka, Some(&consumer)).await;
+        let handler = Handler::start(&database.url, &consumer).await;
+        Self { database, kafka, topic, consumer, handler, admin: free_address() }
+    }
+
+    /// The environment variables for any command of the receiver.
+    pub fn settings(&self) -> Vec<(&str, &str)> {
+        vec![
+            ("DATABASE_URL", self.database.url.as_str()),
+            ("KAFKA_BROKERS", self.kafka.brokers.as_str()),
+            ("BREW__CONSUMER", self.consumer.as_str()),
+            ("BREW__TOPICS", self.topic.as_str()),
+            ("BREW__HANDLER__URL", self.handler.url.as_str()),
+            ("BREW__ADMIN__ADDRESS", self.admin.as_str()),
+        ]
+    }
+
+    /// Starts a receiver. `overrides` take precedence over [`Self::settings`].
+    pub fn start_receiver(&self, overrides: &[(&str, &str)]) -> Service {
+        Service::start(&program(RECEIVER), &[], &[self.settings().as_slice(), overrides].concat())
+    }
+
+    /// Appends `events` to the topic, in order.
+    pub async fn send(&self, events: &[&str]) {
+        let records = events.iter().map(|event| {
+            let (key, body) = event.split_once('=').unwrap();
+            let headers = Headers::default().with(header::EVENT_ID, event);
+            Record { topic: &self.topic, key: key.as_bytes(), payload: body.as_bytes(), headers }
+        });
+        testkit::send(&self.kafka, records.collect()).await;
+    }
+
+    /// Returns the applied events, sorted by key. Each key's events are in the order in which they were applied.
+    pub async fn applied(&self) -> Vec<String> {
+        by_key(self.handler.effects().await)
+    }
+
+    /// Returns the event of every request, in the same order as [`Self::applied`].
+    pub fn posted(&self) -> Vec<String> {
+        by_key(self.handler.requests())
+    }
+
+    /// Removes an applied event's id and effect, as a restore would.
+    pub async fn lose(&self, event: &str) {
+        let delete = format!(
+            "delete from processed_outbox_ids where event_id = inbox_event_uuid('{event}');
+             delete from effects where key || '=' || body = '{event}'"
+        );
+        self.database.execute(&delete).await;
+    }
+
+    /// The offset that the receiver has stored in the application's database.
+    pub async fn stored_offset(&self) -> i64 {
+        self.database.number("select coalesce(max(next_offset), 0) from inbox_offsets").await
+    }
+
+    /// The consumer group's offset in Kafka.
+    pub async fn committed_offset(&self) -> i64 {
+        let group = Group::new(&self.kafka, &self.consumer).unwrap();
+        let topics = std::slice::from_ref(&self.topic);
+        let committed = until("the group's coordinator", async || group.committed(topics).await.ok()).await;
+        committed.offsets.get(&self.topic, 0)
+    }
+
+    /// Waits until both the stored and the committed offset have reached `offset`.
+    pub async fn until_offset(&self, offset: i64) {
+        until("the stored offset", async || (self.stored_offset().await >= offset).then_some(())).await;
+        until("the committed offset", async || (self.committed_offset().await >= offset).then_some(())).await;
+    }
+
+    /// Makes the handler answer `status` to the event with this body, and apply all others.
+    pub fn answer(&self, body: &'static str, status: u16) {
+        self.handler.set_behaviour(move |event| {
+            if event.body == body { Behaviour::Answer(status) } else { Behaviour::Apply }
+        });
+    }
+}
+
+fn by_key(mut events: Vec<PostedEvent>) -> Vec<String> {
+    events.sort_by_key(|event| event.key.clone());
+    events.iter().map(|event| format!("{}={}", event.key, event.body)).collect()
+}
+
+#[tokio::test]
+async fn each_event_is_posted_once_and_in_key_order_despite_a_duplicate_record() {
+    let app = Application::new().await;
+    app.send(&["a=1", "b=2", "a=3", "a=1", "b=4", "a=5"]).await;
+    let _receiver = app.start_receiver(&[]);
+
+    app.until_offset(6).await;
+    assert_eq!(app.applied().await, ["a=1", "a=3", "a=5", "b=2", "b=4"]);
+    assert_eq!(app.posted(), app.applied().await);
+
+    let run = async |command: &str| run_to_end(&program(RECEIVER), &[command], &app.settings()).await;
+    until("the healthcheck", async || run("healthcheck").await.status.success().then_some(())).await;
+    let doctor = run("doctor").await;
+    assert!(doctor.status.success(), "{doctor:?}");
+}
+
+#[tokio::test]
+async fn rejected_event_becomes_a_dead_letter_and_holds_its_key_until_a_redrive() {
+    let app = Application::new().await;
+    app.answer("1", 422);
+    app.send(&["a=1", "a=2", "b=3"]).await;
+    let _receiver = app.start_receiver(&[]);
+
+    app.until_offset(3).await;
+    assert_eq!(app.posted(), ["a=1", "b=3"]);
+    assert_eq!(app.applied().await, ["b=3"]);
+    let reasons = listed(&app.database, "dlq list", "why").await;
+    assert!(reasons.len() == 2 && reasons[0].contains("422"), "{reasons:?}");
+
+    app.handler.set_behaviour(|_| Behaviour::Apply);
+    brewctl(&app.database, "dlq redrive --all").await.unwrap();
+    app.until_offset(5).await;
+    assert_eq!(app.applied().await, ["a=1", "a=2", "b=3"]);
+}
+
+#[tokio::test]
+async fn dlq_release_unblocks_a_key_only_after_its_dead_letter_has_expired() {
+    let app = Application::new().await;
+    app.answer("1", 422);
+    app.send(&["a=1", "b=2"]).await;
+    let _receiver = app.start_receiver(&[]);
+    app.until_offset(2).await;
+
+    let release = "dlq release --key a --why expired";
+    let refusal = brewctl(&app.database, release).await.unwrap_err();
+    assert!(refusal.contains("no expired dead letter"), "{refusal}");
+
+    let dead_letters = events::topic::dead_letter(&app.topic, &app.consumer);
+    admin::delete_records(&app.kafka, &dead_letters, 0, 1).await.unwrap();
+    brewctl(&app.database, release).await.unwrap();
+    app.send(&["a=3"]).await;
+    app.until_offset(3).await;
+    assert_eq!(app.applied().await, ["a=3", "b=2"]);
+}
+
+#[tokio::test]
+async fn success_status_without_proof_stops_the_key_and_the_offset() {
+    let app = Application::new().await;
+    app.answer("2", 204);
+    app.send(&["a=1", "a=2", "a=3", "b=4"]).await;
+    let _receiver = app.start_receiver(&[]);
+
+    until("the receiver to report the missing proof", async || {
+        assert!(app.posted().iter().all(|event| event != "a=3"), "a=2 counted as applied without proof");
+        http_get(&app.admin, "/readyz").await.filter(|response| response.contains("no_proof"))
+    })
+    .await;
+    app.until_offset(1).await;
+    assert_eq!(app.posted(), ["a=1", "a=2", "a=2", "b=4"]);
+    assert_eq!((app.stored_offset().await, app.committed_offset().await), (1, 1));
+
+    // Once the id is in the inbox, the key continues without a third request.
+    app.database.execute(&format!("select inbox_accept('{}', 'a=2')", app.consumer)).await;
+    app.until_offset(4).await;
+    assert_eq!(app.posted(), ["a=1", "a=2", "a=2", "a=3", "b=4"]);
+}
+
+/// The receiver checks each id a second time, in the transaction that stores the offset.
+#[tokio::test]
+async fn event_that_loses_its_proof_before_the_offset_passes_is_posted_again() {
+    let app = Application::new().await;
+    app.answer("1", 503);
+    app.send(&["a=1", "a=2", "b=3", "b=4"]).await;
+    let _receiver = app.start_receiver(&[]);
+
+    // The retries of a=1 hold the offset back. The receiver posts b=4 only after it has seen the proof of b=3.
+    until("the events of key b", async || (app.applied().await == ["b=3", "b=4"]).then_some(())).await;
+    app.lose("b=3").await;
+    app.handler.set_behaviour(|_| Behaviour::Apply);
+
+    app.until_offset(4).await;
+    assert_eq!(app.applied().await, ["a=1", "a=2", "b=4", "b=3"]);
+}
