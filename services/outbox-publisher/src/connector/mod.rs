@@ -8,6 +8,8 @@ pub(crate) mod handover;
 pub(crate) mod options;
 mod router;
 mod source;
+#[cfg(test)]
+mod tests;
 mod value;
 
 pub(crate) use converter::Converter;

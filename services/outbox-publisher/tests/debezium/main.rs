@@ -14,4 +14,5 @@ mod connect;
 mod generated;
 mod handover;
 mod library_consumer;
+mod recording;
 mod same_records;

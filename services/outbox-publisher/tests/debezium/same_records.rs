@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Reads the topics whose names start with `prefix`, with a Python Kafka client that is independent of Brew.
-async fn read(prefix: &str) -> Vec<Json> {
+pub(crate) async fn read(prefix: &str) -> Vec<Json> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/debezium/read_topics.py");
     let python = std::env::var("PYTHON").expect("PYTHON: run this test with `make test-debezium`");
     let run = testkit::run_to_end(&python, &[script, &testkit::kafka().brokers, prefix], &[]).await;
